@@ -183,7 +183,7 @@ async def _open_ports(agent: Agent) -> None:
 
 def _format_port_error(error: OSError, protocol: str, address: str) -> str:
     is_own_error = error.errno == errno.EEXIST  # Raised by our code, not by the system.
-    hint = ". Does another agent run here? `lictor members` asks it" if error.errno == errno.EADDRINUSE else ""
+    hint = ". Is another agent running here? Try `lictor members`" if error.errno == errno.EADDRINUSE else ""
     reason = error.strerror if is_own_error else system_text(error)
     return f"failed to start {protocol}: listen on {address}: {reason}{hint}"
 
@@ -191,15 +191,15 @@ def _format_port_error(error: OSError, protocol: str, address: str) -> str:
 def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     """Start the background tasks."""
     config, tasks, delegate = agent.config, agent.tasks, agent.delegate
-    tasks.keep("removing services that are critical for too long", agent.registrations.reap_forever)
+    tasks.keep("removing services that have been critical for too long", agent.registrations.reap_forever)
     if agent.server is not None and (data_dir := agent.data.path) is not None:
-        tasks.keep("noting that this server is alive", lambda: _update_last_seen(data_dir))
-    tasks.keep("looking again at what Envoys' tokens may do", agent.xds_server.recheck_tokens_forever)
+        tasks.keep("updating the last-seen timestamp", lambda: _update_last_seen(data_dir))
+    tasks.keep("rechecking the tokens of Envoys", agent.xds_server.recheck_tokens_forever)
     if (certificate := agent.certificate) is not None:
         tasks.keep("renewing the agent's certificate", lambda: certificate.renew_forever(agent.agent_caller))
     if config.signs_client_certificates:
         tasks.keep(
-            "following the roots for client agents",
+            "watching the roots for client agents",
             lambda: follow_roots(delegate, config.datacenter, agent.tls_manager.update),
         )
     if not config.disable_coordinates:
@@ -214,7 +214,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
             ),
         )
     if systemd.watchdog_timeout:
-        tasks.keep("telling systemd that the agent is alive", systemd.notify_watchdog_forever)
+        tasks.keep("notifying systemd's watchdog", systemd.notify_watchdog_forever)
     lan, wan = create_join_plans(config)
     tasks.run("joining the cluster", _join(agent, lan, delegate.join, systemd.notify_ready))
     if agent.server_role is not None:

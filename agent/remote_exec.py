@@ -68,7 +68,7 @@ def parse_job(value: bytes) -> Job:
     if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
         raise InvalidJob("args must be a list of strings")
     if any("\0" in word for word in (command, *words)):
-        raise InvalidJob("a command cannot hold a zero byte")
+        raise InvalidJob("a command cannot contain a null byte")
     if script:
         try:
             return Job([], base64.b64decode(script, validate=True))

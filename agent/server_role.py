@@ -70,7 +70,7 @@ class ServerRole:
     def _write_entries(self, config: Config) -> None:
         if config.config_entries:
             task = write_entries(self.server, config.config_entries)
-            self._tasks.run("writing the configuration entries of the files", task)
+            self._tasks.run("writing the configuration entries from the configuration files", task)
 
 
 def _create_server(config: Config, data: DataDir, security: Security, tokens: AgentTokens) -> Server:

@@ -101,7 +101,7 @@ class ProxyState:
             (candidate for candidate in self.snapshot.trust if candidate.peer == tls.peer and candidate.roots), None
         )
         if bundle is None:
-            raise ssl.SSLError(f"the authorities of the peer {tls.peer} are not known")
+            raise ssl.SSLError(f"the CA certificates of the peer {tls.peer} are unknown")
         key = alpn, tls.versions, bundle
         if key not in self._client_contexts:
             context = identity.client_context(self.snapshot.leaf, bundle.roots, alpn, tls.versions)
@@ -190,7 +190,7 @@ class ProxyState:
                 return upstream
             self.counters["wrong_identity"] += 1
             log.warning(
-                "an instance showed the certificate of another service: cluster=%s address=%s certificate=%s",
+                "an instance presented the certificate of another service: cluster=%s address=%s certificate=%s",
                 cluster.name,
                 _format_endpoint(endpoint),
                 uris,

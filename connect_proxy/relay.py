@@ -110,7 +110,7 @@ class Side:
 
     def abort(self) -> None:
         """Close this side at once; the other one closes when its queued data is sent."""
-        self._close_now(ConnectionAbortedError("the connection was given up"))
+        self._close_now(ConnectionAbortedError("the connection was aborted"))
 
     def detach(self) -> tuple[Channel, Tls, bytes]:
         """Hand over a channel with TLS, and the data received so far. The side is unusable afterwards.

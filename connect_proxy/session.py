@@ -94,7 +94,7 @@ class MuxStream:
                 self._consumed = 0
             return data
         if self._reset:
-            raise ConnectionResetError("the other proxy has given the call up")
+            raise ConnectionResetError("the other proxy has aborted the call")
         if self._eof_received and not self._eof_delivered:
             self._eof_delivered = True
             return b""
@@ -103,7 +103,7 @@ class MuxStream:
     def send(self, data: bytes | bytearray) -> int:
         """See `Channel`."""
         if self._reset:
-            raise ConnectionResetError("the other proxy has given the call up")
+            raise ConnectionResetError("the other proxy has aborted the call")
         return self._session.send(self._number, data)
 
     def shutdown_write(self) -> None:
@@ -159,7 +159,7 @@ class MuxStream:
         """Handle a reset of the stream, regardless of unsent data."""
         self._reset = True
         if not self.accepted.done():
-            self.accepted.set_exception(ConnectionResetError("the other proxy does not take the call"))
+            self.accepted.set_exception(ConnectionResetError("the other proxy does not accept the call"))
             self.accepted.exception()  # Marks it as retrieved.
         self._notify_reader()
         self.handle_writable()  # A blocked writer sees the error when it retries, as with a socket.

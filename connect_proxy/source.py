@@ -57,7 +57,7 @@ class AgentSource:
                 log.error("cannot read the agent's response, so changed intentions have no effect: error=%s", error)
                 if invalid == MAX_INVALID_RESPONSES:
                     raise SourceError(
-                        f"the agent's answers cannot be read: {error}; is its version another than this proxy's?"
+                        f"the agent's responses cannot be read: {error}; does its version differ from this proxy's?"
                     ) from None
                 await asyncio.sleep(backoff.next_delay())
                 continue

@@ -130,7 +130,7 @@ async def answer(question: Callable[[], T]) -> T:
     loop = asyncio.get_running_loop()
     slots = _slots.setdefault(loop, _Slots())
     if slots.waiting >= MAX_WAITING:
-        raise Unanswered("too many long questions are waiting")
+        raise Unanswered("too many long-running queries are waiting")
     slots.waiting += 1
     try:
         await slots.free.acquire()
@@ -170,7 +170,7 @@ async def _run_in_child(loop: asyncio.AbstractEventLoop, question: Callable[[], 
                 transport.close()
         _reap(loop, pid, USAGE.get())
     if not collector.data:
-        raise Unanswered(f"the question takes more than {CPU_SECONDS} s of CPU time, or too much memory")
+        raise Unanswered(f"the query takes more than {CPU_SECONDS} s of CPU time, or too much memory")
     has_succeeded, result = pickle.loads(collector.data)
     if not has_succeeded:
         raise result

@@ -135,7 +135,7 @@ class Watchdog:
         if now < self._next_log:
             self._suppressed += 1
             return
-        repeats = f" ({self._suppressed} further times since the last report)" if self._suppressed else ""
+        repeats = f" ({self._suppressed} more times since the last report)" if self._suppressed else ""
         self._next_log, self._suppressed = now + LOG_INTERVAL, 0
         log.warning("%s held the event loop for %.0f ms%s, in %s", held.culprit, held.milliseconds, repeats, held.stack)
 

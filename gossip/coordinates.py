@@ -88,7 +88,7 @@ def decode_coordinate(payload: bytes) -> Coordinate | None:
     fields = wire.unpack(payload[1:])
     vector = fields.get("Vec")
     if not isinstance(vector, list) or len(vector) != DIMENSIONS:
-        raise GossipError("Vec has not as many dimensions as it should")
+        raise GossipError("Vec has the wrong number of dimensions")
     coordinate = Coordinate(
         tuple(_float_field({"Vec": component}, "Vec") for component in vector),
         _float_field(fields, "Error"),
@@ -96,7 +96,7 @@ def decode_coordinate(payload: bytes) -> Coordinate | None:
         _float_field(fields, "Height"),
     )
     if not coordinate.is_valid:
-        raise GossipError("a coordinate has numbers that are none")
+        raise GossipError("a coordinate has values that are not finite")
     return coordinate
 
 
@@ -132,9 +132,9 @@ class Vivaldi:
     def update(self, name: str, other: Coordinate, rtt: float) -> None:
         """Update the coordinate from a member's coordinate and round-trip time in seconds. Raises GossipError."""
         if len(other.vector) != len(self.coordinate.vector) or not other.is_valid:
-            raise GossipError("the other coordinate is of no use")
+            raise GossipError("the other coordinate is invalid")
         if not math.isfinite(rtt) or not 0 <= rtt <= MAX_RTT:
-            raise GossipError(f"round trip of {rtt} s is not in range")
+            raise GossipError(f"round trip of {rtt} s is out of range")
         median = self.add_sample(name, rtt)
         rtt = max(median, _ZERO)
         own = self.coordinate

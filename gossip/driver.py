@@ -412,7 +412,7 @@ class Gossip:
         if isinstance(output, SendPacket):
             self._send(output)
         elif isinstance(output, PushPull):
-            self._tasks.run("an exchange of states", self._exchange_in_background(output))
+            self._tasks.run("a state exchange", self._exchange_in_background(output))
         elif isinstance(output, StreamPing):
             self._tasks.run("a ping over TCP", self._stream_ping(output))
         elif isinstance(output, QueryResponseReceived):
@@ -540,7 +540,7 @@ class Gossip:
                 if not chunk:
                     raise asyncio.IncompleteReadError(b"", None)
                 if self._buffered + len(chunk) > MAX_BUFFERED:
-                    raise GossipError("all streams together bring too much at once")
+                    raise GossipError("too much data is arriving on all streams at once")
                 buffered += len(chunk)
                 self._buffered += len(chunk)
                 if buffered > LARGE_STREAM and not is_large and not parser.is_dialled:
@@ -613,4 +613,4 @@ async def _parse(parser: StreamReader, chunk: bytes) -> StreamMessage | None:
         message: StreamMessage | None = done.value
         return message
     except Unanswered as error:
-        raise GossipError(f"a compressed stream is too much: {error}") from None
+        raise GossipError(f"a compressed stream is too large: {error}") from None

@@ -45,7 +45,7 @@ class Envelope:
         nonce: Callable[[int], bytes] = os.urandom,
     ) -> None:
         if len(label) > 255:
-            raise GossipError(f"a label has 255 bytes at most, not {len(label)}")
+            raise GossipError(f"a label may have at most 255 bytes, not {len(label)}")
         self.keyring = keyring
         self.label = label
         self._verify_incoming = verify_incoming
@@ -80,7 +80,7 @@ class Envelope:
         """
         label, packet = split_label(data)
         if label is None:
-            raise GossipError("a label is cut short")
+            raise GossipError("a label is truncated")
         if label != self.label:
             raise GossipError("a packet has the label of another pool")
         if self.keyring is None:

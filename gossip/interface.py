@@ -173,7 +173,7 @@ def encode_tags(tags: dict[str, str]) -> bytes:
     """Encode tags as a member's metadata. Raises GossipError beyond 512 bytes."""
     meta = b"\xff" + wire.pack(dict(tags))
     if len(meta) > 512:
-        raise GossipError(f"tags take {len(meta)} bytes, 512 at most")
+        raise GossipError(f"tags take {len(meta)} bytes; the limit is 512")
     return meta
 
 

@@ -84,7 +84,7 @@ class PoolOptions:
                 return Keyring(keyring_file.load(file))
             except keyring_file.TruncatedFile as error:
                 if not self.key:
-                    raise KeyringError(f"{error}; set `encrypt` to the cluster's key to have it written anew") from None
+                    raise KeyringError(f"{error}; set `encrypt` to the cluster's key to rewrite it") from None
                 log.warning("%s; replacing it with the key from `encrypt`", error)
         if not self.key:
             return None

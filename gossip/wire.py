@@ -149,7 +149,7 @@ def split_packet(packet: bytes, may_decompress: Callable[[int], bool] = lambda s
     messages: list[tuple[int, bytes]] = []
     if packet[:1] == _COMPRESSED:
         if len(packet) > MAX_COMPRESSED_PACKET or not may_decompress(len(packet)):
-            raise GossipError("more is compressed than members send")
+            raise GossipError("the decompressed data is too large")
         packet = decompress(packet[1:], MAX_PACKET)
     _split(packet, messages, 0)
     return messages
@@ -181,7 +181,7 @@ def _compound_parts(body: bytes) -> list[bytes]:
     count = body[0]
     start = 1 + 2 * count
     if len(body) < start:
-        raise GossipError("a compound is cut short")
+        raise GossipError("a compound is truncated")
     parts = []
     for length in struct.unpack_from(f">{count}H", body, 1):
         if start + length > len(body):

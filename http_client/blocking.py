@@ -192,7 +192,7 @@ def _dial(route: Route, timeout: float, tls: Tls | None) -> socket.socket:
     """Open a connection that is ready for the request. Raises ExchangeError."""
     target, proxy = route.target, route.proxy
     if proxy is not None and proxy.secure and route.is_tunnel:
-        raise ExchangeError("a proxy that is reached by https does not lead to https here: name it with http")
+        raise ExchangeError("https URLs cannot be reached through an https proxy: use an http proxy URL")
     try:
         connection = socket.create_connection((route.host, route.port), timeout)
     except OSError as error:

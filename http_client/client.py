@@ -50,7 +50,7 @@ class Response:
         async for chunk in self.iter_chunks():
             body += chunk
             if len(body) > limit:
-                raise ExchangeError(f"the answer is longer than {limit} bytes")
+                raise ExchangeError(f"the response is longer than {limit} bytes")
         return bytes(body)
 
     async def read_prefix(self, limit: int) -> bytes:
@@ -75,7 +75,7 @@ class Response:
                 yield bytes(buffer)
                 buffer = bytearray(next_part)
             if len(buffer) > max_length:
-                raise ExchangeError(f"a line of the answer is longer than {max_length} bytes")
+                raise ExchangeError(f"a line of the response is longer than {max_length} bytes")
         if buffer:
             yield bytes(buffer)
 

@@ -143,7 +143,7 @@ class Controller:
             self._ready = True
             is_transparent = self._injection.prefers_transparent or self._injection.defaults.transparent
             log.info("serving the webhook: port=%d transparent=%s", port, str(is_transparent).lower())
-            self._tasks.keep("telling the API server of the webhooks", lambda: self._publish_webhooks(authority))
+            self._tasks.keep("registering the webhooks with the API server", lambda: self._publish_webhooks(authority))
             identity = os.environ.get("POD_NAME") or f"{os.uname().nodename}-{os.getpid()}"
             owners = owned_by(self._accounts.get((namespace, NAME)))
             await LeaderElector(self._api, namespace, NAME, identity, owners).run(self._run_as_leader)
@@ -235,12 +235,12 @@ class Controller:
         peerings = PeeringSync(self._api, self._cluster, documents, kubernetes, self._settings.peering)
         tasks.keep("keeping peerings up to date", peerings.run)
         ownership = Ownership(self._api, services, self._accounts, NAME, self._settings.show_in)
-        tasks.keep("giving owners to what is created", ownership.run)
+        tasks.keep("setting the owners of created objects", ownership.run)
         if self._settings.show_in:
             importer = ServiceImporter(
                 self._api, self._cluster, self._sources.services, self._settings.show_in, options.tag
             )
-            tasks.keep("showing the cluster's services to Kubernetes", importer.run)
+            tasks.keep("importing the catalog's services into Kubernetes", importer.run)
         try:
             # Listeners may accept routes by namespace labels, and must react immediately when those change.
             with self._namespaces.subscribe(lambda before, after: entries.trigger()):

@@ -182,7 +182,7 @@ def _wan_address(service: Service, pod: Pod) -> tuple[str, int]:
     hosts = {"NodeIP": pod.status.host_ip, "NodeName": pod.spec.node_name, "Static": annotations.get(WAN_STATIC, "")}
     if source != "Service":
         if not (hosts.get(source) and port):
-            raise LookupError(f"its annotations {PREFIX}gateway-wan-… name no address with a port")
+            raise LookupError(f"its annotations {PREFIX}gateway-wan-… do not specify an address and a port")
         return hosts[source], port
     if not spec.ports:
         raise LookupError(f"the Service {service.metadata.name} has no port")

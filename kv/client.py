@@ -85,7 +85,7 @@ class _SessionLock:
 
     async def _start_session(self) -> None:
         if self._session:
-            raise LockError("the lock is held already")
+            raise LockError("the lock is already held")
         loop = asyncio.get_running_loop()
         renewed_at = loop.time()
         self._session = await self._api.create_session(self._name, self._ttl)

@@ -56,12 +56,12 @@ def parse_filter(parts: Mapping[str, str], slower: float = 0.0) -> TapFilter:
     """Parse a filter from strings: `method`, `path`, `source`, `status`. Raises TapError."""
     for name, text in parts.items():
         if len(text) > MAX_LENGTH:
-            raise TapError(f"{name}: must have {MAX_LENGTH} characters at most")
+            raise TapError(f"{name}: must have at most {MAX_LENGTH} characters")
         if not text.isprintable():  # Envoy's messages must be valid UTF-8.
             raise TapError(f"{name}: must have printable characters only")
     method, path, status = parts.get("method", "").upper(), parts.get("path", ""), parts.get("status", "").lower()
     if method and not method.isalpha():
-        raise TapError(f"method: {method!r} is not a method of HTTP")
+        raise TapError(f"method: {method!r} is not an HTTP method")
     if path and not path.startswith("/"):
         raise TapError("path: must begin with /")
     if status and not (len(status) == 3 and status[0] in "12345" and (status[1:] == "xx" or status[1:].isdigit())):

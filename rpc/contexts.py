@@ -176,7 +176,7 @@ def _list_files(directory: str) -> list[Path]:
     except OSError as error:
         raise AuthorityError("ca_path", file_text("open", directory, error)) from None
     if not paths:
-        raise AuthorityError("ca_path", f"{directory} holds no files")
+        raise AuthorityError("ca_path", f"{directory} contains no files")
     return paths
 
 
@@ -192,5 +192,5 @@ def _add_authority_file(context: ssl.SSLContext, key: str, path: Path) -> None:
         context.load_verify_locations(cadata=text.decode("ascii", "ignore"))
     except (ssl.SSLError, ValueError) as error:
         raise AuthorityError(
-            key, f"{path} holds no PEM certificate: {getattr(error, 'reason', None) or error}"
+            key, f"{path} contains no PEM certificate: {getattr(error, 'reason', None) or error}"
         ) from None

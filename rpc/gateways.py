@@ -66,7 +66,7 @@ class GatewayDialer:
             else:
                 failed.discard(gateway)
                 return streams
-        raise ConnectionRefusedError(f"no mesh gateway leads to {server}: {'; '.join(reasons)}")
+        raise ConnectionRefusedError(f"no mesh gateway reaches {server}: {'; '.join(reasons)}")
 
     def _ordered_gateways(self, datacenter: str) -> list[str]:
         """Return each gateway once, with the failed ones at the end."""

@@ -30,14 +30,14 @@ async def call_insecure(
             send(writer, encode_request(next(_sequence), method, args))
             header, body = await _read_value(reader, values), await _read_value(reader, values)
         if not isinstance(header, dict):
-            raise ConnectionResetError(f"{address} answered with something that is not a header")
+            raise ConnectionResetError(f"{address} responded with something that is not a header")
         if header.get("Error"):
             raise RpcError(str(header["Error"]))
         return decode_reply(METHODS[method].reply, body)
     except TimeoutError:
-        raise ConnectionResetError(f"{address} did not answer {method} in time") from None
+        raise ConnectionResetError(f"{address} did not respond to {method} in time") from None
     except WireError as error:
-        raise ConnectionResetError(f"{address} answered {method} with an invalid response: {error}") from None
+        raise ConnectionResetError(f"{address} sent an invalid response to {method}: {error}") from None
     finally:
         writer.close()
 

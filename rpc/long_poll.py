@@ -147,7 +147,7 @@ class Follower(Generic[T]):
             try:
                 index, pause = await self._poll_once(index)
                 if failures:
-                    log.info("%s can be followed again", self.what)
+                    log.info("resumed watching %s", self.what)
                 failures = 0
             except Done:
                 return
@@ -227,9 +227,9 @@ class Follower(Generic[T]):
         if not isinstance(error, RpcError | OSError):
             log.error("following %s failed", self.what, exc_info=error)
         elif failures == 0:
-            log.warning("cannot follow %s: %s", self.what, error)
+            log.warning("cannot watch %s: %s", self.what, error)
         else:
-            log.debug("still cannot follow %s: %s", self.what, error)
+            log.debug("still cannot watch %s: %s", self.what, error)
         self.error = error
         if self._failing_since is None:
             self._failing_since = asyncio.get_running_loop().time()

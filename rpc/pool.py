@@ -95,7 +95,7 @@ class Pool:
                 header = await _read_value(stream, values)
                 body = await _read_value(stream, values)
             if not isinstance(header, dict):
-                raise ConnectionResetError(f"{address} answered with something that is not a header")
+                raise ConnectionResetError(f"{address} responded with something that is not a header")
             if header.get("Error"):
                 raise RpcError(str(header["Error"]))
 
@@ -106,12 +106,12 @@ class Pool:
             reusable = True
             return await run_or_offload(decode, len(body) / CHARACTERS_PER_CHARGE if isinstance(body, str) else 0)
         except Unanswered as error:
-            raise RpcError(f"the answer cannot be read: {error}") from None
+            raise RpcError(f"the reply cannot be read: {error}") from None
         except TimeoutError:
-            raise ConnectionResetError(f"{address} did not answer {method} in time") from None
+            raise ConnectionResetError(f"{address} did not respond to {method} in time") from None
         except WireError as error:
             reusable = False
-            raise ConnectionResetError(f"{address} answered {method} with an invalid response: {error}") from None
+            raise ConnectionResetError(f"{address} sent an invalid response to {method}: {error}") from None
         finally:
             liveness_timer.cancel()
             if reusable and len(connection.idle) < IDLE_STREAMS and not connection.session.closed:

@@ -124,9 +124,9 @@ async def send_request(
     except BaseException as error:
         reply_archive.close()
         if isinstance(error, TimeoutError):
-            raise ConnectionResetError(f"{address} did not answer in time") from None
+            raise ConnectionResetError(f"{address} did not respond in time") from None
         if isinstance(error, WireError):
-            raise ConnectionResetError(f"{address} answered with an invalid response: {error}") from None
+            raise ConnectionResetError(f"{address} sent an invalid response: {error}") from None
         if isinstance(error, OSError) and not isinstance(error, ConnectionError):
             raise ConnectionRefusedError(dial_text("tcp", address, error)) from None
         raise

@@ -51,16 +51,16 @@ def find_obstacle(servers: Iterable[ServerInfo], reports: dict[str, PeerReport |
     for info in servers:
         peer_report = reports[info.id]
         if isinstance(peer_report, Exception):
-            return f"cannot ask {info.name} at {info.address} whether there is a cluster already: {peer_report}"
+            return f"cannot ask {info.name} at {info.address} whether a cluster already exists: {peer_report}"
         if peer_report.peers and not peer_report.disk:
             return (
                 f"{info.name} at {info.address} is a Consul server and belongs to a cluster: this server follows "
-                "its leader as soon as that lets it in, and founds no cluster of its own"
+                "its leader as soon as that adds it, and does not bootstrap its own cluster"
             )
         if peer_report.peers:
             return (
                 f"existing Raft peers reported by {info.name} at {info.address} ({', '.join(peer_report.peers)}): "
-                "this server waits for their leader to let it in"
+                "this server waits for their leader to add it"
             )
         if not peer_report.disk:
             return f"{info.name} at {info.address} is a Consul server, and cannot start a cluster with this one"

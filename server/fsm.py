@@ -391,4 +391,4 @@ def _read_next(unpacker: Any, description: str) -> Any:
     try:
         return unpacker.unpack()
     except msgpack.OutOfData:
-        raise ValueError(f"the snapshot is cut short in {description}") from None
+        raise ValueError(f"the snapshot is truncated in {description}") from None

@@ -81,5 +81,5 @@ def summarize(voters: Sequence[VoterStatus]) -> str:
         for voter in voters
         if voter.state is not VoterState.ALIVE
     )
-    text = f"{alive} of {len(voters)} voting servers are there with their data, and {len(voters) // 2 + 1} are needed"
+    text = f"{alive} of {len(voters)} voting servers are present with their data, and {len(voters) // 2 + 1} are needed"
     return f"{text} ({missing})" if missing else text

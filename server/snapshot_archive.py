@@ -346,6 +346,8 @@ class _BoundedGunzip:
         self._packed += len(packed) - len(self._unpacker.unconsumed_tail) - len(self._unpacker.unused_data)
         self._unpacked += len(piece)
         if self._unpacked > FREE_EXPANSION + self._packed * MAX_EXPANSION:
-            raise ArchiveError("failed to decompress snapshot: it unpacks into far more than a snapshot holds")
+            raise ArchiveError(
+                "failed to decompress snapshot: it decompresses to far more data than a snapshot can hold"
+            )
         self._buffer += piece
         return True

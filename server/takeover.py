@@ -72,9 +72,8 @@ def find_obstacles(all_members: Sequence[Member]) -> list[str]:
     lictor_votes, needed = sum(member.kind is MemberKind.LICTOR for member in voters), len(voters) // 2 + 1
     if lictor_votes < needed:
         reasons.append(
-            f"{lictor_votes} of {len(voters)} votes are lictor's, and {needed} are needed: add "
-            "another of lictor's servers, or "
-            "have Consul's leave and take over then"
+            f"{lictor_votes} of {len(voters)} votes are lictor's, and {needed} are needed: add another lictor server, "
+            "or have Consul's servers leave and then take over"
         )
     return reasons
 

@@ -72,7 +72,7 @@ class WanPool:
     async def start(self) -> int:
         """Join the pool; return the port. Raises OSError when it is in use."""
         await self.gossip.start()
-        self._flood_task = supervise("keeping the WAN pool together", self._flood)
+        self._flood_task = supervise("joining servers to the WAN pool", self._flood)
         return self.gossip.local.port
 
     async def stop(self) -> None:

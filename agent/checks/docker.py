@@ -116,7 +116,7 @@ class _Engine:
         )
         exec_id = str(created.get("Id", ""))
         if not exec_id:
-            raise DockerError(f"create exec failed for container {quoted_name}: the engine gave no exec id")
+            raise DockerError(f"create exec failed for container {quoted_name}: the engine returned no exec id")
         await self._start(exec_id, quoted_name, output)
         failure = f"inspect exec failed for container {quoted_name}"
         failures = {404: f'{failure}: invalid exec id "{exec_id}"'}
@@ -143,7 +143,7 @@ class _Engine:
                     output.write(frames.feed(chunk))
                     received += len(chunk)
                     if received > MAX_OUTPUT:
-                        raise DockerError(f"{failure}: the program prints more than {MAX_OUTPUT} bytes")
+                        raise DockerError(f"{failure}: the program printed more than {MAX_OUTPUT} bytes")
         except ExchangeError as error:
             raise DockerError(f"{failure}: {error}") from None
 

@@ -30,7 +30,7 @@ def parse_state(name: str, output: str) -> Result:
     state = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
     active = state.get("ActiveState", "")
     if not active:
-        return WARNING, f'Unable to find the state of OS service "{name}": systemd does not tell it'
+        return WARNING, f'Unable to find the state of OS service "{name}": systemd does not report it'
     if active in ("active", "reloading"):
         return PASSING, f'OS service "{name}" is healthy'
     if state.get("LoadState") == "not-found":

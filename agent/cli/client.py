@@ -94,8 +94,8 @@ def _advise(address: Address, problem: str) -> str:
     if problem.startswith("tls: first record"):
         return f"If this port speaks plain HTTP, use http://{address.place}"
     if problem.endswith("certificate required"):
-        return "This agent asks for a certificate: use -client-cert and -client-key"
+        return "This agent requires a client certificate: use -client-cert and -client-key"
     if not problem.startswith("dial "):
         return ""
-    start = "Start one with `lictor agent -dev`, or name" if address.is_local else "Name"
-    return f"No agent answers at {address.place}. {start} another one with -http-addr or CONSUL_HTTP_ADDR."
+    start = "Start one with `lictor agent -dev`, or specify" if address.is_local else "Name"
+    return f"No agent is responding at {address.place}. {start} another one with -http-addr or CONSUL_HTTP_ADDR."

@@ -260,6 +260,6 @@ def completion(flags: Flags) -> int:
     from agent.cli.shell_completion import SCRIPTS
 
     if len(flags.arguments) != 1 or flags.arguments[0] not in SCRIPTS:
-        return fail(f"One shell must be named: {', '.join(SCRIPTS)}")
+        return fail(f"Specify a shell: {', '.join(SCRIPTS)}")
     print(SCRIPTS[flags.arguments[0]], end="")
     return 0

@@ -8,7 +8,7 @@ TOPICS = {
     "Services and discovery": ("services", "catalog", "maint", "watch", "event", "exec", "rtt"),
     "Keys and locks": ("kv", "lock"),
     "Service mesh": ("connect", "intention", "explain", "config", "peering", "troubleshoot", "kubernetes"),
-    "Trouble and load": ("top", "limit", "monitor", "debug"),
+    "Troubleshooting": ("top", "limit", "monitor", "debug"),
     "Access and encryption": ("acl", "login", "logout", "tls", "keygen", "keyring"),
 }
 """The topics of the overview with their commands; all other commands are listed under a final topic."""
@@ -95,5 +95,5 @@ def format_overview(summaries: dict[str, str]) -> str:
     remaining = dict(sorted(summaries.items()))
     for title, names in TOPICS.items():
         lines += ["", f"  {title}", *(f"    {name:<14} {remaining.pop(name)}" for name in names if name in remaining)]
-    lines += ["", "  Servers and operation", *(f"    {name:<14} {summary}" for name, summary in remaining.items())]
+    lines += ["", "  Servers and operations", *(f"    {name:<14} {summary}" for name, summary in remaining.items())]
     return "\n".join([*lines, "", "`lictor help COMMAND` describes a command."]) + "\n"

@@ -18,7 +18,7 @@ from agent.config.version import CONSUL_VERSION, VERSION
 _ABOUT = f"""
 lictor replaces Consul {CONSUL_VERSION}: an agent runs on every host, and three or five of them are servers. They find
 services, check their health, store keys, and let services call each other with mutual TLS. Commands use the agent on
-this host unless -http-addr names another.
+this host unless -http-addr specifies another.
 
 Flags come before arguments, as -flag=value, -flag value or --flag=value. -flag=false turns a switch off, and -- ends
 the flags. Durations look like 300ms, 1.5h or 2m30s.
@@ -68,7 +68,10 @@ def _compose_page(top: str, summary: str) -> str:
             further_flags = "".join(
                 f", \\fB{_escape('-' + flag.name)}\\fR" for flag in command.shared if flag not in CLIENT
             )
-            parts += [".PP", rf"It also takes the options to reach an agent{further_flags}; see \fBlictor\fR(1)."]
+            parts += [
+                ".PP",
+                rf"It also takes the flags for connecting to an agent{further_flags}; see \fBlictor\fR(1).",
+            ]
     parts += [_format_section("SEE ALSO"), r"\fBlictor\fR(1)"]
     return _join_parts(parts)
 

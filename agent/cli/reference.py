@@ -103,7 +103,7 @@ def _render_command(name: str, command: Command) -> str:
     ]
     if command.shared:
         further_flags = "".join(f", `-{flag.name}`" for flag in command.shared if flag not in CLIENT)
-        lines += ["", f"Shared flags: those to reach an agent{further_flags}."]
+        lines += ["", f"Shared flags: the flags for connecting to an agent{further_flags}."]
     if command.flags:
         lines += ["", _render_flags(command.flags)]
     return "\n".join(lines)

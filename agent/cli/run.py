@@ -95,7 +95,7 @@ def _run_command(name: str, command: Command, words: list[str]) -> int:
         if text is None:
             if os.environ.get(TRACEBACK_VARIABLE):
                 raise
-            cause = f"{type(error).__name__}: {error}; with {TRACEBACK_VARIABLE}=1 in the environment lictor says where"
+            cause = f"{type(error).__name__}: {error}; set {TRACEBACK_VARIABLE}=1 in the environment for a traceback"
             summary = "Internal error"
             if command.http and isinstance(error, KeyError | TypeError | AttributeError | IndexError):
                 summary = f"{command.failed}: unexpected response from the agent"

@@ -63,7 +63,7 @@ def install_completion(words: list[str]) -> int:
     if name not in FLAGS or not words[0].startswith("-"):
         return fail(f"flag provided but not defined: {words[0]}")
     if len(words) > 1:
-        return fail(f"-{name} stands alone: what is {words[1]!r} for?")
+        return fail(f"-{name} takes no other arguments, but got {words[1]!r}")
     home = Path(os.environ.get("HOME") or Path.home())
     is_lictor = Path(sys.argv[0]).name == "lictor"
     program = (
@@ -75,7 +75,11 @@ def install_completion(words: list[str]) -> int:
         return fail(f"Error: {go_text(error)}")
     if isinstance(changed, str):
         return fail(f"Error: {changed}")
-    outcome = "New shells complete lictor" if name == FLAGS[0] else "New shells no longer complete lictor"
+    outcome = (
+        "Completion for lictor is enabled in new shells"
+        if name == FLAGS[0]
+        else "Completion for lictor is disabled in new shells"
+    )
     for path in changed:
         print(f"{outcome}: {path}")
     return 0

@@ -55,13 +55,13 @@ def exchange(
         with send(request, timeout, tls, source=source, redirects=redirects) as response:
             data = response.read(MAX_RESPONSE + 1)
     except ExchangeError as error:
-        raise CloudError(f"Error asking {_strip_query(url)}: {error}") from None
+        raise CloudError(f"Error querying {_strip_query(url)}: {error}") from None
     if response.status >= 300:
         reason = extract_error_message(data)
-        text = f"Error asking {_strip_query(url)}: status {response.status}{reason and f': {reason}'}"
+        text = f"Error querying {_strip_query(url)}: status {response.status}{reason and f': {reason}'}"
         raise ErrorResponse(text, response.status)
     if len(data) > MAX_RESPONSE:
-        raise CloudError(f"Error asking {_strip_query(url)}: the answer has more than {MAX_RESPONSE} bytes")
+        raise CloudError(f"Error querying {_strip_query(url)}: the response is larger than {MAX_RESPONSE} bytes")
     return response.head, data
 
 
@@ -74,7 +74,7 @@ def request_json(
     except (ValueError, RecursionError):
         document = None
     if not isinstance(document, dict):
-        raise CloudError(f"Error asking {_strip_query(url)}: the answer is not a JSON object")
+        raise CloudError(f"Error querying {_strip_query(url)}: the response is not a JSON object")
     return document
 
 
@@ -115,5 +115,5 @@ def check_endpoint(store: str, endpoint: str) -> str:
     except ValueError:
         is_valid = False
     if not is_valid:
-        raise CloudError(f"the {store} endpoint {url!r} is not a URL of http or https")
+        raise CloudError(f"the {store} endpoint {url!r} is not an http or https URL")
     return url.rstrip("/")

@@ -72,7 +72,9 @@ def parse_query(text: str) -> dict[str, str]:
         position = pair.end()
     provider = PROVIDERS.get(settings.get("provider", ""))
     if provider is None:
-        raise CloudError(f"unknown provider {settings.get('provider', '')!r}: there are {', '.join(PROVIDERS)}")
+        raise CloudError(
+            f"unknown provider {settings.get('provider', '')!r}: valid providers are {', '.join(PROVIDERS)}"
+        )
     return settings
 
 

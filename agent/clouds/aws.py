@@ -87,7 +87,7 @@ def _find_instances(ec2: _AwsClient, settings: Mapping[str, str], address_path: 
         try:
             response = ElementTree.fromstring(ec2.send({"Content-Type": f"{FORM}; charset=utf-8"}, urlencode(fields)))
         except ElementTree.ParseError:
-            raise CloudError("EC2's answer is not XML") from None
+            raise CloudError("EC2's response is not XML") from None
         for element in response.iter():
             element.tag = element.tag.rpartition("}")[2]
         for instance in response.iterfind("reservationSet/item/instancesSet/item"):
@@ -138,7 +138,7 @@ def _call_ecs(ecs: _AwsClient, action: str, query: dict[str, Any]) -> dict[str, 
     except (ValueError, RecursionError):
         response = None
     if not isinstance(response, dict):
-        raise CloudError("ECS's answer is not a JSON object")
+        raise CloudError("ECS's response is not a JSON object")
     return response
 
 

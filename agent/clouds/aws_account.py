@@ -42,7 +42,7 @@ def find_credentials(env: Mapping[str, str], sts: str) -> Credentials:
         return _assume_role_with_web_identity(env["AWS_WEB_IDENTITY_TOKEN_FILE"], env["AWS_ROLE_ARN"], name, sts)
     name = env.get("AWS_PROFILE", "")
     if name and not load_profile(env, name):
-        raise CloudError(f"AWS_PROFILE: neither of AWS's files has a profile {name!r}")
+        raise CloudError(f"AWS_PROFILE: the AWS config and credentials files have no profile {name!r}")
     return _profile_credentials(env, sts, name or "default", ()) or _metadata_credentials(env)
 
 
@@ -71,7 +71,7 @@ def load_profile(env: Mapping[str, str], name: str) -> dict[str, str]:
         except OSError:
             continue
         except (configparser.Error, ValueError):
-            raise CloudError(f"Error reading {path}: it is not in the form of AWS's files") from None
+            raise CloudError(f"Error reading {path}: it is not a valid AWS config or credentials file") from None
         for section in (f"profile {name}", name):
             if parser.has_section(section):
                 settings |= dict(parser.items(section))
@@ -97,7 +97,7 @@ def _profile_credentials(env: Mapping[str, str], sts: str, name: str, visited: t
         if settings.get("web_identity_token_file"):
             return _assume_role_with_web_identity(settings["web_identity_token_file"], role, session, sts)
         if settings.get("mfa_serial"):
-            raise CloudError(f"AWS profile {name}: a role that needs a code of a device cannot be had here")
+            raise CloudError(f"AWS profile {name}: roles that require an MFA code are not supported")
         caller = _source_credentials(env, sts, name, settings, (*visited, name))
         return assume_role(caller, settings, sts, find_region(env))
     if settings.get("aws_access_key_id") and settings.get("aws_secret_access_key"):
@@ -207,7 +207,7 @@ def _metadata_credentials(env: Mapping[str, str]) -> Credentials:
         url = f"{_CONTAINER_METADATA_URL}/{env['AWS_CONTAINER_CREDENTIALS_RELATIVE_URI'].lstrip('/')}"
     if url:
         if not url.startswith("https://") and not is_local_url(url):
-            raise CloudError("Invalid AWS_CONTAINER_CREDENTIALS_FULL_URI: it must be https or lead to this machine")
+            raise CloudError("Invalid AWS_CONTAINER_CREDENTIALS_FULL_URI: it must be https or point to this machine")
         token = env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN", "")
         if file := env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"):
             token = _read_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file)
@@ -248,4 +248,4 @@ def _parse_credentials(body: bytes, session_field: str = "Token") -> Credentials
         session = document.get(session_field) or document.get("Token")
         return validate_credentials(document["AccessKeyId"], document["SecretAccessKey"], session)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise CloudError("The answer with AWS credentials is malformed") from None
+        raise CloudError("The response with AWS credentials is malformed") from None

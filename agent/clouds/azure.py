@@ -55,7 +55,9 @@ def _list_interfaces(url: str, headers: Mapping[str, str]) -> Iterator[dict[str,
         if not url:
             return
         if _parse_origin(url) != origin:
-            log.warning("Azure's list continues at another host, which gets no token: url=%s", url.partition("?")[0])
+            log.warning(
+                "Azure's list continues at another host, which is not sent the token: url=%s", url.partition("?")[0]
+            )
             return
 
 
@@ -65,4 +67,4 @@ def _parse_origin(url: str) -> tuple[str, str | None, int]:
         parts = urlsplit(url)
         return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
     except ValueError:
-        raise CloudError("Azure's answer names a next page that is not a URL") from None
+        raise CloudError("Azure's response names a next page that is not a URL") from None

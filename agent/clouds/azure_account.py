@@ -44,7 +44,7 @@ def select_cloud(name: str, env: Mapping[str, str]) -> AzureCloud:
     name = (name or env.get("AZURE_ENVIRONMENT") or "AzurePublicCloud").lower()
     if name != CUSTOM_CLOUD:
         if name not in CLOUDS:
-            raise CloudError(f"environment: there is no {name!r}")
+            raise CloudError(f"environment: unknown value {name!r}")
         return CLOUDS[name]
     path = env.get("AZURE_ENVIRONMENT_FILEPATH", "")
     try:
@@ -90,7 +90,7 @@ def request_token(cloud: AzureCloud, resource: str, settings: Mapping[str, str],
         response = request_json(f"{_INSTANCE_METADATA_URL}?{urlencode(query)}", {"Metadata": "true"})
     token = response.get("access_token")
     if not isinstance(token, str):
-        raise CloudError("Azure's answer has no access token")
+        raise CloudError("Azure's response has no access token")
     return token
 
 

@@ -51,7 +51,7 @@ def request_token(scope: str, env: Mapping[str, str], credentials_file: str = ""
     except OSError as error:
         raise CloudError(f"cannot read the Google credentials: {go_text(error)}") from None
     except (KeyError, TypeError, AttributeError, ValueError):
-        raise CloudError("the Google credentials do not have the form that they should have") from None
+        raise CloudError("the Google credentials are malformed") from None
 
 
 def _exchange_token(account: Mapping[str, Any], scope: str) -> str:

@@ -105,7 +105,7 @@ async def stay_joined(
     while plan.addresses:
         await asyncio.sleep(plan.interval)
         if not has_servers():
-            log.info("no server responds, joining again: cluster=%s", plan.pool)
+            log.info("no server is responding, joining again: cluster=%s", plan.pool)
             await join_pool(plan._replace(attempts=0), join, on_failure)
 
 

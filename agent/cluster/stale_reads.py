@@ -124,7 +124,7 @@ class StaleReads:
                     timeout = HEDGE_DELAY
                 done, _ = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 if not done and address is not None:
-                    last_error = ConnectionResetError(f"{address} did not answer {method} in time")
+                    last_error = ConnectionResetError(f"{address} did not respond to {method} in time")
                     self._router.mark_failed(address)
                 for task in done:
                     server = attempts.pop(task)

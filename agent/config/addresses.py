@@ -88,7 +88,7 @@ def parse_join_addresses(key: str, texts: list[str]) -> list[str]:
 def _check_join_address(text: str) -> str:
     """Return why a string is not an address to join; "" if it may be one."""
     if "=" in text:
-        return "is not an address: lictor runs no command to find agents to join"
+        return "is not an address: lictor does not run commands to discover agents"
     if not text.strip() or len(text) > 255 or any(character.isspace() for character in text.strip()):
         return "is neither an address nor a name"
     return ""

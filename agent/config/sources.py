@@ -91,7 +91,7 @@ def _list_files(directory: Path) -> list[Path]:
         raise ConfigError(f"config: ReadDir failed on {directory}: {go_text(error)}") from None
     files = [child for child in children if child.is_file()]
     if len(files) > MAX_FILES:
-        raise ConfigError(f"config: directory {directory} has {len(files)} files, {MAX_FILES} at most")
+        raise ConfigError(f"config: directory {directory} has {len(files)} files; the limit is {MAX_FILES}")
     return files
 
 

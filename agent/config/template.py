@@ -31,7 +31,7 @@ def is_template(text: str) -> bool:
 def render(text: str, interfaces: Sequence[InterfaceAddress]) -> str:
     """Return the string with each template replaced by its result. Raises TemplateError."""
     if len(text) > MAX_TEMPLATE:
-        raise TemplateError(f"the template has {len(text)} characters, {MAX_TEMPLATE} at most")
+        raise TemplateError(f"the template has {len(text)} characters; the limit is {MAX_TEMPLATE}")
     functions = {name: partial(_call_function, name, interfaces) for name in FUNCTIONS}
     return render_template(text, list(interfaces), Dialect(functions, _format_result, has_blocks=False))
 
@@ -143,7 +143,7 @@ def _create_selector(kind: str, text: str) -> Callable[[InterfaceAddress], bool]
         return lambda address: any(is_in_networks(address.ip, RFCS[int(word)]) for word in words)
     if kind == "size":
         if not re.fullmatch(r"/?\d{1,3}", text):
-            raise TemplateError(f'include "size": "{text}" is not a length of a network mask')
+            raise TemplateError(f'include "size": "{text}" is not a prefix length')
         return lambda address: address.at.network.prefixlen == int(text.lstrip("/"))
     if kind == "type":
         if unknown := [word for word in words if word.lower() not in _TYPES]:
@@ -198,11 +198,11 @@ def _offset(count: int, candidates: Addresses) -> Addresses:
 def _math(operation: str, text: str, candidates: Addresses) -> Addresses:
     if operation in ("address", "network"):
         if not re.fullmatch(r"[+-]\d{1,40}", text):
-            raise TemplateError(f'math "{operation}": "{text}" is not a number with its sign')
+            raise TemplateError(f'math "{operation}": "{text}" is not a signed number')
         return [_shift_address(address, operation, int(text)) for address in candidates]
     if operation == "mask":
         if not re.fullmatch(r"\d{1,3}", text):
-            raise TemplateError(f'math "mask": "{text}" is not a length of a network mask')
+            raise TemplateError(f'math "mask": "{text}" is not a prefix length')
         return [_mask_address(address, int(text)) for address in candidates]
     raise TemplateError(f'math: unsupported operation "{operation}"')
 

@@ -13,21 +13,21 @@ from mesh.entries.tls import HYBRID
 from rpc.contexts import can_choose_groups
 
 _ENTERPRISE = "it belongs to Consul Enterprise"
-_NO_GRPC = "gRPC connections are kept alive as TCP's"
+_NO_GRPC = "gRPC connections use TCP keep-alive"
 _SINGLE_TOKEN_TTL = "a token's permissions are cached as a whole, for acl.token_ttl"
 _HTTP_TIMEOUT = "lictor's limits on slow clients are fixed"
-_XDS_BALANCING = "servers share the streams of dataplanes in any case"
+_XDS_BALANCING = "servers always balance the streams of dataplanes"
 IGNORED_KEYS: dict[str, str] = {
-    "acl.disabled_ttl": "each agent's own configuration says whether access control is on",
+    "acl.disabled_ttl": "each agent's own configuration determines whether ACLs are enabled",
     "acl.msp_disable_bootstrap": _ENTERPRISE,
     "acl.policy_ttl": _SINGLE_TOKEN_TTL,
     "acl.role_ttl": _SINGLE_TOKEN_TTL,
     "acl.tokens.managed_service_provider": _ENTERPRISE,
     "audit.rpc_enabled": "the audit log records requests of the HTTP API only",
-    "telemetry.certificate": "metrics tell when certificates expire, and alerts on them have thresholds",
-    "telemetry.enable_host_metrics": "the host has its own exporters",
+    "telemetry.certificate": "metrics report when certificates expire; set thresholds in your alerts",
+    "telemetry.enable_host_metrics": "use a host exporter instead",
     **{f"telemetry.{name}": "lictor sends no metrics to Circonus" for name in CIRCONUS},
-    "connect.enable_serverless_plugin": "the extension builtin/aws/lambda makes functions of AWS callable",
+    "connect.enable_serverless_plugin": "the extension builtin/aws/lambda calls AWS Lambda functions instead",
     "connect.test_ca_leaf_root_change_spread": "it is for Consul's own tests",
     "dns_config.prefer_namespace": _ENTERPRISE,
     "enable_xds_load_balancing": _XDS_BALANCING,
@@ -40,8 +40,8 @@ IGNORED_KEYS: dict[str, str] = {
     "performance.grpc_keepalive_timeout": _NO_GRPC,
     "ports.proxy_max_port": "Consul no longer manages proxies",
     "ports.proxy_min_port": "Consul no longer manages proxies",
-    "rpc.enable_streaming": "watches of lictor's servers are per row without it",
-    "ui_config.metrics_provider_files": "lictor's UI loads no scripts of others",
+    "rpc.enable_streaming": "lictor's servers always watch individual rows",
+    "ui_config.metrics_provider_files": "lictor's UI loads no third-party scripts",
 }
 """Known keys inside stanzas that have no effect, and why; the keys in `KNOWN - SUPPORTED` have none either."""
 
@@ -116,7 +116,7 @@ def _find_empty_addresses(merged: dict[str, Any], config: Config) -> list[str]:
     ):
         text = str(merged.get(key) or "")
         if text and not parse_optional_address(key, text):
-            messages.append(f"{key}: {text!r} gives no address; advertising {replacement}")
+            messages.append(f"{key}: {text!r} yields no address; advertising {replacement}")
     return messages
 
 

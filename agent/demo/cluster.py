@@ -121,7 +121,7 @@ class Demo:
         for name, process in self.processes.items():
             if process.poll() is not None:
                 tail = (self.directory / f"{name}.log").read_text(errors="replace").strip().split("\n")[-5:]
-                raise DemoError(f"{name} ended with code {process.returncode}:\n" + "\n".join(tail))
+                raise DemoError(f"{name} exited with code {process.returncode}:\n" + "\n".join(tail))
 
     def stop(self) -> None:
         """Terminate all processes, and kill those that do not exit."""
@@ -250,7 +250,7 @@ class Demo:
             path = f"/v1/health/service/{name}?passing"
             await self.until(f"{name} to pass its check", lambda path=path: self.api("GET", path))
             self.screen.good(f"{name} passes its HTTP check")
-        self.screen.fact("its proxies run: lictor connect proxy -sidecar-for web, … -sidecar-for api")
+        self.screen.fact("their proxies are running: lictor connect proxy -sidecar-for web, … -sidecar-for api")
 
     @property
     def address(self) -> str:
@@ -279,7 +279,7 @@ class Demo:
         self.screen.fact(f"GET /v1/catalog/service/web\n  {json.dumps(fields)}")
 
     async def _show_mesh(self) -> None:
-        self.screen.step("api calls web through the mesh: mutual TLS, certificates of the cluster's own CA")
+        self.screen.step("api calls web through the mesh: mutual TLS, certificates from the cluster's own CA")
         text = await self.until("the call through the mesh", self._fetch_from_api_service)
         self.screen.good(f"api answers: {text!r}")
         leaf = self.api("GET", "/v1/agent/connect/ca/leaf/web")
@@ -342,7 +342,10 @@ async def run_demo(once: bool, http_port: int) -> int:
     """Run the tour; returns the exit code."""
     for host, port in ((CLIENT, http_port), (CLIENT, UPSTREAM_PORT), *((address, SERVER_HTTP) for address in SERVERS)):
         if is_port_in_use(host, port):
-            print(f"{host}:{port} is in use; stop what listens there, or give another -http-port", file=sys.stderr)
+            print(
+                f"{host}:{port} is in use; stop the process that listens there, or choose another -http-port",
+                file=sys.stderr,
+            )
             return 1
     directory = Path(tempfile.mkdtemp(prefix="lictor-demo-"))
     demo = Demo(directory, http_port)

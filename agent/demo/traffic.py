@@ -84,14 +84,14 @@ class TrafficDemo:
             words = ("connect", "envoy", f"-http-addr={demo.address}", f"-sidecar-for={name}")
             demo.lictor(f"{name}-envoy", *words, f"-admin-bind=127.0.0.1:{port}", "--", "-l", "error")
         await demo.until("the store to answer through Envoy", lambda: self._send_request("/")[0] == 200)
-        demo.screen.good(f"shop's way to the store is 127.0.0.1:{UPSTREAM_PORT}; all requests go to v1")
+        demo.screen.good(f"shop reaches the store at 127.0.0.1:{UPSTREAM_PORT}; all requests go to v1")
 
     async def _show_canary(self) -> None:
         screen = self._demo.screen
         screen.step("A canary: a tenth of the requests go to v2")
         splits = [{"Weight": 90, "ServiceSubset": "v1"}, {"Weight": 10, "ServiceSubset": "v2"}]
         self._demo.api("PUT", "/v1/config", {"Kind": EntryKind.SERVICE_SPLITTER, "Name": "store", "Splits": splits})
-        await self._demo.until("a request at v2", lambda: "v2" in self._send_request("/")[1])
+        await self._demo.until("a request to reach v2", lambda: "v2" in self._send_request("/")[1])
         counts = Counter(self._send_request("/")[1].removeprefix("hello from ") for _ in range(REQUESTS))
         screen.good(
             f"of {REQUESTS} requests: " + ", ".join(f"{count} {name}" for name, count in sorted(counts.items()))

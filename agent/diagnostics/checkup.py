@@ -152,7 +152,7 @@ def _check_leader(facts: Facts) -> Iterator[Finding]:
         text = "the cluster has no leader" if has_servers else "no server can be reached"
         yield Finding(Result.FAULT, "leader", text, facts.unavailability)
     elif facts.unavailability is None:
-        yield Finding(Result.FAULT, "leader", "no server responded in time", "Look at the servers' logs and load.")
+        yield Finding(Result.FAULT, "leader", "no server responded in time", "Check the servers' logs and load.")
     else:
         yield Finding(Result.OK, "leader", "the cluster has a leader")
 
@@ -164,7 +164,7 @@ def _check_servers(facts: Facts) -> Iterator[Finding]:
     expected = max((len(present), *(info.expect for info in alive)))
     text = f"{len(alive)} of {expected} servers alive"
     if not expected:
-        advice = "Set retry_join to the addresses of servers that run, and check the network between them."
+        advice = "Set retry_join to the addresses of running servers, and check the network between them."
         yield Finding(Result.FAULT, "servers", "no server is known", advice)
     elif len(alive) < expected:
         failed = ", ".join(info.name for info in present if info.status is not Status.ALIVE)
@@ -185,7 +185,7 @@ def _check_clocks(facts: Facts) -> Iterator[Finding]:
     if not wrong:
         yield Finding(Result.OK, "clocks", "this host's clock agrees with the servers'")
         return
-    advice = "Set the clock, and let a service such as chrony or systemd-timesyncd keep it right."
+    advice = "Set the clock, and let a service such as chrony or systemd-timesyncd keep it in sync."
     if len(wrong) * 2 > len(facts.clock_offsets):
         offset = sorted(wrong.values())[len(wrong) // 2]
         yield Finding(Result.FAULT, "clocks", f"this host's clock is {describe_offset(-offset)}", advice)
@@ -204,11 +204,11 @@ def describe_offset(seconds: float) -> str:
 
 def _check_ports(facts: Facts) -> Iterator[Finding]:
     for name, reason in sorted(facts.unreachable.items()):
-        advice = "Let all agents reach each other: gossip by TCP and UDP (8301), servers also by TCP (8300)."
+        advice = "Let all agents reach each other: gossip over TCP and UDP (8301), servers also over TCP (8300)."
         yield Finding(Result.FAULT, "ports", f"{name} cannot be reached: {reason}", advice)
     if not facts.unreachable and facts.health_score > MAX_HEALTH_SCORE:
-        text = "members respond by TCP, but many packets (UDP) get no response"
-        yield Finding(Result.WARNING, "ports", text, "Let UDP through between all agents, port 8301.")
+        text = "members respond over TCP, but many UDP packets get no response"
+        yield Finding(Result.WARNING, "ports", text, "Allow UDP between all agents on port 8301.")
     elif not facts.unreachable and facts.probed:
         others = f"{facts.probed} other members respond" if facts.probed > 1 else "the other member responds"
         yield Finding(Result.OK, "ports", others)
@@ -225,7 +225,7 @@ def _check_dns(facts: Facts) -> Iterator[Finding]:
         advice = "The agent's DNS is off: set ports.dns, usually to 8600."
     else:
         advice = (
-            f"Let this host's resolver send .{domain} to 127.0.0.1:{facts.dns_port}. With systemd-resolved: "
+            f"Forward .{domain} queries to 127.0.0.1:{facts.dns_port}. With systemd-resolved: "
             f"`DNS=127.0.0.1:{facts.dns_port}` and `Domains=~{domain}` below [Resolve]"
         )
     text = f"programs on this host cannot resolve .{domain} names ({facts.dns_error})"
@@ -237,9 +237,9 @@ def _check_disk(facts: Facts) -> Iterator[Finding]:
         return
     size = facts.free_disk
     free = f"{size / (1 << 30):.1f} GB" if size >= 1 << 30 else f"{size >> 20} MB"
-    text = f"{free} are free in {facts.data_dir}"
+    text = f"{free} free in {facts.data_dir}"
     result = Result.FAULT if size < MIN_DISK else Result.WARNING if size < LOW_DISK else Result.OK
-    advice = "" if result is Result.OK else "Free some space: without any, the agent accepts no writes."
+    advice = "" if result is Result.OK else "Free some space: when the disk is full, the agent refuses writes."
     yield Finding(result, "disk", text, advice)
 
 
@@ -247,7 +247,7 @@ def _check_certificates(facts: Facts) -> Iterator[Finding]:
     concerns = False
     for certificate in facts.certificates:
         days = (certificate.not_after - facts.now) / DAY
-        advice = "Replace the file, then `lictor reload`. `lictor tls cert create` makes one."
+        advice = "Replace the file, then `lictor reload`. `lictor tls cert create` creates one."
         if certificate.problem:
             yield Finding(Result.FAULT, "certificates", f"{certificate.name}: {certificate.problem}", advice)
         elif days < 0:
@@ -267,10 +267,12 @@ def _check_certificates(facts: Facts) -> Iterator[Finding]:
 def _check_sidecars(facts: Facts) -> Iterator[Finding]:
     for service in facts.idle_sidecars:
         advice = f"Start one: lictor connect envoy -sidecar-for={service} (or, for TCP, lictor connect proxy)"
-        yield Finding(Result.FAULT, "sidecars", f"no proxy runs for {service}", advice)
+        yield Finding(Result.FAULT, "sidecars", f"no proxy is running for {service}", advice)
     if facts.sidecars and not facts.idle_sidecars:
         text = (
-            f"proxies run for all {facts.sidecars} sidecars" if facts.sidecars > 1 else "the proxy of the sidecar runs"
+            f"proxies are running for all {facts.sidecars} sidecars"
+            if facts.sidecars > 1
+            else "the sidecar's proxy is running"
         )
         yield Finding(Result.OK, "sidecars", text)
 
@@ -282,7 +284,7 @@ def _check_snapshots(facts: Facts) -> Iterator[Finding]:
     for service, agents in sorted(by_service.items()):
         finding = _check_snapshot_service(service, agents)
         if finding.result is Result.FAULT and not any(agent.is_expected for agent in agents):
-            advice = f"If this service saves your snapshots, name it with -snapshot-service. {finding.advice}"
+            advice = f"If this service saves your snapshots, specify it with -snapshot-service. {finding.advice}"
             finding = finding._replace(result=Result.WARNING, advice=advice)
         yield finding
     if not by_service and not facts.sees_snapshot_agents:
@@ -300,7 +302,7 @@ def _check_snapshot_service(service: str, agents: Sequence[SnapshotAgent]) -> Fi
         return Finding(Result.FAULT, "snapshots", text, advice)
     if alive:
         text = f"no agent of {service} is saving them"
-        advice = "If this lasts, look at the log of `lictor snapshot agent`: it may not get its lock."
+        advice = "If this persists, check the log of `lictor snapshot agent`: it may be unable to acquire its lock."
         return Finding(Result.WARNING, "snapshots", text, advice)
     advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
     return Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
@@ -309,9 +311,9 @@ def _check_snapshot_service(service: str, agents: Sequence[SnapshotAgent]) -> Fi
 def _check_audit_log(facts: Facts) -> Iterator[Finding]:
     for sink in facts.audit_sinks:
         if sink.problem:
-            yield diagnose_audit_failure(f"events are lost: sink {sink.name}: {sink.problem}")
+            yield diagnose_audit_failure(f"events are being lost: sink {sink.name}: {sink.problem}")
         elif sink.dropped:
-            text = f"sink {sink.name} writes again, but has dropped {sink.dropped} events since the agent started"
+            text = f"sink {sink.name} is writing again, but has dropped {sink.dropped} events since the agent started"
             yield Finding(Result.WARNING, "audit log", text, "The agent's log says when and why.")
         else:
             yield Finding(Result.OK, "audit log", f"sink {sink.name} has dropped no events")
@@ -319,7 +321,7 @@ def _check_audit_log(facts: Facts) -> Iterator[Finding]:
 
 def diagnose_audit_failure(text: str) -> Finding:
     """Return the finding about a sink that cannot write."""
-    advice = "Make room on its disk: it then continues by itself. `rotate_max_files` limits its files."
+    advice = "Free some space on its disk: it then resumes automatically. `rotate_max_files` limits its files."
     return Finding(Result.FAULT, "audit log", text, advice)
 
 
@@ -327,8 +329,10 @@ def _check_encryption(facts: Facts) -> Iterator[Finding]:
     if facts.is_encrypted:
         yield Finding(Result.OK, "gossip", "gossip is encrypted")
     elif not facts.is_dev:
-        advice = "Give all agents the same key: `encrypt` in the configuration, made by `lictor keygen`."
-        yield Finding(Result.WARNING, "gossip", "gossip is not encrypted: whoever reaches port 8301 can join", advice)
+        advice = "Give all agents the same key: `encrypt` in the configuration, generated by `lictor keygen`."
+        yield Finding(
+            Result.WARNING, "gossip", "gossip is not encrypted: anyone who can reach port 8301 can join", advice
+        )
 
 
 def _check_proxy_code(facts: Facts) -> Iterator[Finding]:

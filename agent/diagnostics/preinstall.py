@@ -32,9 +32,9 @@ def diagnose_host(facts: HostFacts) -> Iterator[Finding]:
     """Return the findings about a host."""
     if facts.name.partition(".")[0] in ("localhost", ""):
         advice = "Set a host name, or start the agent with -node=NAME."
-        yield Finding(Result.FAULT, "name", "this host has no name that others could tell apart", advice)
+        yield Finding(Result.FAULT, "name", "this host has no unique name", advice)
     else:
-        text = f"the agent will be called {facts.name}; each needs a name of its own"
+        text = f"the agent will be called {facts.name}; each agent needs a unique name"
         yield Finding(Result.OK, "name", text)
     if facts.address_problem:
         advice = "Choose the one that other hosts reach, with -bind=ADDRESS."
@@ -43,24 +43,26 @@ def diagnose_host(facts: HostFacts) -> Iterator[Finding]:
         yield Finding(Result.OK, "address", f"other agents will reach it at {facts.address}")
     if facts.taken_ports:
         taken = ", ".join(f"{port} ({purpose})" for purpose, port in facts.taken_ports.items())
-        advice = "If an agent runs here already, `lictor members` asks it. Otherwise set other ports: ports.NAME."
+        advice = (
+            "If an agent is already running here, `lictor members` queries it. Otherwise set other ports: ports.NAME."
+        )
         yield Finding(Result.FAULT, "ports", f"ports are in use: {taken}", advice)
     else:
-        yield Finding(Result.OK, "ports", "all ports of an agent are free")
+        yield Finding(Result.OK, "ports", "all ports that an agent needs are free")
     if facts.free_disk < LOW_DISK:
-        text = f"{facts.free_disk >> 20} MB are free in {facts.disk}"
+        text = f"{facts.free_disk >> 20} MB free in {facts.disk}"
         yield Finding(Result.WARNING, "disk", text, "Servers keep all data there: use a larger disk for them.")
     else:
-        yield Finding(Result.OK, "disk", f"{facts.free_disk / (1 << 30):.1f} GB are free in {facts.disk}")
+        yield Finding(Result.OK, "disk", f"{facts.free_disk / (1 << 30):.1f} GB free in {facts.disk}")
     if facts.free_memory is not None:
         is_enough = facts.free_memory >= MIN_MEMORY
         advice = "" if is_enough else "A server needs about 150 MB, a client half of that."
-        text = f"{facts.free_memory >> 20} MB of memory are free"
+        text = f"{facts.free_memory >> 20} MB of memory free"
         yield Finding(Result.OK if is_enough else Result.WARNING, "memory", text, advice)
     for host in facts.reachable:
         yield Finding(Result.OK, "network", f"{host} can be reached")
     for host, reason in facts.unreachable.items():
-        advice = "Let all agents reach each other: gossip by TCP and UDP (8301), servers also by TCP (8300)."
+        advice = "Let all agents reach each other: gossip over TCP and UDP (8301), servers also over TCP (8300)."
         yield Finding(Result.FAULT, "network", f"{host} cannot be reached: {reason}", advice)
 
 
@@ -83,7 +85,7 @@ def diagnose_kubernetes(facts: KubernetesFacts) -> Iterator[Finding]:
         yield Finding(Result.OK, "version", f"this is Kubernetes {version}")
     text = f"{facts.ready_nodes} node{'s are' if facts.ready_nodes != 1 else ' is'} ready"
     if not facts.ready_nodes:
-        yield Finding(Result.FAULT, "nodes", text, "Look at `kubectl describe nodes`.")
+        yield Finding(Result.FAULT, "nodes", text, "Check `kubectl describe nodes`.")
     elif facts.ready_nodes < SERVERS:
         advice = "Three servers survive the loss of a node only on three nodes."
         yield Finding(Result.WARNING, "nodes", text, advice)
@@ -93,4 +95,4 @@ def diagnose_kubernetes(facts: KubernetesFacts) -> Iterator[Finding]:
         text = f"you may not create: {', '.join(facts.forbidden)}"
         yield Finding(Result.FAULT, "rights", text, "Install as a user with the role cluster-admin.")
     else:
-        yield Finding(Result.OK, "rights", "you may create everything that an installation consists of")
+        yield Finding(Result.OK, "rights", "you may create all objects of an installation")

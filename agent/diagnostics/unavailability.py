@@ -42,7 +42,7 @@ def is_unavailability(error: str) -> bool:
 def explain_unavailability(view: ClusterView) -> str:
     """Return why there is no server or no leader."""
     if view.name_conflict:
-        return f"another agent has this one's name ({view.name_conflict}): give each a name of its own, with -node=NAME"
+        return f"another agent has the same name ({view.name_conflict}): give each a unique name, with -node=NAME"
     servers = [(member, info) for member in view.members if (info := parse_server(member)) is not None]
     alive = [(member, info) for member, info in servers if member.status is Status.ALIVE]
     if not alive:
@@ -53,7 +53,7 @@ def explain_unavailability(view: ClusterView) -> str:
     total = len(voters) + len(failed)
     if failed and len(voters) <= total // 2:
         gone = view.list_servers(failed)
-        return f"{len(failed)} of {total} servers do not respond ({gone}): start them again with their data"
+        return f"{len(failed)} of {total} servers are not responding ({gone}): start them again with their data"
     if len(voters) < expect:
         member = alive[0][0]
         address = member.address if member.port == GOSSIP_PORT else format_address(member.address, member.port)
@@ -69,7 +69,8 @@ def explain_unavailability(view: ClusterView) -> str:
         return f"the servers do not agree on bootstrap_expect ({expected}): give all of them the same number"
     if not expect and not any(info.bootstrap for _, info in alive):
         return (
-            "no server may begin a cluster: start the first one with -bootstrap-expect=1, or join an existing cluster"
+            "no server may bootstrap a cluster: start the first one with -bootstrap-expect=1, or join an existing "
+            "cluster"
         )
     return "the servers are about to elect a leader; if that takes longer than a few seconds, their logs say why"
 
@@ -79,7 +80,7 @@ def _explain_missing_servers(view: ClusterView, gone: Sequence[ServerInfo]) -> s
     if view.join_failure:
         return f"this agent cannot join the cluster: {view.join_failure}"
     if gone:
-        return f"no server responds any more ({view.list_servers(gone)})"
+        return f"no server is responding any more ({view.list_servers(gone)})"
     if view.is_joining:
         return "this agent is still joining the cluster"
-    return "this agent is a client and knows no server: name one with -retry-join=ADDRESS, or make this one a server"
+    return "this agent is a client and knows no server: specify one with -retry-join=ADDRESS, or make this one a server"

@@ -121,7 +121,7 @@ def parse(packet: bytes) -> Question:
     """Parse the question of a packet of at least 12 bytes. Raises Malformed, to which `echo_error` responds."""
     identifier, flags, questions, answers, authorities, additionals = _HEADER.unpack_from(packet)
     if questions != 1:
-        raise Malformed("there is not one question")
+        raise Malformed("the query does not have exactly one question")
     try:
         name, offset = parse_name(packet, 12)
         kind, klass = _PAIR.unpack_from(packet, offset)
@@ -132,7 +132,7 @@ def parse(packet: bytes) -> Question:
             record_kind, record_class, _, length = _RECORD.unpack_from(packet, offset - _RECORD.size)
             offset += length
             if offset > len(packet):
-                raise Malformed("a record is cut")
+                raise Malformed("a record is truncated")
             if number >= answers + authorities and record_kind == OPT:
                 size, subnet = max(record_class, 1), _find_subnet(packet[offset - length : offset])
     except (struct.error, IndexError) as error:
@@ -160,7 +160,7 @@ def parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
             raise Malformed("a label of an unknown kind")
         label = packet[at + 1 : at + 1 + length]
         if len(label) != length:
-            raise Malformed("a label is cut")
+            raise Malformed("a label is truncated")
         labels.append(label)
         at += 1 + length
     name = tuple(labels)
@@ -175,7 +175,7 @@ def _find_subnet(data: bytes) -> ClientSubnet | None:
         code, length = _PAIR.unpack_from(data, offset)
         option = data[offset + 4 : offset + 4 + length]
         if len(option) != length:
-            raise Malformed("an option is cut")
+            raise Malformed("an option is truncated")
         if code == CLIENT_SUBNET:
             return _parse_subnet(option)
         offset += 4 + length
@@ -184,7 +184,7 @@ def _find_subnet(data: bytes) -> ClientSubnet | None:
 
 def _parse_subnet(option: bytes) -> ClientSubnet:
     if len(option) < 4:
-        raise Malformed("a client subnet is cut")
+        raise Malformed("a client subnet is truncated")
     family, bits, _ = struct.unpack_from("!HBB", option)
     limit = {0: 0, 1: 32, 2: 128}.get(family, 255)
     if bits > limit or len(option) - 4 > 16:

@@ -130,7 +130,7 @@ def check_offline_time(directory: Path, limit: float) -> str:
     except FileNotFoundError:
         return ""
     except (OSError, ValueError, KeyError, TypeError, OverflowError) as error:
-        log.warning("cannot check how long this server was away: file=%s error=%s", path, error)
+        log.warning("cannot check how long this server was offline: file=%s error=%s", path, error)
         return ""
     if time.time() - last_seen <= limit:
         return ""
@@ -140,6 +140,6 @@ def check_offline_time(directory: Path, limit: float) -> str:
         f"({limit / 3600:g}h): it was last alive at {formatted}, and this host's clock says {now}. If "
         "the clock is wrong, "
         "set it and start again. To come back with its data, raise server_rejoin_age_max for this start, or remove "
-        f"{path}: that loses nothing. Only a server that the others have replaced meanwhile should begin with an empty "
+        f"{path}: that loses nothing. Only a server that the others have since replaced should start with an empty "
         "data directory"
     )

@@ -53,22 +53,22 @@ class Operation:
 
 # Common parameters
 
-DC = Param("dc", "Datacenter to ask; the agent's own without it.")
+DC = Param("dc", "Datacenter to query; by default, the agent's own.")
 STALE = Param("stale", "Any server may answer, not only the leader.", "flag")
-CONSISTENT = Param("consistent", "The leader makes sure first that it still leads.", "flag")
+CONSISTENT = Param("consistent", "The leader first confirms that it is still the leader.", "flag")
 LEADER = Param("leader", "The leader answers even if the agent has `discovery_max_stale`.", "flag")
-MAX_STALE = Param("max_stale", "Like `stale`, for answers at most this old.", "duration")
-INDEX = Param("index", "Wait until the answer's `X-Consul-Index` is above this.", "number")
+MAX_STALE = Param("max_stale", "Like `stale`, for data at most this old.", "duration")
+INDEX = Param("index", "Wait until the response's `X-Consul-Index` is above this.", "number")
 WAIT = Param("wait", "How long to wait with `index`, at most 10 minutes.", "duration")
 FILTER = Param("filter", "Expression that rows must match.")
-NEAR = Param("near", "Sort by distance from this node; `_agent` is the agent asked.")
+NEAR = Param("near", "Sort by distance from this node; `_agent` means this agent.")
 NODE_META = Param("node-meta", "`key:value` that the node must have.", many=True)
 CACHED = Param("cached", "The agent may answer from its cache; see `Cache-Control`.", "flag")
 PEER = Param("peer", "Cluster that the instances were imported from.")
 MERGE = Param("merge-central-config", "Merge `proxy-defaults` and `service-defaults` into proxies.", "flag")
 CAS = Param("cas", "Only if the entry's ModifyIndex is still this; 0: only if there is none.", "number")
 NOTE = Param("note", "Text that becomes the check's output.")
-HASH = Param("hash", "Wait until the answer's hash is another one than this.")
+HASH = Param("hash", "Wait until the response's hash differs from this one.")
 
 ASK = (DC, STALE, CONSISTENT, LEADER, MAX_STALE)
 """Parameters that select the datacenter, the server and the consistency of a read."""

@@ -20,7 +20,7 @@ from model.go.json import encode_json
 
 OPENAPI = "3.1.0"
 METHODS_WITHOUT_BODY = ("GET",)
-PRETTY = Param("pretty", "Indent the answer.", "flag")
+PRETTY = Param("pretty", "Indent the response.", "flag")
 _UNDESCRIBED_REST = "{name}"
 _KINDS: dict[str, Schema] = {
     "text": {"type": "string"},
@@ -32,11 +32,11 @@ _KINDS: dict[str, Schema] = {
 _TEXT_BODY: Schema = {"text/plain": {"schema": {"type": "string"}}}
 _COMPONENTS = "#/components/"
 _COMMON_ERRORS = {
-    400: "The request is not understood; the body says why.",
+    400: "The request is invalid; the body says why.",
     403: "Not allowed: by `allow_write_http_from`, `block_endpoints` or the token.",
     413: "The body or the value is too large.",
     429: "Too many requests or connections.",
-    500: "The request is refused by the cluster, or nobody can answer it now (no leader); the body says why.",
+    500: "The cluster refused the request, or cannot answer it now (no leader); the body says why.",
 }
 """Errors that any route may return."""
 _PARAMS_WITH_SLASHES = frozenset(("key", "rest"))

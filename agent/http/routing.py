@@ -196,7 +196,7 @@ class ApiRequest:
         if not any(
             authz.allowed_some(kind, "write") or authz.allowed_some(kind, "read") for kind in NAMED_RESOURCES
         ) and not (authz.allowed("acl", "write") or authz.allowed("operator", "write")):
-            raise RpcError(f"{PERMISSION_DENIED}: the token has no rights, so a large body is not read")
+            raise RpcError(f"{PERMISSION_DENIED}: the token has no permissions, so a large body is not read")
 
     async def parse_body(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
         """Parse the body with `parse`, which must have no side effects, without blocking the event loop."""

@@ -56,9 +56,13 @@ class Schemas:
 
     def _value(self, kind: Any, marker: Any = None) -> Schema:
         if marker is DURATION:
-            return {"type": ["integer", "string"], "format": "int64", "description": "Nanoseconds, or such as `10s`."}
+            return {
+                "type": ["integer", "string"],
+                "format": "int64",
+                "description": "Nanoseconds, or a duration such as `10s`.",
+            }
         if marker is READABLE_DURATION:
-            return {"type": ["string", "integer"], "description": "Such as `10s`, or nanoseconds."}
+            return {"type": ["string", "integer"], "description": "A duration such as `10s`, or nanoseconds."}
         origin, arguments = typing.get_origin(kind), typing.get_args(kind)
         if origin is list:
             return {"type": "array", "items": self.of(arguments[0])}
@@ -117,7 +121,7 @@ class Schemas:
             self.components[name] = schema
             options.append({"$ref": COMPONENTS + name})
         self._claim("ConfigEntry", ConfigEntry)
-        self.components["ConfigEntry"] = {"description": "An entry of some kind.", "oneOf": options}
+        self.components["ConfigEntry"] = {"description": "A configuration entry of any kind.", "oneOf": options}
         return {"$ref": COMPONENTS + "ConfigEntry"}
 
 

@@ -61,7 +61,7 @@ load_routes()
 NOT_FOUND_API = "Invalid URL path: not a recognized HTTP API endpoint\n"
 _NOT_FOUND_API_BODY = NOT_FOUND_API.encode()
 NOT_FOUND = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
-UI_IS_OFF = "The web UI is off on this agent: start it with -ui, or set ui_config.enabled.\n"
+UI_IS_OFF = "The web UI is disabled on this agent: start it with -ui, or set ui_config.enabled.\n"
 MAX_HEADER_BYTES = 1 << 20
 HEADER_SLACK = 4096
 """Extra bytes that Go's server, and thus Consul, allows beyond `max_header_bytes`."""
@@ -210,7 +210,7 @@ class HttpServer:
 
         async def collect(data: bytes) -> None:
             if len(body) + len(data) > MAX_OWN_RESPONSE:
-                raise ConnectionResetError("the answer is too large")
+                raise ConnectionResetError("the response is too large")
             body.extend(data)
 
         async def no_body(limit: int, into: IO[bytes] | None = None) -> bytes:

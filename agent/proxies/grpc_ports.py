@@ -42,7 +42,7 @@ class GrpcPorts:
     async def listen(self, address: str, port: int, secure: bool = False) -> None:
         """Listen at an IP address. Raises OSError on failure."""
         if address.startswith("unix://"):
-            raise OSError(errno.EEXIST, "gRPC is served at IP addresses only")
+            raise OSError(errno.EEXIST, "gRPC is served only on IP addresses")
         accept = self._accept_tls if secure else self._accept
         loop = asyncio.get_running_loop()
         if address == ALL_ADDRESSES:

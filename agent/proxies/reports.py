@@ -93,7 +93,7 @@ class ProxyInspector:
             try:
                 responses = await gossip.query(PROXY_QUERY, pack(query), agents)
             except GossipError as error:
-                log.debug("cannot ask other agents about proxies: %s", error)
+                log.debug("cannot query other agents about proxies: %s", error)
                 break
             pages = {member: _read_response(payload) for member, payload in responses.items()}
             reports += [report for page in pages.values() for report in page.reports or ()]

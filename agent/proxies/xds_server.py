@@ -41,7 +41,7 @@ log = logging.getLogger("lictor.agent.envoy")
 
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 ACCESS_LOG_METHOD = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
-UNKNOWN_ENVOY = "only an Envoy that this agent configures may tell of requests"
+UNKNOWN_ENVOY = "only an Envoy that this agent configures may report requests"
 MAX_LOG_ENTRIES = 500
 """Maximum entries read from one message. Envoy sends a message every second, or every 16 KB."""
 TOKEN_HEADER = "x-consul-token"
@@ -55,9 +55,9 @@ TOKEN_CHECK_INTERVAL = 5.0
 """Seconds between two checks of the streams' tokens."""
 TIME_SLICE = 0.005
 """Seconds for which streams are served before the event loop runs other tasks."""
-TOO_MANY = "this server configures more proxies than others do: ask another one"
+TOO_MANY = "this server configures more proxies than the others: connect to another one"
 NOT_A_PROXY = "failed to watch proxy service: service must be a sidecar proxy or gateway"
-ENVOY_SUPPORT_MISSING = "this agent lacks what makes Envoy's messages. Install it: "
+ENVOY_SUPPORT_MISSING = "Envoy support is not installed on this agent. Install it: "
 
 
 class TokenResolver(Protocol):
@@ -233,7 +233,7 @@ class DeltaXdsStream:
             self._handle_request(message)
             return
         if len(self._unread) == 100:
-            raise CallError(Code.RESOURCE_EXHAUSTED, "too many requests before the first answer")
+            raise CallError(Code.RESOURCE_EXHAUSTED, "too many requests before the first response")
         self._unread.append(message)
         if self._open_task is None:
             self._open_task = asyncio.get_running_loop().create_task(self._open())
@@ -266,7 +266,9 @@ class DeltaXdsStream:
             self.proxy_id = node.id
             number = _format_version(node.user_agent_build_version)
             if parse_release(number) < MIN_RELEASE:
-                problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
+                problem = (
+                    f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer is required"
+                )
                 log.warning("refused an Envoy: proxy=%s address=%s error=%s", node.id, self._call.client, problem)
                 raise CallError(Code.INVALID_ARGUMENT, problem)
             source = self._choose_source(node, token, self._authorizer)
@@ -300,7 +302,7 @@ class DeltaXdsStream:
         key, host = node.id, fields["node_name"].string_value
         if host and not snapshots.is_registered(node.id):
             if not authorizer.allowed_some("service", "write"):
-                raise RpcError(f"{PERMISSION_DENIED}: the token may write no service")
+                raise RpcError(f"{PERMISSION_DENIED}: the token may not write any service")
             self._xds_server.add_remote(self)
             stack = contextlib.ExitStack()
             key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token))

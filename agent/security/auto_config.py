@@ -194,7 +194,7 @@ def read_intro_token(config: Config) -> str:
         except OSError as error:
             raise ConfigError(f"auto_config.intro_token_file: {go_text(error)}") from None
     if not token:
-        raise ConfigError(f"auto_config: intro_token, intro_token_file or {TOKEN_VARIABLE} has to introduce this agent")
+        raise ConfigError(f"auto_config: intro_token, intro_token_file or {TOKEN_VARIABLE} is required")
     if len(token) > MAX_TOKEN:
         raise ConfigError(f"auto_config: the intro token has more than {MAX_TOKEN} characters")
     return token

@@ -60,6 +60,6 @@ class ServerClock:
         server_time = begin + min(BACKDATING, (end - begin) * RENEW_AT / 2)
         self._start = server_time - self._monotonic()
         log.warning(
-            "This host's clock is %s: others refuse its certificates, or it refuses theirs. Set the clock",
+            "This host's clock is %s: certificates will be rejected as expired or not yet valid. Set the clock",
             describe_offset(now - server_time),
         )

@@ -96,7 +96,7 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
     if config.signs_client_certificates:
         if accept is None:
             key = "auto_encrypt.allow_tls" if config.auto_encrypt.allow_tls else "auto_config.authorization.enabled"
-            raise ConfigError(f"{key}: clients trust this server by {prefix}cert_file and key_file")
+            raise ConfigError(f"{key}: clients need {prefix}cert_file and key_file to verify this server")
         insecure = _create_server_context(
             prefix, msgspec.structs.replace(settings, verify_incoming=False), NO_CREDENTIALS
         )
@@ -105,7 +105,7 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
     )  # No connections are opened before it arrives.
     verify_name = tls.verify_server_hostname or credentials.verify_server_hostname
     if settings.verify_incoming and config.server and accept is None:
-        raise ConfigError(f"{prefix}verify_incoming: a server that demands TLS needs cert_file and key_file")
+        raise ConfigError(f"{prefix}verify_incoming: a server that requires TLS needs cert_file and key_file")
     if accept is not None:
         # Even if this server does not use gateways: others may do so first.
         accept.set_alpn_protocols(list(ACCEPTED_PROTOCOLS))
@@ -149,11 +149,11 @@ def _gateway_contexts(config: Config, verify_name: bool) -> dict[str, ssl.SSLCon
     """
     settings = config.tls.internal_rpc
     if not settings.cert_file or not (settings.ca_file or settings.ca_path):
-        text = "servers find each other through gateways by TLS: set tls.internal_rpc.ca_file, cert_file and key_file"
+        text = "federation through gateways requires TLS: set tls.internal_rpc.ca_file, cert_file and key_file"
         raise ConfigError(f"connect.enable_mesh_gateway_wan_federation: {text}")
     name = naming.server_node_name(config.node_name, config.datacenter, config.domain.rstrip("."))
     if not is_certificate_valid_for(settings.cert_file, name):
-        text = "servers of other datacenters will not take this one for itself: its certificate is not valid for"
+        text = "servers of other datacenters will not accept this server: its certificate is not valid for"
         log.warning("tls.internal_rpc.cert_file: %s %s", text, name)
     contexts = {}
     for protocol in DIALLED_PROTOCOLS:
@@ -260,7 +260,7 @@ def _restrict_protocols(prefix: str, context: ssl.SSLContext, settings: TlsInter
         choose_groups(context, settings.groups)
     except ssl.SSLError:
         names = ", ".join(settings.groups)
-        raise ConfigError(f"{prefix}tls_ecdh_curves: this build of OpenSSL lacks one of {names}") from None
+        raise ConfigError(f"{prefix}tls_ecdh_curves: this build of OpenSSL does not support one of {names}") from None
 
 
 def _load_certificate(

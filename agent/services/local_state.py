@@ -363,7 +363,7 @@ class LocalState:
             async with asyncio.timeout(ANNOUNCE_TIMEOUT):
                 await self._register(None, [stopping_check(self.node.node)], True, self._tokens.agent)
         except (RpcError, TimeoutError) as error:
-            log.warning("Cannot tell callers that this agent stops: error=%s", str(error) or "timeout")
+            log.warning("Cannot notify callers that this agent is stopping: error=%s", str(error) or "timeout")
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()

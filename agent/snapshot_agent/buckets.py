@@ -64,10 +64,10 @@ def parse_xml(url: str, document: bytes, root: str) -> list[tuple[str, str]]:
     try:
         fields = [(item.tag.rpartition("}")[2], item.text or "") for item in ElementTree.fromstring(document).iter()]
     except (ElementTree.ParseError, LookupError, ValueError):  # The last two: a bad encoding.
-        raise CloudError(f"Error asking {url}: the answer is not XML") from None
+        raise CloudError(f"Error querying {url}: the response is not XML") from None
     if fields[0][0] != root:
         reason = ": ".join(text for name, text in fields if name in ("Code", "Message"))
-        raise CloudError(f"Error asking {url}: {' '.join(reason.split())[:500] or f'the answer is no {root}'}")
+        raise CloudError(f"Error querying {url}: {' '.join(reason.split())[:500] or f'the response is not a {root}'}")
     return fields
 
 

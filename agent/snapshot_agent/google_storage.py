@@ -53,7 +53,7 @@ class GoogleBucket:
         response = self._send("POST", self._upload_url, {"uploadType": "media", "name": key}, source)
         stored = _decode(self._upload_url, response, _Object)
         if stored.size != size:
-            raise CloudError(f"Error asking {self._upload_url}: {stored.size} of {size} bytes were stored")
+            raise CloudError(f"Error querying {self._upload_url}: {stored.size} of {size} bytes were stored")
 
     def list(self, prefix: str) -> Iterator[str]:
         """Iterate over the names of the objects with a prefix."""
@@ -82,4 +82,4 @@ def _decode(url: str, body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=kind, strict=False)  # Sizes are strings.
     except (ValueError, msgspec.MsgspecError, RecursionError) as error:
-        raise CloudError(f"Error asking {url}: unexpected answer: {error}") from None
+        raise CloudError(f"Error querying {url}: unexpected response: {error}") from None

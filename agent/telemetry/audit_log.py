@@ -38,7 +38,7 @@ CLOSE_TIMEOUT = 5.0
 """Timeout in seconds for writing the queued events when the agent stops."""
 
 _STANDARD_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
-_TOO_SLOW = "events come faster than they can be written"
+_TOO_SLOW = "events arrive faster than they can be written"
 
 Event = dict[str, Any]
 

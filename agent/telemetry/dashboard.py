@@ -79,7 +79,7 @@ _BY_CALLER = f"sum by ({CALLING_SERVICE}, {CALLED_SERVICE})"
 _FAILED_CALLS = _call_rate("upstream_rq_xx", "%s", 'envoy_response_code_class="5"')
 ROWS: dict[str, tuple[Panel, ...]] = {
     "Calls": (
-        Panel("Requests", (_call_rate("upstream_rq_total"),), "reqps", "As the proxies of the callers count them."),
+        Panel("Requests", (_call_rate("upstream_rq_total"),), "reqps", "As counted by the callers' proxies."),
         Panel(
             "Failed requests",
             (_ratio(_FAILED_CALLS, _call_rate("upstream_rq_xx")),),
@@ -121,7 +121,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel(
             "Ejected instances",
             ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_matcher(CALLED_SERVICE)}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
-            description="Instances that are ejected for a while, because calls to them failed.",
+            description="Instances that are temporarily ejected because calls to them failed.",
         ),
     ),
     "Proxies": (
@@ -141,7 +141,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             description="lictor explain shows the reason.",
         ),
         Panel(
-            "Days left of certificates",
+            "Days until certificates expire",
             (_proxy_metric("server_days_until_first_cert_expiring", aggregation="min"),),
             "d",
         ),
@@ -169,7 +169,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         ),
         Panel("Blocking queries", (_agent_gauge("rpc.queries_blocking", "{{instance}}", "sum by (instance)"),)),
         Panel("Memory of agents", (_agent_gauge("runtime.sys_bytes", "{{instance}}", "sum by (instance)"),), "bytes"),
-        Panel("Time left of the mesh's root", (_agent_gauge("mesh.active-root-ca.expiry", "root", "min"),), "s"),
+        Panel("Time until the mesh's root expires", (_agent_gauge("mesh.active-root-ca.expiry", "root", "min"),), "s"),
     ),
 }
 

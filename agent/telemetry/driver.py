@@ -67,7 +67,7 @@ class TelemetryDriver:
         """Start the tasks. Raises TelemetryError when statsite is unreachable and retries are disabled."""
         settings = self.settings
         self._registry.begin(time.time())
-        self._tasks.keep("closing the intervals of metrics", self._close_intervals)
+        self._tasks.keep("rotating metric intervals", self._close_intervals)
         if settings.prometheus_retention > 0:  # The import would hold the loop during the first scrape.
             await asyncio.to_thread(importlib.import_module, "agent.telemetry.prometheus")
         if settings.statsd_address:

@@ -40,7 +40,7 @@ def _format_message(record: logging.LogRecord) -> str:
     if len(text) > MAX_MESSAGE:
         text = f"{text[:MAX_MESSAGE]}... ({len(text) - MAX_MESSAGE} more characters)"
     if left_out := getattr(record, "left_out", 0):
-        text += f" ({left_out} more like this were left out)"
+        text += f" ({left_out} more like this were suppressed)"
     return f"internal error: {text}" if record.exc_info else text
 
 

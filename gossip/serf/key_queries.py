@@ -122,7 +122,7 @@ class KeyReport:
             message, primary = wire.string_field(fields, "Message"), wire.string_field(fields, "PrimaryKey")
             keys = fields.get("Keys") or []
             if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
-                raise GossipError("Keys is not a list of texts")
+                raise GossipError("Keys is not a list of strings")
         except GossipError as error:
             self.failed += 1
             self.messages[member] = f"Invalid key query response: {error}"

@@ -235,7 +235,7 @@ class Queries:
         if len(address) not in (4, 16) or not port:
             raise GossipError("DestAddr is not an address")
         if response[:1] != bytes((wire.QUERY_RESPONSE,)):
-            raise GossipError("only answers to queries are passed on")
+            raise GossipError("only query responses are relayed")
         # Packets go to members only, so that no sender can direct them elsewhere.
         nodes = self._pool.nodes
         node = nodes.get(wire.string_field(fields, "DestName"))

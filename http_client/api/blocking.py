@@ -49,7 +49,7 @@ class ApiClient:
         except (ValueError, RecursionError) as error:
             address = self.config.agents.first
             self.config.agents.mark_failed(address)
-            raise ApiError(f"{_display(address)} answers as no Consul agent does: {error}") from None
+            raise ApiError(f"{_display(address)} does not respond like a Consul agent: {error}") from None
 
     def request(
         self, method: str, path: str, params: Params | None = None, body: bytes | BinaryIO | None = None

@@ -276,4 +276,4 @@ def _error_from(status: int, body: bytes) -> KubernetesError:
         details = msgspec.json.decode(body, type=Status)
     except (msgspec.DecodeError, msgspec.ValidationError):
         details = Status(message=body[:300].decode(errors="replace"))
-    return KubernetesError(status, details.reason, details.message or f"the API server answered with {status}")
+    return KubernetesError(status, details.reason, details.message or f"the API server responded with {status}")

@@ -80,7 +80,7 @@ class ClusterNames(Names):
         service = self._services.get((namespace, name))
         subset = self._selections.find_subset(service) if service is not None else None
         if subset is not None and (owner := self._owner_of(name, namespace)):
-            raise Unresolved(NOT_PERMITTED, f"is called like the service {name!r} of the namespace {owner!r}")
+            raise Unresolved(NOT_PERMITTED, f"has the same name as the service {name!r} of the namespace {owner!r}")
         return subset
 
     def parts(self) -> Iterator[Service]:

@@ -82,7 +82,7 @@ def encode_submission(
             parts[position] = _encode(stub, False)
             total += len(parts[position]) - size
             withheld[position] = (
-                f"has {size} bytes, and may have {MAX_DOCUMENT}"
+                f"has {size} bytes, but may have at most {MAX_DOCUMENT}"
                 if size > MAX_DOCUMENT
                 else f"is among the largest documents, which together may have {MAX_BYTES} bytes"
             )

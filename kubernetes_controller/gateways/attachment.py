@@ -174,7 +174,9 @@ def parse_gateway(
     accepted = _gateway_accepted_condition(spec, [item for item in listeners if item.source is document])
     attached_sets = []
     for source, _, is_allowed in sets:
-        set_accepted = Condition("Accepted", False, "NotAllowed", "the Gateway takes no ListenerSet from here")
+        set_accepted = Condition(
+            "Accepted", False, "NotAllowed", "the Gateway does not accept ListenerSets from this namespace"
+        )
         if is_allowed:
             set_accepted = _listeners_condition([item for item in listeners if item.source is source], is_set=True)
         attached_sets.append(AttachedListenerSet(source, set_accepted))
@@ -184,7 +186,9 @@ def parse_gateway(
 
 def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition:
     if listener.protocol not in KINDS:
-        return Condition("Accepted", False, "UnsupportedProtocol", f"{listener.protocol} is none of {', '.join(KINDS)}")
+        return Condition(
+            "Accepted", False, "UnsupportedProtocol", f"{listener.protocol} is not one of {', '.join(KINDS)}"
+        )
     if conflict:
         conflicting_part = "another protocol" if conflict == "ProtocolConflict" else "the same host"
         return Condition("Accepted", False, conflict, f"another listener of this port has {conflicting_part}")
@@ -266,7 +270,7 @@ def _gateway_accepted_condition(spec: GatewaySpec, listeners: Iterable[AttachedL
         text = f"only an IPAddress can be requested, not a {unsupported[0]}"
         return Condition("Accepted", False, "UnsupportedAddress", text)
     if spec.infrastructure.parameters_ref is not None:
-        return Condition("Accepted", False, "InvalidParameters", "there are no parameters in objects of their own")
+        return Condition("Accepted", False, "InvalidParameters", "separate parameter objects are not supported")
     return _listeners_condition(listeners)
 
 
@@ -320,9 +324,13 @@ def attach(
         if not listeners:
             accepted = Condition("Accepted", False, "NoMatchingParent", f"the {parent.kind} has no such listener")
         elif not (listeners := [item for item in listeners if _accepts(item, route.kind, metadata, labels_of)]):
-            accepted = Condition("Accepted", False, "NotAllowedByListeners", "no listener takes such a route from here")
+            accepted = Condition(
+                "Accepted", False, "NotAllowedByListeners", "no listener accepts this kind of route from this namespace"
+            )
         elif not (listeners := [listener for listener in listeners if _has_common_host(listener, spec)]):
-            accepted = Condition("Accepted", False, "NoMatchingListenerHostname", "no listener has such a host")
+            accepted = Condition(
+                "Accepted", False, "NoMatchingListenerHostname", "no listener has a matching host name"
+            )
         for listener in listeners:
             if (route.kind, metadata.key) not in listener.routes:
                 listener.routes.append((route.kind, metadata.key))

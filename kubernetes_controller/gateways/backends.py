@@ -75,10 +75,10 @@ class Backends:
         Without a port number, its only port is used. Raises Unresolved.
         """
         if service is None:
-            raise Unresolved(NOT_FOUND, "leads to a Service that does not exist")
+            raise Unresolved(NOT_FOUND, "refers to a Service that does not exist")
         targets = [item for item in service.spec.ports if item.protocol == transport and port in (None, item.port)]
         if len(targets) != 1 or service.spec.type == "ExternalName":
-            raise Unresolved(NOT_FOUND, "leads to a port that the Service does not have")
+            raise Unresolved(NOT_FOUND, "refers to a port that the Service does not have")
         key, target = service.metadata.key, targets[0]
         name = key[1] if subset is not None else self._mesh_services.name(key)
         if name and transport == "TCP":

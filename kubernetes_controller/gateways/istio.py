@@ -69,10 +69,10 @@ def parse_istio_gateway(document: Resource, certificate_problem: ProblemOf) -> I
         if source := next((item for item in (key, (ISTIO_ROOT, secret)) if not certificate_problem(item)), None):
             certificates[key] = source
         else:
-            problems.append(f"has a closed port for want of the certificate {secret}: {certificate_problem(key)}")
+            problems.append(f"has a closed port because it lacks the certificate {secret}: {certificate_problem(key)}")
     ports = dict.fromkeys(server.port.number for server in spec.servers)
     problems += [
-        f"cannot have the port {port}, which the gateway itself uses" for port in ports if port in RESERVED_PORTS
+        f"cannot use the port {port}, which the gateway itself uses" for port in ports if port in RESERVED_PORTS
     ]
     renamed = msgspec.structs.replace(document, metadata=msgspec.structs.replace(document.metadata, name=name))
     listeners = tuple(

@@ -71,7 +71,7 @@ def attach_policies(
             service = service_of(key)
             gateways |= gateways_of.get(key, set())
             if (winner := winners.setdefault((key, target.section_name), document)) is not document:
-                text = f"the older BackendTLSPolicy {winner.metadata.name} is for {target.name}, too"
+                text = f"the older BackendTLSPolicy {winner.metadata.name} also applies to {target.name}"
                 accepted = Condition("Accepted", False, "Conflicted", text)
                 continue
             if service is None or target.section_name not in ("", *(port.name for port in service.spec.ports)):

@@ -20,7 +20,7 @@ class Condition(NamedTuple):
     message: str = ""
 
 
-NO_AUTHORITY = Condition("Accepted", False, "NoValidCACertificate", "none of its authorities is valid")
+NO_AUTHORITY = Condition("Accepted", False, "NoValidCACertificate", "none of its CA certificates is valid")
 
 
 class ReferenceGrants:

@@ -21,7 +21,7 @@ def resolve_port(service: Service, wanted: int | str, whole: Service, named: Set
     names = {port.port: targets.get(port.target_port or port.port, "") for port in ports}
     number = next((port.port for port in ports if wanted in (port.port, port.name)), None)
     if number is None:
-        raise Unresolved(NOT_FOUND, f"is no port of the Service {service.metadata.name}")
+        raise Unresolved(NOT_FOUND, f"is not a port of the Service {service.metadata.name}")
     if names[number]:
         return Port(names[number])
     first, *others = (candidate for candidate, name in names.items() if not name)

@@ -100,7 +100,7 @@ def gateway_class_status(document: Resource, spec: GatewayClassSpec, now: str, i
     features = sorted((*SUPPORTED_FEATURES, *(EXPERIMENTAL_FEATURES if is_experimental else ())))
     accepted = Condition("Accepted", True, "Accepted")
     if spec.parameters_ref is not None:
-        accepted = Condition("Accepted", False, "InvalidParameters", "there are no parameters in objects of their own")
+        accepted = Condition("Accepted", False, "InvalidParameters", "separate parameter objects are not supported")
     merged = merge_conditions(document.status.get("conditions") or (), [accepted], document.metadata.generation, now)
     return {"conditions": merged, "supportedFeatures": [{"name": name} for name in features]}
 
@@ -144,7 +144,7 @@ def _tls_conditions(gateway: AttachedGateway) -> Iterable[Condition]:
     frontend = gateway.spec.tls.frontend
     validations = (item.validation for item in (frontend.default, *(port.tls for port in frontend.per_port)))
     if any(item is not None and item.mode == "AllowInsecureFallback" for item in validations):
-        yield Condition(_INSECURE, True, "ConfigurationChanged", "clients without a valid certificate are let in")
+        yield Condition(_INSECURE, True, "ConfigurationChanged", "clients without a valid certificate are accepted")
 
 
 def policy_status(policy: BackendPolicy, problems: Sequence[Problem], now: str) -> dict[str, Any]:
@@ -205,10 +205,10 @@ def _programmed_condition(gateway: AttachedGateway, addresses: Sequence[str], re
     if not gateway.accepted.holds or not any(listener.is_working for listener in gateway.listeners):
         return Condition("Programmed", False, "Invalid", "no listener works")
     if missing := [item for item in gateway.spec.requested_addresses if item not in addresses]:
-        text = f"the cluster's load balancer has not given {', '.join(missing)}"
+        text = f"the cluster's load balancer has not assigned {', '.join(missing)}"
         return Condition("Programmed", False, "AddressNotUsable", text)
     if not addresses:
-        text = "the cluster's load balancer has given no address yet"
+        text = "the cluster's load balancer has not assigned an address yet"
         return Condition("Programmed", False, "AddressNotAssigned", text)
     if not ready:
         return Condition("Programmed", False, "Pending", "no Pod of the gateway is ready yet")

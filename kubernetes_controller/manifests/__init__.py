@@ -17,12 +17,13 @@ def manifests(values: Values) -> str:
     if values.proxies != "pod":
         metadata["labels"] |= {"pod-security.kubernetes.io/enforce": "privileged"}  # For the proxies of nodes.
     namespace = document(
-        "lictor, as `lictor kubernetes manifests` prints it. Everything is in this namespace, or says why not.",
+        "lictor, as `lictor kubernetes manifests` prints it. Everything is in this namespace, unless a comment says "
+        "why not.",
         {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata},
     )
     if not values.servers:
         namespace += (
-            "\n# The servers run elsewhere. Their authority and a token that may write all have to be here first:\n"
+            "\n# The servers run elsewhere. Their CA certificate and a management token must be stored here first:\n"
             f"#   kubectl -n {values.namespace} create secret generic {SECRET} --from-file=ca.crt --from-file=token\n"
         )
     return "".join([namespace, *documents(values.template_values())])

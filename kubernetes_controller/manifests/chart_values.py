@@ -40,13 +40,13 @@ def _list_of(required: list[str], **properties: dict[str, Any]) -> dict[str, Any
 
 
 def _of_gateway(prefix: str) -> Iterator[Setting]:
-    yield Setting(f"{prefix}.replicas", 1, "How many Pods it has.", _REPLICAS)
+    yield Setting(f"{prefix}.replicas", 1, "Number of Pods.", _REPLICAS)
     yield Setting(f"{prefix}.resources", GATEWAY_RESOURCES, "Resources of each Pod.", {"type": "object"})
 
 
 def _of_service(prefix: str, kind: str) -> Iterator[Setting]:
-    yield Setting(f"{prefix}.service.type", kind, "Type of its Service.", {"enum": list(SERVICE_TYPES)})
-    meaning = "Annotations of its Service, also as a string of YAML."
+    yield Setting(f"{prefix}.service.type", kind, "Type of the mesh gateway's Service.", {"enum": list(SERVICE_TYPES)})
+    meaning = "Annotations of its Service, as a map or a YAML string."
     yield Setting(f"{prefix}.service.annotations", None, meaning, {"type": ["object", "string", "null"]})
 
 
@@ -55,7 +55,9 @@ def _with_gateways(section: str, name: str, *defaults: Setting) -> Iterator[Sett
     yield from defaults
     own = [setting._replace(path=setting.path.removeprefix(f"{section}.defaults.")) for setting in defaults]
     schema = _list_of(["name"], name=_GATEWAY_NAME, **object_schema(own)["properties"])
-    yield Setting(f"{section}.gateways", [{"name": name}], "Their names, and what differs from `defaults`.", schema)
+    yield Setting(
+        f"{section}.gateways", [{"name": name}], "The gateways' names, and their overrides of `defaults`.", schema
+    )
 
 
 def object_schema(settings: Iterable[Setting]) -> dict[str, Any]:
@@ -73,31 +75,31 @@ def object_schema(settings: Iterable[Setting]) -> dict[str, Any]:
 SETTINGS = (
     Setting("global.datacenter", "dc1", "Name of the datacenter.", _NAME),
     Setting("global.image", "lictor", "Image of lictor, with Envoy.", {**_TEXT, "pattern": r"^\S+$"}),
-    Setting("global.metrics.enabled", False, "Let Prometheus read the metrics of all proxies, at port 20200.", _BOOL),
-    Setting("global.peering.enabled", False, "Let PeeringAcceptors and PeeringDialers take effect.", _BOOL),
+    Setting("global.metrics.enabled", False, "Let Prometheus read the metrics of all proxies, on port 20200.", _BOOL),
+    Setting("global.peering.enabled", False, "Reconcile PeeringAcceptors and PeeringDialers.", _BOOL),
     Setting(
         "server.replicas",
         3,
-        "How many servers run, each on a node of its own.",
+        "Number of servers, each on its own node.",
         {"type": "integer", "enum": [1, 3, 5, 7]},
     ),
     Setting("server.storage", "10Gi", "Size of each server's disk.", {**_TEXT, "pattern": r"^[0-9]{1,9}([KMGTP]i?)?$"}),
     Setting(
         "server.storageClass",
         None,
-        "Class of the servers' disks; the cluster's default without it.",
+        "Storage class of the servers' disks; by default, the cluster's.",
         {"type": ["string", "null"], "pattern": "^[a-z0-9.-]*$"},
     ),
     Setting(
         "externalServers.enabled",
         False,
-        "Whether the servers run elsewhere. Their authority and a token have to be in the Secret `lictor` before.",
+        "Whether the servers run elsewhere. Their CA certificate and a token must already be in the Secret `lictor`.",
         _BOOL,
     ),
     Setting(
         "externalServers.hosts",
         [],
-        "Where they are.",
+        "Addresses of the servers.",
         {"type": "array", "items": {**_TEXT, "pattern": "^[A-Za-z0-9.:-]+$"}},
     ),
     Setting(
@@ -106,39 +108,42 @@ SETTINGS = (
         "Where they reach the API server, such as https://10.0.0.7:6443.",
         {"type": ["string", "null"], "pattern": r"^(https://[A-Za-z0-9.:\[\]-]+)?$"},
     ),
-    Setting("connectInject.replicas", 2, "How many controllers run.", {"type": "integer", "minimum": 1, "maximum": 10}),
-    Setting("connectInject.default", False, "Give every Pod a proxy that does not say no.", _BOOL),
+    Setting("connectInject.replicas", 2, "Number of controllers.", {"type": "integer", "minimum": 1, "maximum": 10}),
+    Setting("connectInject.default", False, "Add a proxy to every Pod that does not opt out.", _BOOL),
     Setting(
         "connectInject.transparentProxy.defaultEnabled",
         None,
-        "Lead all connections of Pods through their proxies, which needs NET_ADMIN.\n"
-        "Without a value: where Pods may have that, unless the first installation was of 0.4 or earlier.",
+        "Redirect all connections of Pods through their proxies, which needs NET_ADMIN.\n"
+        "If unset: wherever Pods may have it, unless lictor was first installed as 0.4 or earlier.",
         {"type": ["boolean", "null"]},
     ),
     Setting(
         "connectInject.proxies",
         "pod",
-        "Whose proxies there are: pod, node, or both. Those of nodes need a namespace that allows privileged Pods.",
+        "Where proxies run: pod, node, or both. Node proxies need a namespace that allows privileged Pods.",
         {"type": "string", "enum": list(PROXIES)},
     ),
     Setting(
         "connectInject.overrideAuthMethodName",
         "kubernetes",
-        "Auth method with which Pods log in; Kubernetes clusters that share their servers need one each.",
+        "Auth method with which Pods log in; Kubernetes clusters that share their servers each need their own.",
         _NAME,
     ),
-    Setting("apiGateway.enabled", False, "Run the Gateways of the Gateway API whose class says so.", _BOOL),
+    Setting("apiGateway.enabled", False, "Run Gateway API Gateways that have lictor's class.", _BOOL),
     Setting("syncCatalog.enabled", False, "Sync Services that are not in the mesh.", _BOOL),
-    Setting("syncCatalog.default", True, "Sync all that do not say no; else they have to say yes.", _BOOL),
-    Setting("syncCatalog.toConsul", True, "Put Services into the catalog.", _BOOL),
+    Setting("syncCatalog.default", True, "Sync all Services that do not opt out; otherwise they must opt in.", _BOOL),
+    Setting("syncCatalog.toConsul", True, "Register Services in the catalog.", _BOOL),
     Setting(
-        "syncCatalog.toK8S", True, "Show the catalog's other services as Services, in the release's namespace.", _BOOL
+        "syncCatalog.toK8S",
+        True,
+        "Create Services for the catalog's other services, in the release's namespace.",
+        _BOOL,
     ),
     Setting("meshGateway.enabled", False, "Run a mesh gateway, through which other clusters call this one.", _BOOL),
     Setting("meshGateway.consulServiceName", ServiceKind.MESH_GATEWAY, "Its name in the catalog.", _GATEWAY_NAME),
     *_of_gateway("meshGateway"),
-    Setting("meshGateway.containerPort", DEFAULT_PORT, "Port at which its Pods listen.", _PORT),
-    Setting("meshGateway.hostPort", None, "Port of their nodes that leads there.", _OPTIONAL_PORT),
+    Setting("meshGateway.containerPort", DEFAULT_PORT, "Port on which its Pods listen.", _PORT),
+    Setting("meshGateway.hostPort", None, "Host port that forwards to it.", _OPTIONAL_PORT),
     *_of_service("meshGateway", "LoadBalancer"),
     Setting("meshGateway.service.port", WAN_PORT, "Port of its Service.", _PORT),
     Setting("meshGateway.service.nodePort", None, "Port of its Service on all nodes.", _OPTIONAL_PORT),
@@ -148,9 +153,9 @@ SETTINGS = (
         f"Where other clusters reach it: {', '.join(WAN_SOURCES)}.",
         {"enum": list(WAN_SOURCES)},
     ),
-    Setting("meshGateway.wanAddress.port", WAN_PORT, "The port there, unless it is that of the Service.", _PORT),
+    Setting("meshGateway.wanAddress.port", WAN_PORT, "The port at that address; by default, the Service's.", _PORT),
     Setting("meshGateway.wanAddress.static", "", "The address for Static.", {**_TEXT, "pattern": "^[A-Za-z0-9.:-]*$"}),
-    Setting("ingressGateways.enabled", False, "Run ingress gateways, which lead into the mesh.", _BOOL),
+    Setting("ingressGateways.enabled", False, "Run ingress gateways, which carry traffic into the mesh.", _BOOL),
     *_with_gateways(
         "ingressGateways",
         ServiceKind.INGRESS_GATEWAY,
@@ -159,11 +164,13 @@ SETTINGS = (
         Setting(
             "ingressGateways.defaults.service.ports",
             [{"port": port} for port in INGRESS_PORTS],
-            "Ports of its Service, each perhaps with a nodePort.",
+            "Ports of its Service, each with an optional nodePort.",
             {**_list_of(["port"], port=_PORT, nodePort=_OPTIONAL_PORT), "minItems": 1},
         ),
     ),
-    Setting("terminatingGateways.enabled", False, "Run terminating gateways, which lead out of the mesh.", _BOOL),
+    Setting(
+        "terminatingGateways.enabled", False, "Run terminating gateways, which carry traffic out of the mesh.", _BOOL
+    ),
     *_with_gateways(
         "terminatingGateways",
         ServiceKind.TERMINATING_GATEWAY,

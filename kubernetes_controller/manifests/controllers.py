@@ -32,14 +32,14 @@ def documents(values: TemplateValues) -> Iterator[str]:
         namespace,
         [
             parts.rule(
-                "One of the controllers writes: the one that holds the lease.",
+                "Only the controller that holds the lease writes.",
                 "coordination.k8s.io",
                 "leases",
                 "create",
             ),
             parts.rule("", "coordination.k8s.io", "leases", "get update", [NAME]),
             parts.rule(
-                "The authority of the webhook, and the defaults of this installation.",
+                "The webhook's CA, and the defaults of this installation.",
                 "core",
                 "secrets",
                 "get update",
@@ -49,9 +49,13 @@ def documents(values: TemplateValues) -> Iterator[str]:
         namespace,
     )
     shown = [
-        parts.rule("Shows the catalog's other services to Pods.", "core", "services", "create patch delete"),
+        parts.rule("Makes the catalog's other services visible to Pods.", "core", "services", "create patch delete"),
         parts.rule(
-            "Lets this right go with the installation.", parts.RBAC, "roles rolebindings", "patch", [IMPORTER_ROLE]
+            "Lets this role be deleted with the installation.",
+            parts.RBAC,
+            "roles rolebindings",
+            "patch",
+            [IMPORTER_ROLE],
         ),
     ]
     yield from documents_if(
@@ -70,8 +74,8 @@ def documents(values: TemplateValues) -> Iterator[str]:
     yield parts.role_with_binding("", PEERING_ROLE, namespace, Conditional(values.peering, [tokens], []), account=NAME)
     yield from _reviewer(namespace)
     ports = {"webhook": (443, _PORT)}
-    yield parts.service("Where the API server asks about new Pods.", NAME, namespace, "controller", ports)
-    budget = parts.budget("One controller at a time may be away on purpose.", NAME, namespace, "controller")
+    yield parts.service("The API server calls the webhook through this Service.", NAME, namespace, "controller", ports)
+    budget = parts.budget("One controller at a time may be evicted.", NAME, namespace, "controller")
     yield from documents_if(values.several_controllers, [budget])
     yield _deployment(values)
     yield _injection_webhook(values)
@@ -80,29 +84,31 @@ def documents(values: TemplateValues) -> Iterator[str]:
 
 def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
     rule = parts.rule
-    yield rule("What is registered, and the Pods behind it.", "core", "services pods", _READ)
+    yield rule("The Services to register, and the Pods behind it.", "core", "services pods", _READ)
     yield rule("", "discovery.k8s.io", "endpointslices", _READ)
-    yield rule("Labels of namespaces stand for annotations of their Pods.", "core", "namespaces", _READ)
+    yield rule("Namespace labels are defaults for the annotations of their Pods.", "core", "namespaces", _READ)
     yield rule(
-        "A Pod may be several services of its namespace, if there are accounts of theirs.",
+        "A Pod may be several services of its namespace, if they have service accounts.",
         "core",
         "serviceaccounts",
         _READ,
     )
-    yield rule("Tells Pods which of their annotations make no sense.", "core", "events", "create")
-    yield rule("Which kinds of documents there are.", "apiextensions.k8s.io", "customresourcedefinitions", _READ)
-    yield rule("Documents that make configuration entries.", " ".join(api_groups()), "*", _READ)
-    yield rule("What became of them.", f"{GROUP} {security.GROUP}", "*/status", "patch")
+    yield rule("Reports invalid annotations as events on Pods.", "core", "events", "create")
+    yield rule(
+        "Finds out which kinds of documents are installed.", "apiextensions.k8s.io", "customresourcedefinitions", _READ
+    )
+    yield rule("Documents that generate configuration entries.", " ".join(api_groups()), "*", _READ)
+    yield rule("Their status.", f"{GROUP} {security.GROUP}", "*/status", "patch")
     yield rule("Removes the finalizers that consul-k8s has left.", GROUP, " ".join(PLURALS), "patch")
     yield rule("The owner of what it creates in other namespaces.", parts.RBAC, "clusterroles", "get", [NAME])
     configurations = "mutatingwebhookconfigurations validatingwebhookconfigurations"
-    needs = "Tells the API server by which authority it knows the webhooks."
+    needs = "Sets the CA with which the API server verifies the webhooks."
     yield rule(needs, "admissionregistration.k8s.io", configurations, "get update", [NAME])
 
 
 def _reviewer(namespace: str) -> Iterator[str]:
     yield parts.account(
-        "With this account the servers ask the API server whose token a Pod shows. It may do nothing else.",
+        "The servers use this account to verify the tokens of Pods. It may do nothing else.",
         REVIEWER,
         namespace,
     )
@@ -119,7 +125,7 @@ def _reviewer(namespace: str) -> Iterator[str]:
         },
     )
     yield parts.binding("", "ClusterRole", "system:auth-delegator", REVIEWER, namespace)
-    needs = "An annotation of a service account may stand for its name."
+    needs = "An annotation of a service account may override its name."
     yield parts.role_with_binding("", REVIEWER, namespace, [parts.rule(needs, "core", "serviceaccounts", "get")])
 
 
@@ -174,7 +180,7 @@ def _deployment(values: TemplateValues) -> str:
         ],
     }
     return document(
-        "All of them answer the API server; one writes.",
+        "All controllers serve the webhook; one writes.",
         {
             "apiVersion": "apps/v1",
             "kind": "Deployment",
@@ -229,8 +235,8 @@ def _injection_webhook(values: TemplateValues) -> str:
         "matchConditions": [own_network],
     }
     return document(
-        "The API server asks the controller about new Pods that fulfil the condition below or are in a namespace with\n"
-        "the label, and about no others. While no controller answers, these wait; Kubernetes tries again.",
+        "The API server calls the controller for new Pods that meet the condition below or are in a namespace with\n"
+        "the label, and for no others. While no controller responds, these Pods wait and Kubernetes retries.",
         {
             "apiVersion": "admissionregistration.k8s.io/v1",
             "kind": "MutatingWebhookConfiguration",
@@ -254,7 +260,7 @@ def _validating_webhook(values: TemplateValues) -> str:
     }
     return document(
         "Documents that could never be configuration entries are refused when they are applied. While no controller\n"
-        "answers, they are taken, and their condition says so later.",
+        "responds, they are accepted, and their condition reports the error later.",
         {
             "apiVersion": "admissionregistration.k8s.io/v1",
             "kind": "ValidatingWebhookConfiguration",

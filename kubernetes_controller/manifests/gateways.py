@@ -23,18 +23,18 @@ def documents(values: TemplateValues) -> Iterator[str]:
 
 
 def _namespace_documents(namespace: str) -> Iterator[str]:
-    yield parts.account("Gateways run as this account. It has no rights in Kubernetes.", ACCOUNT, namespace)
+    yield parts.account("Gateways run as this account. It has no permissions in Kubernetes.", ACCOUNT, namespace)
     needs = "Each Gateway is a Deployment and a Service in this namespace."
     rules = [parts.rule(needs, "apps", "deployments", "create patch delete")]
     yield parts.role_with_binding("", RIGHTS, namespace, rules, namespace, account=NAME)
 
 
 def _cluster_rules() -> Iterator[Any]:
-    needs = "The certificates of listeners; of all Secrets, those of the type kubernetes.io/tls are asked for."
+    needs = "The certificates of listeners; only Secrets of type kubernetes.io/tls are requested."
     yield parts.rule(needs, "core", "secrets", "list watch")
-    yield parts.rule("The authorities that Gateways trust; only ca.crt is kept.", "core", "configmaps", "list watch")
+    yield parts.rule("The CAs that Gateways trust; only ca.crt is kept.", "core", "configmaps", "list watch")
     yield parts.rule("Each Gateway has an alias in its own namespace.", "core", "services", "create patch delete")
     statuses = [
         f"{plural(kind)}/status" for kind in ("GatewayClass", "Gateway", "ListenerSet", BACKEND_POLICY, *ROUTES)
     ]
-    yield parts.rule("What became of Gateways and routes.", GROUP, " ".join(statuses), "patch")
+    yield parts.rule("The status of Gateways and routes.", GROUP, " ".join(statuses), "patch")

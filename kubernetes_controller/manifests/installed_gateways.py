@@ -43,14 +43,14 @@ def _mesh_gateway(values: TemplateValues, gateway: MeshGateway) -> Iterator[str]
 
 def _ingress_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
     yield from _workload(values, ServiceKind.INGRESS_GATEWAY, gateway, {})
-    yield _service("The document IngressGateway of its name says what is at these ports.", values, gateway)
+    yield _service("The IngressGateway of the same name defines what these ports serve.", values, gateway)
 
 
 def _terminating_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
     yield from _workload(values, ServiceKind.TERMINATING_GATEWAY, gateway, {})
     spec = {"clusterIP": "None", "selector": _selector(gateway)}
     service = {"apiVersion": "v1", "kind": "Service", "metadata": _metadata(values, gateway), "spec": spec}
-    yield document("The controller finds the gateway's Pods by it.", service)
+    yield document("The controller finds the gateway's Pods through this Service.", service)
 
 
 def _selector(gateway: Gateway) -> dict[str, str]:
@@ -79,7 +79,9 @@ def _service(comment: str, values: TemplateValues, gateway: Gateway, target: int
 def _workload(
     values: TemplateValues, kind: str, gateway: Gateway, annotations: dict[str, str], ports: Sequence[Any] = ()
 ) -> Iterator[str]:
-    yield parts.account(f"The {kind} logs in with it. It has no rights in Kubernetes.", gateway.name, values.namespace)
+    yield parts.account(
+        f"The {kind} logs in with it. It has no permissions in Kubernetes.", gateway.name, values.namespace
+    )
     injection = Injection(
         image=values.image, servers=values.addresses, datacenter=values.datacenter, auth_method=values.auth_method
     )
@@ -92,7 +94,9 @@ def _workload(
         "name": "gateway",
         **({"ports": ports} if ports else {}),
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
-        "lifecycle": Commented("It serves until callers know.", {"preStop": {"exec": {"command": ["sleep", "5"]}}}),
+        "lifecycle": Commented(
+            "It keeps serving until callers have been updated.", {"preStop": {"exec": {"command": ["sleep", "5"]}}}
+        ),
         "resources": gateway.resources,
         "volumeMounts": [*container["volumeMounts"], parts.AUTHORITY_MOUNT, *files],
     }
@@ -109,7 +113,7 @@ def _workload(
         "serviceAccountName": gateway.name,
         "automountServiceAccountToken": False,
         "affinity": parts.anti_affinity(gateway.name, required=False),
-        "securityContext": Commented("It may listen at 80 and 443.", low_ports),
+        "securityContext": Commented("It may listen on 80 and 443.", low_ports),
         "containers": [container],
         "volumes": [*volumes(), parts.AUTHORITY_VOLUME, *sources],
     }

@@ -11,13 +11,15 @@ NAME = "lictor-node"
 _METRICS = 20200
 _NETWORKS, _STATE = "/var/run/netns", "/run/lictor-proxy"
 _PRIORITY = "system-node-critical"
-_RIGHTS = "Sockets in the networks of Pods need SYS_ADMIN. The others are given up as soon as the process has its user."
+_RIGHTS = (
+    "Sockets in the Pods' network namespaces need SYS_ADMIN. The others are dropped once the process has switched user."
+)
 
 
 def documents(values: TemplateValues) -> Iterator[str]:
     """Yield everything that the proxies of nodes need."""
     namespace, labels = values.namespace, parts.labels("node")
-    yield parts.account("The proxies of nodes run as this account. It has no rights in Kubernetes.", NAME, namespace)
+    yield parts.account("Node proxies run as this account. It has no permissions in Kubernetes.", NAME, namespace)
     allowed = {"scopeName": "PriorityClass", "operator": "In", "values": [_PRIORITY]}
     yield document(
         "Some clusters allow Pods that must not be evicted only where a quota names them.",
@@ -66,9 +68,9 @@ def documents(values: TemplateValues) -> Iterator[str]:
         "serviceAccountName": NAME,
         "automountServiceAccountToken": False,
         "priorityClassName": Commented(
-            "A node that lacks memory must not begin with the proxy of all its Pods.", _PRIORITY
+            "A node that is low on memory must not evict the proxy of all its Pods first.", _PRIORITY
         ),
-        "tolerations": Commented("Wherever Pods may run, their proxy must.", [{"operator": "Exists"}]),
+        "tolerations": Commented("Wherever Pods may run, their proxy must run too.", [{"operator": "Exists"}]),
         "containers": [container],
         "volumes": [
             {"name": "networks", "hostPath": {"path": _NETWORKS, "type": "DirectoryOrCreate"}},

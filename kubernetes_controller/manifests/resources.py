@@ -39,7 +39,7 @@ _STATE = ("State", "string", ".status.state")
 def documents() -> Iterator[str]:
     """Yield a definition for each kind."""
     comment = (
-        "Configuration entries and peerings as documents. Their condition `Synced` says whether they are in force."
+        "Configuration entries and peerings as documents. Their condition `Synced` says whether they are in effect."
     )
     for kind, (plural, short) in _KINDS.items():
         names = {

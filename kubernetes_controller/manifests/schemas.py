@@ -30,7 +30,10 @@ _SCALARS: dict[Any, Schema] = {
     GoTime: {"type": "string"},
     Any: _OPEN,
 }
-_DURATION: Schema = {"description": "Such as 10s, or a number of nanoseconds.", "x-kubernetes-int-or-string": True}
+_DURATION: Schema = {
+    "description": "A duration such as 10s, or a number of nanoseconds.",
+    "x-kubernetes-int-or-string": True,
+}
 _DESTINATION: Schema = {
     "type": "object",
     "description": "The service that is called.",
@@ -62,7 +65,7 @@ def _peering_schema(kind: str) -> Schema:
         key={"type": "string", "description": "The token's key in the Secret."},
         backend={"type": "string", "description": 'Must be "kubernetes".'},
     )
-    side = "makes the token" if kind == ACCEPTOR else "connects with the peer's token"
+    side = "generates the token" if kind == ACCEPTOR else "connects with the peer's token"
     return parent(
         f"A peering, in which this cluster {side}.", peer=parent("It has the document's name.", secret=secret)
     )
@@ -77,7 +80,7 @@ def _token_schema(kind: str) -> Schema:
     """Return the schema of a GatewayPolicy or of a RouteAuthFilter."""
     tokens = _struct_schema(APIGatewayPolicy)
     if kind == "RouteAuthFilter":
-        return {**tokens, "description": "The tokens of which requests to rules with this filter must have one."}
+        return {**tokens, "description": "Requests to rules with this filter must carry one of these tokens."}
     names = dict.fromkeys(("group", "kind", "name", "namespace", "sectionName"), _SCALARS[str])
     properties = {
         "targetRef": {"type": "object", "description": "A Gateway, or one of its listeners.", "properties": names},

@@ -15,16 +15,16 @@ def documents(values: TemplateValues) -> Iterator[str]:
     """Yield everything that servers in the cluster need."""
     namespace = values.namespace
     yield parts.account("Servers.", SERVER, namespace)
-    needs = "The server that starts first makes the authority, the gossip key and the first token."
+    needs = "The server that starts first creates the CA, the gossip key and the first token."
     yield parts.role_with_binding(
         "", SERVER, namespace, [parts.rule(needs, "core", "secrets", "get update", [SECRET])], namespace
     )
     yield document(
-        "Empty: the first server fills it. It goes when this file is deleted, and with it what is encrypted by it.",
+        "Empty: the first server fills it. Deleting these manifests deletes it, and whatever it encrypts is then lost.",
         {"apiVersion": "v1", "kind": "Secret", "metadata": parts.metadata(SECRET, namespace)},
     )
     yield parts.service(
-        "Where Pods ask the servers (https), and where their proxies are configured (grpc-tls).",
+        "Where Pods reach the servers (https), and where their proxies are configured (grpc-tls).",
         SERVER,
         namespace,
         "server",
@@ -46,7 +46,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
         "server",
         {"dns-udp": (53, _DNS), "dns-tcp": (53, _DNS)},
     )
-    budget = parts.budget("One server at a time may be away on purpose.", SERVER, namespace, "server")
+    budget = parts.budget("One server at a time may be evicted.", SERVER, namespace, "server")
     yield from documents_if(values.several_servers, [budget])
     yield _stateful_set(values)
 
@@ -96,7 +96,7 @@ def _stateful_set(values: TemplateValues) -> str:
         "volumes": [{"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}}],
     }
     return document(
-        "The servers. Each keeps its disk when it moves; the disks go with the StatefulSet.",
+        "The servers. Each keeps its disk when it moves; the disks are deleted with the StatefulSet.",
         {
             "apiVersion": "apps/v1",
             "kind": "StatefulSet",

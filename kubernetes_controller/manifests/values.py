@@ -84,15 +84,15 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
         }
         for name, value in names.items():
             if _NAME.fullmatch(value) is None:
-                raise InvalidValue(f"-{name}: {value!r} is not a name of a-z, 0-9 and '-'")
+                raise InvalidValue(f"-{name}: {value!r} must consist of a-z, 0-9 and '-'")
         if not self.image or re.search(r"\s", self.image):
             raise InvalidValue(f"-image: {self.image!r} is not the name of an image")
         if re.fullmatch(r"\d{1,9}([KMGTP]i?)?", self.storage) is None:
             raise InvalidValue(f"-storage: {self.storage!r} is not an amount such as 10Gi")
         if self.servers == 0 and not self.server_addresses:
-            raise InvalidValue("-servers=0 needs -server-address: where the servers are that run elsewhere")
+            raise InvalidValue("-servers=0 needs -server-address: the address of the external servers")
         if self.server_addresses and self.servers:
-            raise InvalidValue("-server-address is for servers that run elsewhere: -servers=0")
+            raise InvalidValue("-server-address is for external servers and needs -servers=0")
         for address in self.server_addresses:
             if re.fullmatch(r"[A-Za-z0-9.:-]+", address) is None:
                 raise InvalidValue(f"-server-address: {address!r} is neither an address nor a name")
@@ -112,9 +112,9 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
         for flag, names in (("ingress", self.ingress_gateways), ("terminating", self.terminating_gateways)):
             for name in names:
                 if re.fullmatch(GATEWAY_NAME, name) is None:
-                    yield f"-{flag}-gateway: {name!r} is not a name of at most 56 of a-z, 0-9 and '-'"
+                    yield f"-{flag}-gateway: {name!r} must be at most 56 characters of a-z, 0-9 and '-'"
                 if name in taken or name.startswith("lictor-"):
-                    yield f"-{flag}-gateway: something else has the name {name!r}"
+                    yield f"-{flag}-gateway: another object already has the name {name!r}"
                 taken.add(name)
         for flag, kind in (("mesh-gateway", self.mesh_gateway_service), ("ingress", self.ingress_service)):
             if kind not in SERVICE_TYPES:
@@ -122,7 +122,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
         yield from (f"-ingress-port: {port!r} is not a port" for port in self.ingress_ports if not _is_port(port))
         for name in self.terminating_secrets:
             if re.fullmatch(GATEWAY_NAME, name) is None:
-                yield f"-terminating-secret: {name!r} is not a name of at most 56 of a-z, 0-9 and '-'"
+                yield f"-terminating-secret: {name!r} must be at most 56 characters of a-z, 0-9 and '-'"
         host, _, port = self.mesh_gateway_address.rpartition(":")
         if self.mesh_gateway_address and not (
             re.fullmatch(r"[A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+]", host) and _is_port(port)

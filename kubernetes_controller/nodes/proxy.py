@@ -81,7 +81,7 @@ class NodeProxy:
         await self._refresh()  # Envoy's first configuration must be complete.
         envoy = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.DEVNULL)
         tasks = Tasks(log)
-        tasks.keep("looking which Pods there are", self._refresh_loop)
+        tasks.keep("listing the node's Pods", self._refresh_loop)
         try:
             return await envoy.wait()
         except asyncio.CancelledError:

@@ -81,7 +81,7 @@ class Step(enum.Enum):
 def parse_request(document: Resource) -> Request:
     """Parse a document. Raises Refused."""
     if not re.fullmatch(_PEER_NAME, document.metadata.name):
-        raise Refused("metadata.name is the peer's name, and must have at most 63 of a-z, 0-9 and '-'")
+        raise Refused("metadata.name is the peer's name, and must be at most 63 characters of a-z, 0-9 and '-'")
     peer = document.spec.get("peer")
     secret = peer.get("secret") if isinstance(peer, dict) else None
     if not isinstance(secret, dict):
@@ -117,7 +117,7 @@ def next_step(
         if peering.meta[OWNER] != owner(request, kubernetes) or request.accepts == bool(peering.peer_id):
             return Step.DELETE
     elif not has_token and not may_take_over(request.document):
-        raise Refused(f'someone else has made a peering of this name; to take it over, annotate {MIGRATE}: "true"')
+        raise Refused(f'someone else has created a peering of this name; to take it over, annotate {MIGRATE}: "true"')
     status = request.document.status
     if request.accepts:
         # Documents that are applied together take effect in any order, so an unused token is regenerated when the
@@ -141,7 +141,7 @@ def _check_writable(request: Request, secret: Secret | None, kubernetes: str) ->
     ours = written_for(kubernetes, request.document.metadata.name)
     is_for_tokens = not secret.data or secret.metadata.labels.get(TOKEN_LABEL) == "true"
     if secret.metadata.annotations.get(WRITTEN_FOR, ours if is_for_tokens else "") != ours:
-        raise Refused(f"the Secret {request.secret!r} exists already, for something else")
+        raise Refused(f"the Secret {request.secret!r} already exists and is used for something else")
 
 
 def owner(request: Request, kubernetes: str) -> str:

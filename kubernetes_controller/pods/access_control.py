@@ -59,8 +59,8 @@ async def allow_logins(cluster: AsyncApiClient, name: str, kubernetes: str, revi
         await cluster.put("/v1/acl/auth-method", method)
     elif existing["Description"] != method["Description"] and not _is_former(existing, reviewer):
         raise ApiError(
-            f"the auth method {name!r} exists already, for something else ({existing['Description']!r}): give this "
-            "cluster one of its own with -auth-method, or delete that one",
+            f"the auth method {name!r} already exists and is used for something else ({existing['Description']!r}): "
+            "give this cluster one of its own with -auth-method, or delete that one",
             409,
         )
     elif any(existing.get(key) != value for key, value in method.items()):

@@ -137,7 +137,7 @@ class _Parser:
         transparent = flag("transparent-proxy", defaults.transparent)
         shared = self._uses_node_proxy(defaults.proxies, bool(additional), transparent)
         if additional and transparent:
-            self._problems.append(f"{PREFIX}transparent-proxy: not for a Pod that is several services")
+            self._problems.append(f"{PREFIX}transparent-proxy: not supported for a Pod with several services")
         no_ports: tuple[int, ...] = ()
         ports = pop("connect-service-port", self._parse_ports, no_ports)
         port = ports[0] if ports else self._first_port()
@@ -175,7 +175,7 @@ class _Parser:
             elif name not in _MANAGED_ANNOTATIONS and not name.startswith(
                 ("sidecar-proxy-lifecycle-", "enable-sidecar-proxy-")
             ):
-                self._problems.append(f"{PREFIX}{name} is not known")
+                self._problems.append(f"{PREFIX}{name} is unknown")
         return msgspec.structs.replace(settings, problems=tuple(self._problems[:20]))
 
     def _pop(self, name: str, parse: Callable[[str], T], default: T) -> T:
@@ -201,9 +201,9 @@ class _Parser:
         if mode != "node":
             return False
         if proxies == "pod":
-            self._problems.append(f"{PROXY}: this cluster has no proxies of nodes: install it with -proxies=both")
+            self._problems.append(f"{PROXY}: this cluster has no node proxies: install it with -proxies=both")
             return False
-        reason = "a Pod that is several services has proxies of its own" if has_several else ""
+        reason = "a Pod with several services has its own proxies" if has_several else ""
         if transparent and self._pod.spec.host_users is False:
             # The node's proxy is recognized by its user ID. Here that would map to `nobody`, and its connections would
             # loop back to it.
@@ -214,7 +214,7 @@ class _Parser:
             return False
         for name in _SIDECAR_ONLY:
             if self._unread.pop(name, ""):
-                self._problems.append(f"{PREFIX}{name} has no effect on the proxy of a node")
+                self._problems.append(f"{PREFIX}{name} has no effect on a node proxy")
         return True
 
     def _additional_services(self) -> dict[str, int]:
@@ -224,7 +224,7 @@ class _Parser:
             return {}
         try:
             if len(names) != len(ports) or len(set(names)) != len(names):
-                raise _InvalidValue(f"{len(names)} services need as many ports, and names that differ")
+                raise _InvalidValue(f"{len(names)} services need one port each, and distinct names")
             if len(names) > MAX_SERVICES:
                 raise _InvalidValue(f"has more than {MAX_SERVICES} services")
             services = [(_parse_service(name), self._parse_port(port)) for name, port in zip(names, ports, strict=True)]
@@ -287,7 +287,7 @@ class _Parser:
                 target = tuple(upstream.get(key) for key in _TARGET_FIELDS)
                 address = upstream.get("LocalBindAddress") or "127.0.0.1", upstream["LocalBindPort"]
                 if not taken.isdisjoint((target, address)):
-                    raise _InvalidValue("another upstream has the same port, or leads to the same service")
+                    raise _InvalidValue("another upstream has the same port, or the same destination")
                 taken |= {target, address}
                 upstreams.append(upstream)
             except ValueError as error:
@@ -309,7 +309,7 @@ class _Parser:
         if labels[:1] == ["svc"]:
             upstream |= _parse_location(labels[1:])
         elif any(label != "default" for label in labels):
-            raise _InvalidValue("there is no other namespace or partition than default")
+            raise _InvalidValue("only the default namespace and partition exist")
         return self._with_bind_port(upstream | _parse_options(options), port)
 
     def _with_bind_port(self, upstream: dict[str, Any], text: str) -> dict[str, Any]:
@@ -327,9 +327,9 @@ def _parse_location(labels: list[str]) -> dict[str, str]:
         if kind in names:
             location[names[kind]] = value
         elif kind not in ("ns", "ap") or value != "default":
-            raise _InvalidValue(f"{value}.{kind} is not a place: there are NAME.peer and NAME.dc")
+            raise _InvalidValue(f"{value}.{kind} is not a location: use NAME.peer or NAME.dc")
     if len(labels) % 2:
-        raise _InvalidValue(f"{labels[-1]!r} does not say what it is: peer or dc")
+        raise _InvalidValue(f"{labels[-1]!r} needs a suffix: peer or dc")
     return location
 
 
@@ -396,7 +396,7 @@ def _parse_port_list(text: str) -> tuple[int, ...]:
 
 
 def _parse_users(text: str) -> tuple[int, ...]:
-    return tuple(_parse_number(part, 0, (1 << 32) - 2, "the number of a user") for part in _split(text))
+    return tuple(_parse_number(part, 0, (1 << 32) - 2, "a numeric user ID") for part in _split(text))
 
 
 def _parse_path(text: str) -> str:

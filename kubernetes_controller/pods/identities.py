@@ -110,7 +110,7 @@ class ServiceOwners:
                 "service"
             )
         if service.endswith(_PROXY):
-            return f"names that end in {_PROXY} are those of proxies"
+            return f"names that end in {_PROXY} are reserved for proxies"
         owners = self._owners.setdefault(service.lower(), set())
         if owners and grant.namespace not in owners:
             return f"that is a service of the namespace {min(owners)!r}"

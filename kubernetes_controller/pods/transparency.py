@@ -28,7 +28,7 @@ def find_obstacle(pod: Mapping[str, Any], settings: PodSettings, labels: Mapping
     if (level := labels.get(_POD_SECURITY)) in ("baseline", "restricted"):
         return f"its namespace enforces the Pod Security Standard {level}, which does not allow NET_ADMIN"
     if settings.additional_services:
-        return "it is several services"
+        return "it has several services"
     if ports := sorted(set(_https_probe_ports(pod)).difference(settings.open_ports)):
         return f"its HTTPS probe would fail unless {TRANSPARENT}-exclude-inbound-ports names the port {ports[0]}"
     return ""
@@ -49,4 +49,4 @@ def describe_exception(annotations: Mapping[str, str]) -> str:
     obstacle = annotations.get(BY_DEFAULT, "true")
     if obstacle == "true":
         return ""
-    return f'only its upstreams are in the mesh, as {obstacle}; {TRANSPARENT}: "false" ends this warning'
+    return f'only its upstreams are in the mesh, as {obstacle}; {TRANSPARENT}: "false" silences this warning'

@@ -104,6 +104,6 @@ class SelectorIndex:
         extra_labels = {key: value for key, value in selected if (key, value) not in common}
         if unknown := [key for key in extra_labels if not METADATA_KEY.fullmatch(key)]:
             raise Unresolved(
-                INVALID_KIND, f"is a part of {mesh_name!r} by the label {unknown[0]}, which the catalog lacks"
+                INVALID_KIND, f"selects part of {mesh_name!r} by the label {unknown[0]}, which is not in the catalog"
             )
         return Part(mesh_name, extra_labels, base)

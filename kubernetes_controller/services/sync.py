@@ -265,7 +265,7 @@ class ServiceSync:
                 continue
             for pod in pods:
                 if pod.metadata.uid == body["Service"]["Meta"].get("pod-uid"):
-                    text = f"a Pod of the namespace {namespace!r} on its node is called {service_id[1]!r}, too"
+                    text = f"a Pod of the namespace {namespace!r} on its node is also called {service_id[1]!r}"
                     yield Problem(pod, pod.spec.service_account_name, text)
 
     async def _put_all(self, items: list[tuple[ID, dict[str, Any]]]) -> Exception | None:
@@ -329,10 +329,10 @@ class ServiceSync:
         settings = parse_annotations(pod, self._defaults)
         chosen = settings.kubernetes_service
         if chosen and chosen not in {name for _, name in services}:
-            return f"no Service {chosen!r}, which its annotation kubernetes-service names, leads to it"
+            return f"it is not selected by the Service {chosen!r}, which its annotation kubernetes-service names"
         keys = [*services, standalone.key_of(pod.metadata.key)]
         if error := next(filter(None, map(self._queue.error, keys)), ""):
-            return f"the servers do not register it: {error}"
+            return f"the servers refuse to register it: {error}"
         names = {settings.service, pod.spec.service_account_name, *(name for _, name in services)}
         registered = any(instance_id(pod, name) in self._desired.get(key, ()) for key in keys for name in names)
         return "" if registered else "it is not in the catalog, and the event NotRegistered says why"

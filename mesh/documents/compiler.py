@@ -185,7 +185,7 @@ class _Compilation:
                 result.add(key)
             else:
                 kind, name = key
-                reason = f"may have made the entry {kind}/{name}, which says something else now and stays"
+                reason = f"may have created the entry {kind}/{name}, which has since changed and is kept"
                 about = min(generated.documents(key) & unknown.keys())
                 hint = f"lictor config delete -kind={kind} -name={name} removes it"
                 self._problems.append(SubmissionProblem(about, "", f"{reason}: {hint}"))
@@ -200,7 +200,7 @@ class _Compilation:
             record = self._state.records.get(key)
             owned = [item for item in (record.documents if record is not None else ()) if item[0] == source]
             if not owned:
-                self._add_problem([None], f"no document that is kept made the entry {'/'.join(key)}")
+                self._add_problem([None], f"no stored document generated the entry {'/'.join(key)}")
             for item in owned:
                 documents.pop(item, None)
             self._manual.pop(key, None)
@@ -318,7 +318,7 @@ class _Compilation:
                 desired[key] = self._merge_entry(generated, item)
             except ConflictingFields as reason:
                 if key in affected:  # Otherwise it has changed since, independently of this submission.
-                    text = f"makes the entry {'/'.join(key)}, which exists already and {reason}"
+                    text = f"generates the entry {'/'.join(key)}, which already exists and {reason}"
                     self._add_problem(
                         generated.documents(key), text if submission.partly else f"{text}; -force takes it over"
                     )
@@ -331,7 +331,7 @@ class _Compilation:
                 and key in affected
                 and not submission.partly
             ):
-                text = f"{'/'.join(key)} stays, as people or an earlier release made it"
+                text = f"{'/'.join(key)} is kept, as it was created by hand or by an earlier release"
                 hint = f"lictor config delete -kind={key[0]} -name={key[1]} removes it"
                 self._problems.append(SubmissionProblem(None, "", f"{text}: {hint}"))
         for key in (state.entries.keys() | self._manual.keys()) - state.records.keys() - generated.entries.keys():
@@ -347,9 +347,9 @@ class _Compilation:
         by_hand = self._manual.get(item.key)
         if item.key[0] == EntryKind.SERVICE_INTENTIONS and item.overruled:
             if not self._submission.partly:
-                raise ConflictingFields(f"says something else of {', '.join(item.overruled)}")
+                raise ConflictingFields(f"disagrees about {', '.join(item.overruled)}")
             # The documents' denials still apply.
-            text = f"cannot close {item.key[1]}, as intentions made by hand say something else of"
+            text = f"cannot close {item.key[1]}, as intentions made by hand disagree about"
             self._add_problem(generated.documents(item.key), f"{text} {', '.join(item.overruled)}")
         if by_hand is None:
             return self._add_marks(generated, item)
@@ -368,8 +368,8 @@ class _Compilation:
             except ConflictingFields as field:
                 raise ConflictingFields(f"has another {field}") from None
         if self._submission.partly and not self._submission.migrated.issuperset(item.documents):
-            raise ConflictingFields("is not to be taken over: consul.hashicorp.com/migrate-entry")
-        raise ConflictingFields("says something else")
+            raise ConflictingFields("must not be taken over: consul.hashicorp.com/migrate-entry")
+        raise ConflictingFields("has different content")
 
     def _add_marks(self, generated: GeneratedEntries, item: Entry) -> Any:
         """Return an entry without a manual part, with the marks of its documents' source."""
@@ -475,7 +475,7 @@ class _Compilation:
         """
         limited = set(self._unusable)
         for key, reason in error.reasons.items():
-            text = f"makes the entry {'/'.join(key)}, which is refused: {reason}"
+            text = f"generates the entry {'/'.join(key)}, which is refused: {reason}"
             if not self._submission.partly:
                 self._add_problem([None], f"{'/'.join(key)}: {reason}")
                 continue

@@ -160,11 +160,11 @@ class Draft:
                 try:
                     combined = merge_parts(existing.entry, entry)
                 except ConflictingFields as field:
-                    reason = f"wants another {field} in the entry {key[0]}/{key[1]} than {others}"
+                    reason = f"sets a different {field} in the entry {key[0]}/{key[1]} than {others}"
             elif (
                 key[0] != EntryKind.JWT_PROVIDER or entry != existing.entry
             ):  # Several clusters may have the same issuer.
-                reason = f"makes the entry {key[0]}/{key[1]}, which {others} makes already"
+                reason = f"generates the entry {key[0]}/{key[1]}, which {others} already generates"
             if reason and not self._is_survey:
                 raise document.refuse("", reason)
             merged[key] = Part(combined, tuple(dict.fromkeys((*existing.documents, document))))
@@ -193,7 +193,7 @@ class Draft:
         # Otherwise one document's splitter would split the requests that another document's router passes on.
         for service in services:
             if (other := self._sole_routers.get(service)) is not None and not self._is_survey:
-                raise document.refuse("", f"routes the requests for {service}, which {other.reference} does already")
+                raise document.refuse("", f"routes the requests for {service}, which {other.reference} already does")
 
     def add_tls_mode(self, service: str, mode: TlsMode) -> None:
         """Add a mode for a service, or for all. A mode that selects the service overrides its namespace's."""

@@ -143,7 +143,7 @@ class Enforcement:
                 documents[0].note("", f"{reason} without the extension {extensions.PLAIN_CALLERS}")
         if not rules and not tokens:
             for document in documents:
-                document.note("", f"has no effect: {service} takes no calls without TLS")
+                document.note("", f"has no effect: {service} accepts no calls without TLS")
             return
         is_applied = any(document.is_applied for document in documents)
         rules, tokens = self._fit_to_service(service, listed, rules, tokens, is_applied)
@@ -172,7 +172,7 @@ class Enforcement:
         if _count_permissions(rules) * (len(tokens) + 1) > MAX_PERMISSIONS:
             if not is_applied:
                 culprit = listed[0].document if listed else tokens[0][1]
-                raise culprit.refuse("", f"makes too many permissions for {service}")
+                raise culprit.refuse("", f"generates too many permissions for {service}")
             reason = f"{service} would have too many permissions"
         if reason:
             for document in verifying:
@@ -212,7 +212,7 @@ class Enforcement:
         self._draft.parts[key] = Part(merged.entry, (*native.documents, *documents), native.overruled)
         _report_other_intentions(documents[0], service, merged, native.documents[0])
         for name in merged.overruled:
-            documents[0].note("", f"adds up with {native.documents[0].reference}, which decides about {name}")
+            documents[0].note("", f"is combined with {native.documents[0].reference}, which controls {name}")
 
     def _repeat_common_denials(self) -> None:
         """Add the denials for all services to intentions that do not come from rules, since those take precedence."""

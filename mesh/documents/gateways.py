@@ -125,7 +125,7 @@ def _compose_header_filters(headers: HTTPHeaderModifiers | None) -> list[HTTPHea
 def _split_methods(document: Document, field: str, match: ServiceRouteHTTPMatch) -> Iterator[HTTPMatch]:
     """Yield the same conditions, one match for each method."""
     if any(header.invert for header in match.header or ()):
-        document.note(field, "asks for absent headers, which gateways cannot, so this match is left out")
+        document.note(field, "matches absent headers, which gateways do not support, so this match is left out")
         return
     path = HTTPPathMatch()
     for kind in ("exact", "prefix", "regex"):

@@ -139,7 +139,7 @@ def _translate_traffic_target(document: Document, draft: Draft) -> None:
         rules = {}
     for service in services:
         if service not in account.certain:
-            document.note("", f"allows nothing at {service}, which other accounts may be, too", DENIES_MORE)
+            document.note("", f"allows nothing at {service}, which other service accounts may also claim", DENIES_MORE)
         draft.add_rules(document, [service], [rules.get(service, ALLOW_NOTHING)])
 
 
@@ -166,7 +166,7 @@ def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[A
     try:
         check_permissions("", "", requests)
     except RpcError as error:
-        raise spec.refuse("rules", f"make an invalid permission: {error.text.partition('].')[2]}") from None
+        raise spec.refuse("rules", f"generate an invalid permission: {error.text.partition('].')[2]}") from None
     ports = {port for item in port_sets for port in item or ()} if port_sets and all(port_sets) else None
     return AccessRule(True, tuple(callers), tuple(requests)), ports
 

@@ -153,7 +153,7 @@ class _SubmissionParser:
         stored = StoredDocument(_strip_metadata(value), submitted.names, self._body.owner)
         size = len(encode_document(stored).encode("utf-8", "surrogatepass"))
         if size > MAX_DOCUMENT:
-            self._refuse(position, reference, f"has {size} bytes, and may have {MAX_DOCUMENT}")
+            self._refuse(position, reference, f"has {size} bytes, but may have at most {MAX_DOCUMENT}")
             return
         self._documents[reference] = stored
         if submitted.migrate:

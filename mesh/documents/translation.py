@@ -169,8 +169,8 @@ def _translate(document: Document, draft: Draft) -> None:
     translator = TRANSLATORS.get((reference.group, reference.kind))
     try:
         if translator is None and reference.group == consul.NATIVE_GROUP:
-            what = f"{reference.kind!r} is no kind of configuration entry" if reference.kind else "Kind is missing"
-            raise document.refuse("", f"is not valid: {what}, and without apiVersion it is no document")
+            what = f"{reference.kind!r} is not a kind of configuration entry" if reference.kind else "Kind is missing"
+            raise document.refuse("", f"is not valid: {what}, and without apiVersion it is not a document")
         if translator is None:
             document.note("", f"is of a kind without counterpart ({reference.group or 'core'})")
             return
@@ -188,7 +188,7 @@ def _finish_entry(key: Key, part: Part, is_survey: bool) -> Entry | None:
         # Applied documents have checked their own parts.
         for document in [item for item in part.documents if not item.is_applied] or part.documents:
             is_entry = document.reference.group == consul.NATIVE_GROUP
-            what = "is not valid" if is_entry else f"makes an invalid entry {'/'.join(key)}"
+            what = "is not valid" if is_entry else f"generates an invalid entry {'/'.join(key)}"
             document.refuse("", f"{what}: {error.text}")
         return None
     documents = part.documents

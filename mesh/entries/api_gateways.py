@@ -118,7 +118,7 @@ def _client_validation_problem(gateway: APIGatewayConfigEntry, listener: APIGate
     if validation is None:
         return ""
     if not listener.tls.certificates and not has_own_certificate(gateway, listener):
-        return "TLS.ClientValidation needs a listener at which TLS ends"
+        return "TLS.ClientValidation needs a listener that terminates TLS"
     problem = authorities_problem(validation.ca_certificates)
     return problem and f"TLS.ClientValidation.CACertificates {problem}"
 

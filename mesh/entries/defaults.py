@@ -76,7 +76,7 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
         raise RpcError(problem)
     ports = [_normalize_port(number, port) for number, port in enumerate(entry.ports or ())]
     if len(ports) > MAX_PORTS:
-        raise RpcError(f"Ports has {len(ports)} ports, and may have {MAX_PORTS}")
+        raise RpcError(f"Ports has {len(ports)} ports, but may have at most {MAX_PORTS}")
     if len({port.name for port in ports}) < len(ports):
         raise RpcError("Ports names a port more than once")
     upstreams = entry.upstream_config

@@ -121,5 +121,5 @@ def authorities_problem(text: str) -> str:
     try:
         x509.load_pem_x509_certificates(text.encode())
     except (ValueError, x509.InvalidVersion):
-        return "must be certificates in the form PEM"
+        return "must be certificates in PEM format"
     return ""

@@ -91,7 +91,7 @@ def provider_problem(entry: JWTProviderConfigEntry) -> str:
     ]
     if 0 < backoff.max_interval < (backoff.base_interval or SECOND):
         problems.append(
-            "RetryPolicy.RetryPolicyBackOff.MaxInterval must not be below BaseInterval, which is 1s by itself"
+            "RetryPolicy.RetryPolicyBackOff.MaxInterval must not be below BaseInterval, which is 1s by default"
         )
     problems += [problem for name, text in lines.items() if (problem := line_problem(name, text))]
     if remote.uri and not _is_http_url(remote.uri):

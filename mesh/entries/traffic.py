@@ -228,7 +228,8 @@ def _check_balancer(balancer: LoadBalancer) -> None:
         if not 0 <= minimum <= maximum <= MAX_RING_SIZE:
             raise RpcError(
                 f"Bad LoadBalancer configuration. RingHashConfig has a MinimumRingSize of {minimum} and a "
-                f"MaximumRingSize of {maximum}: the first must not be above the second, nor that above {MAX_RING_SIZE}"
+                f"MaximumRingSize of {maximum}: the first must not be above the second, and the second not above "
+                f"{MAX_RING_SIZE}"
             )
     least_request = balancer.least_request_config
     if least_request is not None and least_request.choice_count < 0:
@@ -387,7 +388,7 @@ def _lictor_fields_problem(destination: ServiceRouteDestination, has_prefix: boo
     if redirect is not None and redirect.path and not redirect.whole and not has_prefix:
         return "cannot make use of Redirect.Path without Whole, PathExact or PathPrefix"
     if destination.responds_directly and (destination.service or destination.service_subset or destination.mirrors):
-        return "cannot lead to a service and have a Redirect or a DirectResponse"
+        return "cannot route to a service and have a Redirect or a DirectResponse"
     if destination.path_rewrite and destination.prefix_rewrite:
         return "cannot have both PathRewrite and PrefixRewrite"
     if destination.path_rewrite and not destination.path_rewrite.startswith("/"):

@@ -104,7 +104,7 @@ class _Subscription:
             self.rejected = self.rejected.difference(names) or _NONE
         else:
             self.rejected |= frozenset(names)
-            self.problem = problem or "refused without a reason"
+            self.problem = problem or "rejected without a reason"
         self.clear_problem()
 
     def clear_problem(self) -> None:

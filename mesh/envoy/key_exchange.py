@@ -49,5 +49,5 @@ def _choose(versions: TlsVersions, envoy_version: str) -> TlsVersions:
         return versions
     groups = tuple(group for group in versions.groups if group != HYBRID)
     if not groups:
-        raise ValueError(f"Envoy {envoy_version} does not support {HYBRID}, and ECDHCurves has nothing else")
+        raise ValueError(f"Envoy {envoy_version} does not support {HYBRID}, and ECDHCurves lists no other group")
     return msgspec.structs.replace(versions, groups=groups)

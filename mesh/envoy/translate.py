@@ -79,7 +79,7 @@ def translate_snapshot(
             return False
         result[kind].append(resource)
         for text in resource.problems:
-            problem(f"{text}: {name} goes without it")
+            problem(f"{text}: {name} is configured without it")
         return True
 
     def make_cluster(cluster: Cluster) -> Resource:

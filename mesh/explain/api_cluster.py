@@ -84,7 +84,7 @@ def explain_with(api: ApiClient, call: Call, now: float) -> Explanation:
         if not any(item in str(error) for item in _CLUSTER_ERRORS):
             raise
         findings = Findings()
-        findings.hidden("servers-unavailable", f"The servers cannot be asked: {error}")
+        findings.hidden("servers-unavailable", f"The servers cannot be queried: {error}")
         return Explanation(call.source, call.destination, "unknown", tuple(findings))
 
 
@@ -130,7 +130,7 @@ class ApiCluster:
         try:
             data = msgspec.json.decode(response or b"null")
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            raise InvalidResponse(f"{path} answers as no Consul agent does: {error}") from None
+            raise InvalidResponse(f"{path} does not respond like a Consul agent: {error}") from None
         filtered = headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
         if not data and (filtered or (self._is_agent_hidden and not self._api.token)):  # Not flagged if anonymous.
             return Unknown("rights", "ACLs hide them from this token")

@@ -63,7 +63,7 @@ def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> l
     leading = [way for way in taken if any(service.name in names for service in way.services)]
     if not leading:
         subject = "this request" if names else "any call"
-        findings.fault("no-gateway-route", f"No route of {call.source} leads {subject} to {call.destination}")
+        findings.fault("no-gateway-route", f"No route of {call.source} sends {subject} to {call.destination}")
     results = [Findings() for _ in leading]
     branches = [
         branch
@@ -136,7 +136,7 @@ def _follow(call: Call, way: _GatewayPath, names: set[str], cluster: Cluster, fi
     words = f"The listener {listener.name} of {call.source}"
     validation = listener.tls.client_validation
     if validation is not None and not validation.insecure_fallback:
-        findings.note("client-certificate-required", f"{words} takes only clients with a certificate that it trusts")
+        findings.note("client-certificate-required", f"{words} accepts only clients with a certificate that it trusts")
     tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, way.rule))))
     which = described if described == ALL_REQUESTS else f"requests with {described}"
     if not check_tokens(call, tokens, f"{words}, for {which},", cluster, findings):
@@ -163,7 +163,7 @@ def _check_outside(call: Call, service: HTTPService | TCPService, cluster: Clust
         return
     has_tls = isinstance(service, HTTPService) and service.tls is not None
     unseen = "whether that responds" + (", with a certificate that the gateway trusts," if has_tls else "")
-    text = f"{call.source} calls {service.name} outside the mesh: {unseen} cannot be seen here"
+    text = f"{call.source} calls {service.name} outside the mesh: {unseen} cannot be checked from here"
     findings.hidden("gateway-calls-directly", text)
 
 

@@ -178,7 +178,7 @@ class _Destination(NamedTuple):
             if row.service is not None and row.service.kind == CONNECT_PROXY:
                 self._check_sidecar(row, row.service, reports, authorizes_requests, row_findings)
             elif row.service is not None and self.protocol == UDP:
-                row_findings.fault("udp-not-received", f"{row.service.id} takes no datagrams: only sidecars do")
+                row_findings.fault("udp-not-received", f"{row.service.id} accepts no datagrams: only sidecars do")
             elif row.service is not None and row.service.kind == ServiceKind.TERMINATING_GATEWAY:
                 self._check_terminating_gateway(row, row.service, target.service, datacenter, row_findings)
             if not row_findings.has_fault:
@@ -299,7 +299,7 @@ class _Destination(NamedTuple):
             text = f"An intention depends on requests, which {service.id} cannot read, so it refuses all calls"
             findings.fault("permissions-need-envoy", text)
         if self.protocol == UDP and (obstacle := find_inbound_obstacle(service, not report.state.carries_bytes)):
-            findings.fault("udp-not-received", f"{service.id} takes no datagrams: {obstacle}")
+            findings.fault("udp-not-received", f"{service.id} accepts no datagrams: {obstacle}")
         if not findings.has_fault:
             _check_ports(service, report, self.way.port, self.protocol == UDP, findings)
 
@@ -308,7 +308,7 @@ def _check_ports(service: NodeService, report: ProxyReport, called: str, is_udp:
     """Check whether a service responds on its ports, using its agent's tests; calls go to the port `called`."""
     if report.ports is None:
         address = format_endpoint(service.proxy.local_service_address or "127.0.0.1", service.proxy.local_service_port)
-        text = f"Whether {service.id} reaches its service at {address} can only be seen where it runs"
+        text = f"Whether {service.id} reaches its service at {address} can only be checked where it runs"
         findings.hidden("service-unseen", text, ADDRESS=address)
     if not any(item.name.lower() == called and not item.default for item in service.proxy.local_service_ports or ()):
         called = ""
@@ -317,15 +317,18 @@ def _check_ports(service: NodeService, report: ProxyReport, called: str, is_udp:
         if called and not port.name:
             continue  # The caller has no upstream for the default port.
         if port.name == called and is_udp and port.reason != UDP:
-            findings.fault("udp-not-received", f"{service.id} takes no datagrams: it is configured for TCP only")
+            findings.fault("udp-not-received", f"{service.id} accepts no datagrams: it is configured for TCP only")
         elif port.name == called and not is_udp and port.reason == UDP:
-            text = f"Whether the service behind {service.id} accepts TCP at {port.address}, too, was not tried"
+            text = f"Whether the service behind {service.id} accepts TCP at {port.address} as well was not tested"
             findings.hidden("service-unseen", text, ADDRESS=port.address)
         elif port.problem == "closed":
-            text = f"Nothing listens at the UDP port {port.address}, where {service.id} sends its datagrams"
+            text = f"Nothing is listening on UDP port {port.address}, where {service.id} sends its datagrams"
             findings.add(level, "service-not-listening", text)
         elif port.problem == "unseen":
-            text = f"Whether the service behind {service.id} listens at the UDP port {port.address} cannot be seen here"
+            text = (
+                f"Whether the service behind {service.id} listens on UDP port {port.address} cannot be checked from "
+                "here"
+            )
             findings.hidden("udp-port-unseen", text, ADDRESS=port.address)
         elif port.problem == "connection":
             text = f"{service.id} cannot connect to its service at {port.address}: {port.reason}"

@@ -54,7 +54,9 @@ def check_extensions(call: Call, service: str, rows: Rows, cluster: Cluster, fin
         if isinstance(arguments, Fault) and reads_http:
             _check_fault(call, service, arguments, findings)
         elif _may_refuse(arguments, reads_http):
-            text = f"The extension {extension.name} of {service} decides about calls, too, which cannot be seen here"
+            text = (
+                f"The extension {extension.name} of {service} also authorizes calls, which cannot be checked from here"
+            )
             findings.hidden("extension-decides", text)
 
 

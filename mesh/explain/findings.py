@@ -99,7 +99,7 @@ ADVICE = {
     "fault-injected": "Remove lictor/fault from the EnvoyExtensions of SERVICE, or the fault from its document.",
     "instances-left-out": "",
     "redelivered": "",
-    "mostly-redelivered": "Give the service a check, which takes a dead instance out.",
+    "mostly-redelivered": "Give the service a check, which removes dead instances from rotation.",
     "near-first": "",
     "place-unknown": "Set locality { region = …, zone = … } in the configuration of the caller's agent.",
     # Access
@@ -119,11 +119,11 @@ ADVICE = {
     "not-visible": "Use a token that may read it.",
     "proxy-unseen": "On that host, run: lictor explain SRC DST",
     "service-unseen": "Try it where that proxy runs: curl -v ADDRESS",
-    "udp-port-unseen": "Look for ADDRESS where that service runs: ss -lun",
+    "udp-port-unseen": "Look for ADDRESS on that service's host: ss -lun",
     "service-silent": "Check whether the service is busy, or try it on its host: curl -v ADDRESS",
     "extension-decides": "Send a request, or check what that extension logs.",
     "instances-unseen": "Check the others on their hosts: lictor explain SRC DST",
-    "servers-unavailable": "Ask again when there is a leader: lictor operator raft list-peers",
+    "servers-unavailable": "Try again when there is a leader: lictor operator raft list-peers",
     "default-unknown": "Check acl.default_policy of the servers.",
 }
 """Every kind of finding, with its advice. Words in capitals are placeholders for the finding's names."""

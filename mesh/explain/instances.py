@@ -90,7 +90,7 @@ def check_target(target: DiscoveryTarget, source: str, cluster: Cluster, finding
     return ()
 
 
-_DISTANCES = ("in the same zone", "in the same region, as none is in the same zone", "elsewhere, as none is near")
+_DISTANCES = ("in the same zone", "in the same region, as none is in the same zone", "elsewhere, as none is nearby")
 
 
 def report_locality(target: DiscoveryTarget, source: str, locality: Locality, rows: Rows, findings: Findings) -> None:
@@ -171,7 +171,7 @@ def _check_peer(target: DiscoveryTarget, source: str, rows: Rows, findings: Find
     if denied:
         findings.fault("peer-denies", f"No intention of the peer {peer} allows {source} to call {service}")
         return
-    text = f"Only the agents of the peer {peer} see whether its {service} accepts the call"
+    text = f"Only the agents of the peer {peer} can check whether its {service} accepts the call"
     own_name = next(filter(None, map(naming.peer_in_sni, meta.sni or ())), "PEER")
     findings.hidden("peer-decides", text, SRC=source, DST=service, PEER=own_name)
 
@@ -181,7 +181,7 @@ def _explain_peer(target: DiscoveryTarget, state: str | Unknown | None, findings
     if state is None:
         findings.fault("peer-unknown", f"There is no peer {target.peer}")
     elif isinstance(state, str) and state != ACTIVE:
-        text = f"The peer {target.peer} shows no instance of {target.service}: it is {state}"
+        text = f"The peer {target.peer} reports no instance of {target.service}: it is {state}"
         findings.fault("peer-unreachable", text, PEER=target.peer)
     else:
         findings.fault("peer-exports-nothing", f"The peer {target.peer} exports no instance of {target.service}")

@@ -25,7 +25,7 @@ def find_report(
         for report in reports:
             if (report.node, report.id) == (node, proxy_id):
                 return report
-    text = f"The agent of {node} does not report whether the proxy {proxy_id} runs and reaches its service"
+    text = f"The agent of {node} does not report whether the proxy {proxy_id} is running and reaches its service"
     findings.hidden("proxy-unseen", text, SRC=call.source, DST=call.destination)
     return None
 
@@ -34,16 +34,18 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
     """Report the problems of a proxy. `service` is the one whose calls are explained."""
     proxy_id, service_id = registration.id, registration.proxy.destination_service_id or registration.id
     if not state.running:
-        text = f"No proxy asks the agent for the configuration of {proxy_id}"
+        text = f"The proxy {proxy_id} is not connected to the agent"
         findings.fault("proxy-not-running", text, ID=service_id)
         return
     if not state.complete:
-        findings.fault("proxy-unconfigured", f"The agent does not know yet all that the proxy {proxy_id} must know")
+        findings.fault(
+            "proxy-unconfigured", f"The agent has not finished composing the configuration of the proxy {proxy_id}"
+        )
         return
     if state.valid_before and state.valid_before <= now:
         findings.fault("certificate-expired", f"The certificate of the proxy {proxy_id} has expired")
     for kind, reason in (state.refused or {}).items():
-        text = f"Envoy of {proxy_id} refuses a {kind.rpartition('.')[2]}: {' '.join(reason.split())}"
+        text = f"Envoy of {proxy_id} rejects a {kind.rpartition('.')[2]}: {' '.join(reason.split())}"
         if service in reason or PUBLIC_LISTENER in reason:
             findings.fault("envoy-refuses", text)
         else:
@@ -51,7 +53,7 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
     for problem in state.problems or ():
         if not (service in problem or PUBLIC_LISTENER in problem or problem.startswith(_PROXY_CONTEXT)):
             continue  # It is about another upstream.
-        text = f"The proxy {proxy_id} goes without something: {problem}"
+        text = f"The proxy {proxy_id} has an incomplete configuration: {problem}"
         if service in problem and (PERMISSION_DENIED in problem or ACL_NOT_FOUND in problem):
             findings.fault("proxy-lacks-rights", text)
         elif "refuses all requests" in problem or NOT_SERVED.startswith(problem):

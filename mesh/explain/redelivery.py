@@ -56,7 +56,7 @@ class Redelivery(NamedTuple):
             faults = [item for item in instance if item.level == Level.FAULT]
             findings.merge(Findings(item._replace(level=Level.WARNING) for item in faults))
         if any(self.skips(instance) == "mostly" for instance in skipped):
-            text = f"Connections that do not reach {service} are made again elsewhere, but some are lost"
+            text = f"Connections that do not reach {service} are retried elsewhere, but some are lost"
             findings.add(Level.PARTIAL, "mostly-redelivered", text)
         else:
-            findings.note("redelivered", f"Calls that do not reach {service} are repeated elsewhere")
+            findings.note("redelivered", f"Calls that do not reach {service} are retried elsewhere")

@@ -51,7 +51,7 @@ def report_missing_chain(call: Call, chain: Unknown, findings: Findings) -> None
         findings.hidden("not-visible", f"The routing of {call.destination} is not visible: {chain.reason}")
     elif chain.why != "unasked":
         kind = next((kind for part, kind in _BROKEN.items() if part in chain.reason), "chain-broken")
-        findings.fault(kind, f"The entries about {call.destination} contradict each other: {chain.reason}")
+        findings.fault(kind, f"The entries for {call.destination} contradict each other: {chain.reason}")
 
 
 def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings) -> list[Branch]:
@@ -61,7 +61,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
     if start.type != "router":
         return branches_below(chain, chain.start_node, "")
     if numbers := ", ".join(map(str, sorted(dialed_routes(start)))):
-        findings.note("other-ports", f"This does not hold for calls to port {numbers}, which have routes of their own")
+        findings.note("other-ports", f"This does not apply to calls to port {numbers}, which have routes of their own")
     routes = start.routes or []
     route_matches = [_route_match(route) for route in routes]
     for number, later in enumerate(route_matches[:-1]):  # The last one is added by the compiler.

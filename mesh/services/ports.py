@@ -28,7 +28,7 @@ def port_problem(name: str) -> str:
 def port_problems(ports: Sequence[ServicePort], field: str = "Ports") -> list[str]:
     """Return what is wrong with a list of ports; `field` is its name."""
     if len(ports) > MAX_PORTS:
-        return [f"{field} has {len(ports)} ports, and may have {MAX_PORTS}"]
+        return [f"{field} has {len(ports)} ports, but may have at most {MAX_PORTS}"]
     problems = []
     names: set[str] = set()
     for number, port in enumerate(ports):
@@ -37,7 +37,7 @@ def port_problems(ports: Sequence[ServicePort], field: str = "Ports") -> list[st
                 f'{field}[{number}].Name "{port.name}" is not a DNS label: up to 63 letters, digits and inner hyphens'
             )
         elif port.name.lower() in names:
-            problems.append(f'{field}[{number}].Name "{port.name}" is there twice')
+            problems.append(f'{field}[{number}].Name "{port.name}" appears twice')
         names.add(port.name.lower())
         if not 1 <= port.port <= 65535:
             problems.append(f"{field}[{number}].Port {port.port} is not from 1 to 65535")

@@ -88,6 +88,6 @@ def compose_provider(draft: Draft, name: str) -> JwtProvider:
     tls = keys.jwks_cluster.tls_certificates if keys is not None and keys.jwks_cluster is not None else None
     if tls is not None and tls.ca_certificate_provider_instance is not None:
         reason = "CaCertificateProviderInstance has no effect, as Envoy knows no certificate providers"
-        draft.add_problem(f"the jwt-provider {name}: {reason}; the authorities count that the system trusts")
+        draft.add_problem(f"the jwt-provider {name}: {reason}; using the system's CA certificates")
     definition = msgspec.structs.replace(entry, hash=0, create_index=0, modify_index=0)
     return JwtProvider(name, json.dumps(to_json(definition), sort_keys=True))

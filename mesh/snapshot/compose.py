@@ -106,9 +106,7 @@ def _access_log(draft: Draft, config: AccessLogsConfig) -> AccessLog | None:
     if not config.enabled:
         return None
     if config.type not in ("", "stdout", "stderr", "file"):
-        draft.add_problem(
-            f"the proxy's configuration: there is no type {config.type!r} of access logs, so it is stdout"
-        )
+        draft.add_problem(f"the proxy's configuration: unknown access log type {config.type!r}, using stdout")
     return AccessLog(
         config.type or "stdout", config.path, config.json_format, config.text_format, not config.disable_listener_logs
     )

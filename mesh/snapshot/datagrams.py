@@ -42,7 +42,7 @@ def find_inbound_obstacle(sidecar: NodeService, is_envoy: bool) -> str:
     if not is_envoy:
         return _NEEDS_ENVOY
     if sidecar.proxy.local_service_socket_path:
-        return "its service listens at a Unix socket"
+        return "its service listens on a Unix socket"
     if Settings(sidecar.proxy.config, "", lambda problem: None).string("envoy_public_listener_json"):
         return "envoy_public_listener_json replaces its listener"
     return ""

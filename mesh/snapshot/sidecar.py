@@ -59,9 +59,9 @@ MAX_CHAINS = 2000
 def compose_sidecar(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for a connect-proxy."""
     if (mode := draft.service.proxy.mode) not in ("", "direct", TRANSPARENT):
-        draft.add_problem(f"the proxy's configuration: there is no Mode {mode!r}, so it is direct")
+        draft.add_problem(f"the proxy's configuration: unknown Mode {mode!r}, using direct")
     if (tls := draft.service.proxy.mutual_tls_mode) not in ("", "strict", PERMISSIVE):
-        draft.add_problem(f"the proxy's configuration: there is no MutualTLSMode {tls!r}, so it is strict")
+        draft.add_problem(f"the proxy's configuration: unknown MutualTLSMode {tls!r}, using strict")
     add_public_listener(draft, trust_domain)
     add_exposed_paths(draft)
     explicit = [item for item in draft.service.proxy.upstreams or () if item.destination_name != "*"]
@@ -122,7 +122,7 @@ class _Outbound:
             address = "127.0.0.1"
         if not is_address(address) and self._draft.registration.reads_http:  # The built-in proxy resolves names.
             self._draft.add_problem(
-                f"upstream {upstream.destination_name}: {address} is not an IP address to listen at"
+                f"upstream {upstream.destination_name}: {address} is not an IP address to listen on"
             )
             return
         port = 0 if upstream.local_bind_socket_path else upstream.local_bind_port
@@ -278,9 +278,7 @@ class _Outbound:
         if len(peer_addresses) * len({chain.port for chain in chains}) <= MAX_CHAINS:
             peer_addresses = set()
         elif any(chain.port for chain in chains):
-            draft.add_problem(
-                "peers export too many services to reach each at the ports that have names here: use upstreams"
-            )
+            draft.add_problem("peers export too many services to reach each one on its named ports: use upstreams")
         chains = _repeat_for_ports(chains, peer_addresses)
         port = draft.service.proxy.transparent_proxy.outbound_listener_port or OUTBOUND_PORT
         for address in ("127.0.0.1", "::1") if draft.registration.has_ipv6 else ("127.0.0.1",):
@@ -377,7 +375,7 @@ class _Outbound:
         claim_counts = Counter(address for addresses in claims.values() for address in addresses)
         contested = tuple(sorted(address for address, claim_count in claim_counts.items() if claim_count > 1))
         if contested:
-            self._draft.add_problem(f"several services have the address {contested[0]}, so calls to it reach nobody")
+            self._draft.add_problem(f"several services have the address {contested[0]}, so calls to it fail")
         used.update(contested)
         for service, instances in result.items():
             virtual, direct = (
@@ -413,7 +411,7 @@ class _Outbound:
             numbers.update(sorted(service_counts, key=lambda number: (-service_counts[number], number))[:limit])
         if len(service_counts) > limit:
             self._draft.add_problem(
-                "named ports have too many numbers to reach each by its own: name them in upstreams (DestinationPort)"
+                "named ports use too many port numbers to reach each directly: name them in upstreams (DestinationPort)"
             )
         return numbers
 

@@ -418,7 +418,7 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
         instances = msgspec.structs.replace(instances, endpoints=(*(instances.endpoints or ()), *instances.outside))
     mode = target.mesh_gateway.mode
     if mode not in ("", "none", "local", "remote"):
-        draft.add_problem(f"{target.service}: there is no MeshGateway.Mode {mode!r}, so it is none")
+        draft.add_problem(f"{target.service}: unknown MeshGateway.Mode {mode!r}, using none")
     if not is_remote or not connect or mode not in ("local", "remote") or instances.endpoints == ():
         return instances  # Without a remote instance, the gateway would lead nowhere.
     if target.peer and mode == "remote":

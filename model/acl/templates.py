@@ -133,7 +133,7 @@ def check_variable(template: Template, name: str, where: str) -> None:
         raise RpcError(f"{where} is missing: {template.name} needs it")
     elif len(name) > MAX_VARIABLE or not _VARIABLE.fullmatch(name):
         raise RpcError(
-            f"{where}: only alphanumeric characters, '-', '_' and '.' are allowed, {MAX_VARIABLE} of them at most"
+            f"{where}: only alphanumeric characters, '-', '_' and '.' are allowed, up to {MAX_VARIABLE} of them"
         )
 
 

@@ -188,7 +188,7 @@ class Message(Generic[T]):
                     target = values if collection is None else inlined
                     if name in target:
                         if field_type.is_message:
-                            raise ProtobufError(f"{self.cls.__name__}.{name} is there twice")
+                            raise ProtobufError(f"{self.cls.__name__}.{name} appears twice")
                         ignored += 1
                     target[name] = field_type.decode(payload)
             if ignored > MAX_IGNORED:
@@ -346,7 +346,7 @@ def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         else:
             raise ProtobufError(f"field {key >> 3} has the unknown wire type {wire_type}")
         if position + size > end:
-            raise ProtobufError(f"field {key >> 3} is cut short")
+            raise ProtobufError(f"field {key >> 3} is truncated")
         yield key, data[position : position + size]
         position += size
 
@@ -355,7 +355,7 @@ def _decode_varint(data: bytes, position: int) -> tuple[int, int]:
     result = 0
     for shift in range(0, 70, 7):
         if position >= len(data):
-            raise ProtobufError("a number is cut short")
+            raise ProtobufError("a number is truncated")
         byte = data[position]
         position += 1
         result |= (byte & 127) << shift

@@ -577,7 +577,7 @@ def _unpack_sequence(
             raise
         raise WireError(f"not a msgpack value: {error}") from None
     if unpacker.tell() != len(data):
-        raise WireError("a msgpack value is cut short")
+        raise WireError("a msgpack value is truncated")
     if len(values) < minimum:
         raise WireError(f"fewer than {minimum} msgpack values")
     return values

@@ -94,7 +94,7 @@ def tls_text(error: ssl.SSLError) -> str:
 
 
 _CLIENT_FAULTS = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client showed no certificate",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client presented no certificate",
     "HTTP_REQUEST": "the client speaks plain HTTP",
     "TLSV1_ALERT_UNKNOWN_CA": "the client does not trust this certificate's authority",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the client considers this certificate expired",

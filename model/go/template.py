@@ -195,7 +195,7 @@ class _Pipeline:
             raise TemplateError("missing value: a function is expected in the template")
         if not _is_function_name(self._tokens[0]):
             if piped:
-                raise TemplateError(f"{self._tokens[0]!r} is not a function that a value could be handed to")
+                raise TemplateError(f"{self._tokens[0]!r} is not a function that a value can be piped into")
             return self._evaluate_operand(depth)
         function, arguments = self._find_function(self._tokens.popleft()), []
         while not self._is_command_complete():

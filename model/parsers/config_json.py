@@ -34,7 +34,7 @@ def parse_json_text(text: str, merge_pairs: Pairs = dict) -> dict[str, Any]:
     without it the last one wins. Raises HclError.
     """
     if len(text) > MAX_JSON:
-        raise HclError(f"the text has {len(text)} characters, {MAX_JSON} at most")
+        raise HclError(f"the text has {len(text)} characters; the limit is {MAX_JSON}")
     charge(len(text) / 64)
     if not text.strip():
         return {}

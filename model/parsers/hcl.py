@@ -53,7 +53,7 @@ MAX_DIGITS = 100
 def parse_hcl(text: str) -> dict[str, Any]:
     """Parse HCL 1, or JSON if the text begins with a brace. Raises HclError."""
     if len(text) > MAX_HCL:
-        raise HclError(f"the text has {len(text)} characters, {MAX_HCL} at most")
+        raise HclError(f"the text has {len(text)} characters; the limit is {MAX_HCL}")
     charge(len(text) / 10)
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     if text.lstrip()[:1] == "{":
@@ -133,7 +133,7 @@ def _explain_character(text: str, position: int) -> str:
     if text.startswith("/*", position):
         return "the comment is not closed"
     if text.startswith("<<", position):
-        return "a heredoc begins with '<<' or '<<-', its mark and a line's end"
+        return "a heredoc begins with '<<' or '<<-', its marker and a line break"
     if text[position] == ":":
         return "unexpected ':': use '=' between a key and its value"
     return f"unexpected character {text[position]!r}"
@@ -177,7 +177,7 @@ def _parse_string(text: str, start: int) -> tuple[str, int]:
             break
         else:
             _fail(text, position, f"unexpected character {text[position]!r}")
-    _fail(text, start, "the text is not closed: a '\"' is missing on its line")
+    _fail(text, start, "the string is not closed: a '\"' is missing on its line")
 
 
 def _parse_escape(text: str, position: int) -> tuple[str, int]:

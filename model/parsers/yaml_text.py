@@ -43,7 +43,7 @@ def parse_yaml(text: str) -> list[YamlDocument]:
     import yaml
 
     if len(text) > MAX_YAML:
-        raise YamlError(f"the text has {len(text)} characters, {MAX_YAML} at most")
+        raise YamlError(f"the text has {len(text)} characters; the limit is {MAX_YAML}")
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     constructor = _Constructor()
     try:
@@ -97,7 +97,7 @@ class _Constructor:
                     inherited = {**other, **inherited}
                 continue
             if key.value in mapping:
-                raise _error_at(key, f"the key {key.value[:64]!r} is there twice")
+                raise _error_at(key, f"the key {key.value[:64]!r} appears twice")
             inner = f"{path}.{key.value}" if path else key.value
             self._lines[inner] = key.start_mark.line + 1
             mapping[key.value] = self._construct(value_node, inner, depth + 1)

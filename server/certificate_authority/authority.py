@@ -260,7 +260,7 @@ class CertificateAuthority:
         cross_certificates: tuple[str, ...] = ()
         if not (config.force_without_cross_signing or parse_config(config.config).disable_cross_signing):
             if previous is None or not await previous.activate(active):
-                raise RpcError("the present root cannot sign the next one: change it with ForceWithoutCrossSigning")
+                raise RpcError("the current root cannot sign the next one: change it with ForceWithoutCrossSigning")
             cross_certificates = await previous.cross_sign(root.certificate)
         if not cross_certificates or not certificates.is_chain_to(cross_certificates, active.root_cert):
             cross_certificates = ()  # The provider's root may have been replaced externally.

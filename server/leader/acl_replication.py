@@ -199,7 +199,7 @@ class AclReplication:
         request = self._request(kind.get_request, **{kind.ids: identifiers})
         reply = await self._context.call(f"{kind.method}BatchRead", request)
         if getattr(reply, "redacted", False):
-            raise RpcError("the replication token lacks permission 'acl:write', so it is not told any secrets")
+            raise RpcError("the replication token lacks permission 'acl:write', so it receives no secrets")
         return list(getattr(reply, kind.rows) or ())
 
     def _request(self, request: Callable[..., Query], **fields: Any) -> Query:

@@ -85,7 +85,7 @@ def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterReques
     node, service = row.node, row.service
     is_proxy = service is not None and service.kind == CONNECT_PROXY
     if node is None or service is None or service.service != name:
-        raise InvalidExport(f"the peer says of {name} what is not about it")
+        raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
     if service.kind not in ("", CONNECT_PROXY) or (
         is_proxy and service.proxy.destination_service_name != name.removesuffix(PROXY_SUFFIX)
     ):
@@ -98,10 +98,10 @@ def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterReques
         raise InvalidExport(f"the peer says that {name} is at a socket, which would be one of our own hosts")
     meta = service.connect.peer_meta or PeeringServiceMeta()
     if not all(item.isprintable() and len(item.encode()) <= MAX_SERVER_NAME for item in meta.sni or ()):
-        raise InvalidExport(f"the peer says that {name} has a server name that nobody can ask for")
+        raise InvalidExport(f"the peer says that {name} has a server name that is invalid")
     ports = meta.ports or []
     if len(ports) > MAX_PORTS or not all(is_port_name(item.name) and 0 < item.port <= MAX_PORT for item in ports):
-        raise InvalidExport(f"the peer says that {name} has named ports that cannot be")
+        raise InvalidExport(f"the peer says that {name} has invalid named ports")
     weights = service.weights
     if weights is not None and not (0 <= weights.passing <= MAX_WEIGHT and 0 <= weights.warning <= MAX_WEIGHT):
         raise InvalidExport(f"the peer says that {name} has a weight that is not from 0 to {MAX_WEIGHT}")
@@ -119,7 +119,7 @@ def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterReques
         raise InvalidExport(error.text) from None
     assert request.service is not None
     if any(check.service_id != request.service.id for check in request.checks or ()):
-        raise InvalidExport(f"the peer says of {name} what is not about it")
+        raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
     return msgspec.structs.replace(
         request,
         peer_name=peer,

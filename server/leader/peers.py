@@ -77,7 +77,7 @@ class PeerStreams:
             port.methods.pop(STREAM, None)
             await self._ending.close()
             for stream in list(self._accepted.values()):
-                stream.call.finish(Code.UNAVAILABLE, "this server does not lead any longer")
+                stream.call.finish(Code.UNAVAILABLE, "this server is no longer the leader")
             context.peer_streams.clear()
 
     async def _reconcile(self, tasks: asyncio.TaskGroup) -> None:
@@ -273,7 +273,7 @@ async def _receive_within(seconds: float, awaitable: Any) -> bytes:
         async with asyncio.timeout(seconds):
             return bytes(await awaitable)
     except TimeoutError:
-        raise CallError(Code.DEADLINE_EXCEEDED, "the peer does not answer") from None
+        raise CallError(Code.DEADLINE_EXCEEDED, "the peer is not responding") from None
 
 
 class _InboundStream:
@@ -287,7 +287,7 @@ class _InboundStream:
         """Messages that came before the peer was authenticated: Consul does not wait for that."""
         self._task: asyncio.Task[None] | None = None
         self._timeout = asyncio.get_running_loop().call_later(
-            OPEN_TIMEOUT, call.finish, Code.DEADLINE_EXCEEDED, "the peer does not say who it is"
+            OPEN_TIMEOUT, call.finish, Code.DEADLINE_EXCEEDED, "the peer does not identify itself"
         )
 
     def on_message(self, message: bytes) -> None:
@@ -303,7 +303,7 @@ class _InboundStream:
         except ProtobufError as error:
             raise CallError(Code.INVALID_ARGUMENT, f"not a message between peers: {error}") from None
         if opening is None:
-            raise CallError(Code.INVALID_ARGUMENT, "a stream begins with the name of the peering")
+            raise CallError(Code.INVALID_ARGUMENT, "a stream must begin with the name of the peering")
         self._timeout.cancel()
         self.call.pause_reading()
         self._task = asyncio.get_running_loop().create_task(self._run(opening))

@@ -146,7 +146,7 @@ class Applier:
         if not self.configuration.of_consul:
             return
         if isinstance(error, UnreadableCommand | ProposalRejected):
-            raise UnknownEntry(f"entry {entry.index} of Consul's log cannot be carried out: {error}") from None
+            raise UnknownEntry(f"entry {entry.index} of Consul's log cannot be applied: {error}") from None
         log.info("an entry from the Consul leader failed: index=%d error=%s", entry.index, error)
 
     def _finish(self, entry: Entry, proposal: Proposal | None, result: Any, error: Exception | None) -> None:

@@ -67,13 +67,13 @@ class ChunkReassembler:
         Raises ProposalRejected for a chunk whose beginning was discarded; the same on every server.
         """
         if len(chunk) < _HEADER.size:
-            raise ProposalRejected("a piece of a command is cut short")
+            raise ProposalRejected("a chunk of a command is truncated")
         number, position, total = _HEADER.unpack_from(chunk)
         if position == 0:
             self._chunks[number] = []
         chunks = self._chunks.get(number)
         if chunks is None or position != len(chunks) or not position < total <= MAX_CHUNKS:
-            raise ProposalRejected("a piece of a command does not follow the one before it")
+            raise ProposalRejected("a chunk of a command does not follow the one before it")
         chunks.append(chunk[_HEADER.size :])
         if len(chunks) < total:
             return None

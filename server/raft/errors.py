@@ -100,8 +100,8 @@ class ForeignHistory(RaftError):
 
     def __init__(self, server_id: str, index: int) -> None:
         super().__init__(
-            f"server {server_id} holds entry {index}, which this cluster never had: its data is of another history. "
-            f"{BEGIN_ANEW}"
+            f"server {server_id} holds entry {index}, which this cluster never had: its data belongs to a different "
+            f"history. {BEGIN_ANEW}"
         )
         self.server_id = server_id
 
@@ -115,6 +115,6 @@ class Diverged(InvariantBroken):
 
     def __init__(self, index: int) -> None:
         super().__init__(
-            f"the leader has another entry {index} than the one that is committed on this server, whose data is of "
-            f"another history then, such as from before a recovery. {BEGIN_ANEW}"
+            f"the leader's entry {index} differs from the one committed on this server, so this server's data belongs "
+            f"to a different history, such as from before a recovery. {BEGIN_ANEW}"
         )

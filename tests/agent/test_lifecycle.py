@@ -61,7 +61,7 @@ async def test_the_error_names_the_server_port_in_use(tmp_path: Path, port: str,
         async with run_until_closed(_config(tmp_path, **{**ports, port: taken}), []):
             raise AssertionError("it cannot run")
     problem = f"failed to start {what}: listen on 127.0.0.1:{taken}: address already in use"
-    assert str(told.value) == f"{problem}. Does another agent run here? `lictor members` asks it"
+    assert str(told.value) == f"{problem}. Is another agent running here? Try `lictor members`"
 
 
 async def test_an_agent_that_has_left_does_not_register_again(tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def test_a_truncated_last_seen_time_does_not_prevent_startup(tmp_path: Path, cap
     for size in cuts(tmp_path / data_dir.METADATA):
         caplog.clear()
         assert data_dir.check_offline_time(tmp_path, 3600.0) == "", size
-        assert "cannot check how long this server was away" in caplog.text
+        assert "cannot check how long this server was offline" in caplog.text
     write_atomically(tmp_path / data_dir.METADATA, json.dumps({"last_seen_unix": 1_700_000_000}).encode())
     problem = data_dir.check_offline_time(tmp_path, 3600.0)
     assert "2023-11-14 22:13 UTC" in problem

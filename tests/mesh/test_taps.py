@@ -15,7 +15,7 @@ def test_a_filter_is_parsed_from_strings() -> None:
     [
         ("path", "/\udc80", "must have printable characters only"),
         ("source", "a\x00", "must have printable characters only"),
-        ("source", "a" * 257, "must have 256 characters at most"),
+        ("source", "a" * 257, "must have at most 256 characters"),
         ("path", "orders", "must begin with /"),
         ("status", "6xx", "must be a number such as 503, or 5xx, not '6xx'"),
     ],

@@ -95,7 +95,7 @@ async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCap
     assert [one.min_query_index for one in servers.asked] == [0, 7, 0, 0, 0, 8]
     assert (len(heard), followed.error) == (3, None)
     texts = [record.message for record in caplog.records]
-    assert texts == ["cannot follow the services: no leader", "the services can be followed again"]
+    assert texts == ["cannot watch the services: no leader", "resumed watching the services"]
 
 
 async def test_it_retries_quickly_while_no_server_is_known() -> None:

@@ -195,7 +195,7 @@ async def test_calls_time_out_and_blocking_calls_get_their_wait_in_addition() ->
     address = f"127.0.0.1:{await listener.start('127.0.0.1', 0)}"
     pool = Pool()
     pool.call_timeout = 0.1
-    with pytest.raises(ConnectionError, match=r"did not answer KVS\.Get in time"):
+    with pytest.raises(ConnectionError, match=r"did not respond to KVS\.Get in time"):
         await pool.call(address, "KVS.Get", KeyRequest(key="a"))
     blocking = KeyRequest(key="a", min_query_index=1, max_query_time=60_000_000_000)
     assert (await pool.call(address, "KVS.Get", blocking)).index == 7

@@ -22,7 +22,7 @@ def test_voters_are_classified_as_present_empty_replaced_or_gone() -> None:
     assert states(found) == [VoterState.ALIVE, VoterState.EMPTY, VoterState.REPLACED, VoterState.GONE, VoterState.GONE]
     assert not has_quorum(found)
     text = summarize(found)
-    assert text.startswith("1 of 5 voting servers are there with their data, and 3 are needed (node-b at 10.0.0.2")
+    assert text.startswith("1 of 5 voting servers are present with their data, and 3 are needed (node-b at 10.0.0.2")
     assert "node-new at 10.0.0.3:8300: its address has a new server without data" in text
 
 

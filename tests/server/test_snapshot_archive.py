@@ -130,7 +130,7 @@ def test_a_bomb_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         read_archive(io.BytesIO(bomb), max_state=1000)
     monkeypatch.setattr(snapshot_archive, "FREE_EXPANSION", 1 << 20)
     monkeypatch.setattr(snapshot_archive, "MAX_EXPANSION", 10)
-    with pytest.raises(ArchiveError, match="far more than a snapshot holds"):
+    with pytest.raises(ArchiveError, match="far more data than a snapshot can hold"):
         read_archive(io.BytesIO(bomb))
 
 

@@ -45,5 +45,5 @@ def _read_secret(tokens: SettingsReader, name: str) -> str:
     except ConfigError:
         raise ConfigError(f"acl.tokens.{name}: expected a string") from None
     if len(secret) > MAX_TOKEN:
-        raise ConfigError(f"acl.tokens.{name}: {len(secret)} characters, {MAX_TOKEN} at most")
+        raise ConfigError(f"acl.tokens.{name}: {len(secret)} characters; the limit is {MAX_TOKEN}")
     return secret

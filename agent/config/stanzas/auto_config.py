@@ -40,11 +40,11 @@ def read_auto_config(read: SettingsReader, server: bool) -> AutoConfig:
         authorization=_read_authorization(authorization.section("static")) if authorization.flag("enabled") else None,
     )
     if settings.enabled and server:
-        raise ConfigError("auto_config.enabled: a server gets no configuration from others; only client agents do")
+        raise ConfigError("auto_config.enabled: only client agents can use it, not servers")
     if settings.enabled and not settings.server_addresses:
         raise ConfigError("auto_config.server_addresses: required to get the configuration")
     if settings.authorization is not None and not server:
-        raise ConfigError("auto_config.authorization.enabled: only servers configure others")
+        raise ConfigError("auto_config.authorization.enabled: only servers can enable it")
     return settings
 
 
@@ -55,7 +55,7 @@ def merge_certificate_settings(
     if not auto_config_settings.enabled:
         return auto_encrypt
     if auto_encrypt.tls:
-        raise ConfigError("auto_encrypt.tls and auto_config.enabled exclude each other: both give a certificate")
+        raise ConfigError("auto_encrypt.tls and auto_config.enabled are mutually exclusive: both obtain a certificate")
     addresses = read.nonempty_strings("ip_sans")
     for text in addresses:
         try:

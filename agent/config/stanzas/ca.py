@@ -36,7 +36,7 @@ def read_ca_provider(connect: SettingsReader) -> str:
     provider = connect.string("ca_provider", "") or "consul"
     if provider == "aws-pca":
         raise ConfigError(
-            "connect.ca_provider: lictor cannot have AWS Private CA sign: leave it out, or set it to consul or vault"
+            "connect.ca_provider: lictor does not support AWS Private CA: leave it out, or set it to consul or vault"
         )
     return connect.one_of("ca_provider", ("", *PROVIDERS), "consul") or "consul"
 

@@ -24,7 +24,7 @@ def read_limits(read: SettingsReader) -> Limits:
             raise ConfigError(f"limits.{name} cannot be negative: {value:g}")
     for name in ("https_handshake_timeout", "rpc_client_timeout", "rpc_handshake_timeout"):
         if getattr(configured, name) == 0:
-            raise ConfigError(f"limits.{name} cannot be 0: there has to be an end")
+            raise ConfigError(f"limits.{name} cannot be 0: it must be a finite timeout")
     return configured
 
 

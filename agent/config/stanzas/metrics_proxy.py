@@ -26,7 +26,7 @@ def read_metrics_proxy(ui: SettingsReader) -> MetricsProxy:
     for stanza in read.stanzas("add_headers"):
         name, value = stanza.get("name"), stanza.get("value", "")
         if not isinstance(name, str) or not _HEADER.fullmatch(name) or not isinstance(value, str):
-            raise ConfigError("ui_config.metrics_proxy.add_headers: each needs a name that can be a header's")
+            raise ConfigError("ui_config.metrics_proxy.add_headers: each needs a valid header name")
         if any(ord(character) < 32 for character in value):
             raise ConfigError(f"ui_config.metrics_proxy.add_headers: {name!r} contains a line break")
         headers.append((name, value))

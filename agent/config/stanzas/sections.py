@@ -143,7 +143,7 @@ def read_ui_settings(read: SettingsReader, default_directory: str) -> UiConfig:
     templates = {str(name): str(url) for name, url in read.mapping("dashboard_url_templates").items()}
     for name, url in templates.items():
         if not re.fullmatch(r"[A-Za-z0-9_-]+", name):
-            raise ConfigError(f"ui_config.dashboard_url_templates: {name!r} may have letters, digits, - and _ only")
+            raise ConfigError(f"ui_config.dashboard_url_templates: {name!r} may contain only letters, digits, - and _")
         if not is_http_url(url):
             raise ConfigError(f"ui_config.dashboard_url_templates: {name!r} is not an http or https URL: {url!r}")
     return UiConfig(
@@ -202,7 +202,7 @@ def check_grpc_ports(read: SettingsReader, tls: TlsSettings, https: bool) -> Non
     if expects_tls and ports.number("grpc") > 0 and ports.number("grpc_tls") <= 0:
         raise ConfigError(
             "ports.grpc no longer speaks TLS, and there is a certificate for gRPC: set ports.grpc_tls to the port that "
-            "speaks TLS, and leave ports.grpc out unless a plain port is wanted, too"
+            "speaks TLS, and leave ports.grpc out unless you also want a plaintext port"
         )
 
 

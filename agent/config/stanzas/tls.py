@@ -56,9 +56,9 @@ def read_auto_encrypt(read: SettingsReader, server: bool) -> AutoEncrypt:
         read.flag("tls"), read.flag("allow_tls"), read.nonempty_strings("dns_san"), read.nonempty_strings("ip_san")
     )
     if settings.tls and server:
-        raise ConfigError("auto_encrypt.tls: a server has certificates of its own; only client agents can ask for one")
+        raise ConfigError("auto_encrypt.tls: only client agents can request a certificate; servers need their own")
     if settings.allow_tls and not server:
-        raise ConfigError("auto_encrypt.allow_tls: only servers give certificates to others")
+        raise ConfigError("auto_encrypt.allow_tls: only servers can issue certificates")
     for text in settings.ip_san:
         try:
             ipaddress.ip_address(text)

@@ -63,8 +63,8 @@ class CrossSiteGuard:
             name = host_of(headers.get("Host", ""))
             if not self._is_known_host(name):
                 return (
-                    f"A browser calls this agent {name[:253]}, which may be a trick of another site's page. "
-                    "If it is the agent's name, add it to http_config.allowed_hosts, or use HTTPS or its address."
+                    f"A browser addressed this agent as {name[:253]}, which may be a DNS rebinding attack. If that is "
+                    "the agent's name, add it to http_config.allowed_hosts, or use HTTPS or its address."
                 )
             if origin is None or self._is_same_origin(method, origin, headers):
                 return ""
@@ -75,8 +75,8 @@ class CrossSiteGuard:
         if self._allowed_origin and self._allowed_origin in ("*", origin):
             return ""
         return (
-            "A page of another site asks through this browser. "
-            "To let it, set Access-Control-Allow-Origin in http_config.response_headers."
+            "This is a cross-site request from a browser. To allow it, set Access-Control-Allow-Origin in "
+            "http_config.response_headers."
         )
 
     @staticmethod

@@ -75,7 +75,7 @@ def read_gateway_rule(fields: Fields, is_grpc: bool, references: RuleReferences)
     )
     services_found = [item for item in services_found if item.weight]
     if len(services_found) > 1 and any(item.filters.url_rewrite is not None for item in services_found):
-        reason = "rewrite paths for one of several, which has a counterpart for whole rules only"
+        reason = "rewrite paths for one of several backends, which has a counterpart for whole rules only"
         fields.document.note(fields.path_of("backendRefs"), reason)
         services_found = [
             HTTPService(weight=item.weight, refuse=True) if item.filters.url_rewrite else item

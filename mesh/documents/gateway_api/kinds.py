@@ -82,9 +82,9 @@ def _read_backend(draft: Draft, reference: Fields) -> Place | None:
     port = reference.integer("port")
     try:
         if (group, kind) != (CORE, "Service"):
-            raise Unresolved(INVALID_KIND, f"leads to a {kind}, not to a Service")
+            raise Unresolved(INVALID_KIND, f"refers to a {kind}, not to a Service")
         if not is_granted(draft, origin, kind, namespace, name):
-            raise Unresolved(NOT_PERMITTED, f"leads to namespace {namespace!r}, where no ReferenceGrant allows it")
+            raise Unresolved(NOT_PERMITTED, f"refers to namespace {namespace!r}, where no ReferenceGrant allows it")
         return (draft.names.udp_backend if origin.kind == "UDPRoute" else draft.names.backend)(namespace, name, port)
     except Unresolved as error:
         reference.document.note(reference.path, f"{error}, so nothing answers there", error.code)
@@ -108,7 +108,8 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
         if backend.protocol == "tcp" and not backend.outside and is_configured:
             # A gateway would reject the whole route, with its other backends.
             text = (
-                f"leads to {backend.service!r}, which does not speak HTTP by its service-defaults, so nothing answers"
+                f"refers to {backend.service!r}, which does not speak HTTP according to its service-defaults, so "
+                "nothing answers"
             )
             document.note(reference.path, text, WRONG_PROTOCOL)
             return None
@@ -145,7 +146,7 @@ def _with_tls(draft: Draft, reference: Fields, key: tuple[str, str], backend: Pl
             policy.document.note("spec.targetRefs", text, WRONG_PROTOCOL)
         return service
     if policy.tls is None:
-        text = f"leads to a Service whose {policy.document.reference} is not valid, so nothing answers there"
+        text = f"refers to a Service whose {policy.document.reference} is not valid, so nothing answers there"
         reference.document.note(reference.path, text, INVALID_TLS)
         return None
     return msgspec.structs.replace(service, tls=policy.tls)
@@ -173,7 +174,7 @@ def _translate_tcp_route(document: Document, draft: Draft) -> None:
     hosts = spec.strings("hostnames")
     rules = spec.objects("rules")
     if len(rules) > 1:
-        raise spec.refuse("rules", "must be one: all take the same connections")
+        raise spec.refuse("rules", "must be a single one, as all would match the same connections")
     services = []
     for reference in (item for rule in rules for item in rule.objects("backendRefs")):
         weight = reference.integer("weight")

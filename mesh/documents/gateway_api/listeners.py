@@ -193,7 +193,7 @@ def read_certificate(
         try:
             values[part] = (plain or {}).get(part) or decode_base64(data.get(part, "")).decode()
         except ValueError:
-            raise ValueError(f"{part} must be base64 of a string") from None
+            raise ValueError(f"{part} must be a base64-encoded string") from None
     return InlineCertificateConfigEntry(
         kind=EntryKind.INLINE_CERTIFICATE, name=name, certificate=values["tls.crt"], private_key=values["tls.key"]
     )

@@ -85,7 +85,7 @@ def translate_gateway_policy(document: Document, draft: Draft) -> None:
         if policy.default is None and policy.override is None:
             raise spec.refuse("", "needs jwt.providers in default or in override")
         if (other := policies.setdefault((namespace, name, section), policy).document) is not document:
-            raise target.refuse("", f"is that of {other.reference} already")
+            raise target.refuse("", f"is already the target of {other.reference}")
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "the gateway is closed")
         draft.add_gateway_rule(document, [entry_name], DENY_ALL)
@@ -94,7 +94,7 @@ def translate_gateway_policy(document: Document, draft: Draft) -> None:
     if gateway is None or not any(
         item.protocol == "http" and section in ("", item.name) for item in gateway.listeners or ()
     ):
-        document.note(target.path, "is no HTTP listener of a Gateway that lictor runs, so the policy has no effect")
+        document.note(target.path, "is not an HTTP listener of a Gateway that lictor runs, so the policy has no effect")
         return
 
     def with_policies(listener: APIGatewayListener) -> APIGatewayListener:

@@ -93,7 +93,7 @@ def _read_backend(fields: Fields, service_of: BackendReader) -> Backend:
     plain = ServiceRouteDestination(request_headers=how.request_headers, response_headers=how.response_headers)
     if filters != _Filters(plain):
         fields.document.note(
-            fields.path_of("filters"), "has a counterpart for changed headers only, so the answer is 500"
+            fields.path_of("filters"), "has a counterpart for changed headers only, so the response is 500"
         )
         raise _UnsupportedFilter
     place, share = service_of(fields), 1 if weight is None else weight

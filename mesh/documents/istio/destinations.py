@@ -35,7 +35,7 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
     host = spec.required("host")
     service = draft.resolve_host(document, "spec.host", host)
     if spec.strings("exportTo") not in ([], ["*"]):
-        document.note("spec.exportTo", "has no counterpart: entries hold in the whole cluster")
+        document.note("spec.exportTo", "has no counterpart: entries apply to the whole cluster")
     subsets = {}
     subset_policies = []
     for item in spec.objects("subsets"):

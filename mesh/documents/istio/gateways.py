@@ -121,14 +121,16 @@ def _parents(
     listeners = draft.definitions.istio_gateways.get(key)
     if listeners is None:  # It may have been written as an entry, unless its document was refused.
         if draft.names.in_kubernetes:
-            document.note("spec.gateways", f"names {'/'.join(key)}, which is no valid Gateway of this cluster")
+            document.note("spec.gateways", f"names {'/'.join(key)}, which is not a valid Gateway of this cluster")
         if not draft.names.istio_gateway(*key):
             yield ResourceReference(EntryKind.API_GATEWAY, name)
         return
     allowed = [item for item in listeners if not item.namespaces.isdisjoint((ANY, document.reference.namespace))]
     matching = [item for item in allowed if common_hosts(item.hostname, hosts)]
     if not matching:
-        document.note("spec.gateways", f"has no effect at {'/'.join(key)}: no server takes these hosts from here")
+        document.note(
+            "spec.gateways", f"has no effect at {'/'.join(key)}: no server accepts these hosts from this namespace"
+        )
     elif allowed == listeners:
         yield ResourceReference(EntryKind.API_GATEWAY, name)
     else:

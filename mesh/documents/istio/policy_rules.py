@@ -120,7 +120,9 @@ class _RuleBuilder:
             check_permissions("", "", [permission])
         except RpcError as error:
             rule = self._conditions[0].field.partition("]")[0] + "]"
-            raise self._document.refuse(rule, f"makes an invalid permission: {error.text.partition('].')[2]}") from None
+            raise self._document.refuse(
+                rule, f"generates an invalid permission: {error.text.partition('].')[2]}"
+            ) from None
         return permission
 
     def _add(self, condition: Condition) -> None:
@@ -202,12 +204,12 @@ class _RuleBuilder:
             return [WILDCARD]
         callers = self._document.names.callers(patterns)
         if callers is None or (WILDCARD in callers.possible and not condition.holds):
-            raise _Unsupported("has no counterpart: which services these callers are is not known")
+            raise _Unsupported("has no counterpart: the services behind these callers are unknown")
         if not self._may_overmatch(condition):
             self._report_other_namespaces(condition, patterns)
         if uncertain := sorted(set(callers.possible) - set(callers.certain)):
-            reason = f"cannot be decided for {', '.join(uncertain[:5])}, which other accounts may be, too"
-            self._document.note(condition.field, f"{reason}; in doubt they are denied", DENIES_MORE)
+            reason = f"cannot be decided for {', '.join(uncertain[:5])}, which other service accounts may also claim"
+            self._document.note(condition.field, f"{reason}; when in doubt, they are denied", DENIES_MORE)
         return list(callers.possible if self._may_overmatch(condition) else callers.certain)
 
     def _report_other_namespaces(self, condition: Condition, patterns: Sequence[str]) -> None:
@@ -229,7 +231,7 @@ class _RuleBuilder:
 
     def _translate_ports(self, condition: Condition) -> list[_Match]:
         if not all(value.isascii() and value.isdigit() and len(value) <= 5 for value in condition.values):
-            raise _Unsupported("has no counterpart other than numbers of ports")
+            raise _Unsupported("has no counterpart other than port numbers")
         numbers = tuple(map(int, condition.values))
         results = {(port in numbers) == condition.holds for port in self._destination.ports or ()}
         if results == {True}:

@@ -33,13 +33,13 @@ def read_scope(document: Document, draft: Draft, spec: Fields, reaches_others: b
     namespace = document.reference.namespace
     targets = [*spec.objects("targetRefs"), *([target] if (target := spec.object("targetRef")) is not None else [])]
     if targets:
-        spec.report_unsupported("has no effect beside a target", "selector")
+        spec.report_unsupported("has no effect together with a target", "selector")
         selections = [_read_target(document, draft, target) for target in targets]
         services, partial, gateways = (
             list(dict.fromkeys(name for names in column for name in names)) for column in zip(*selections, strict=True)
         )
         if not services and not gateways:
-            document.note(targets[0].path, "has no effect: it is nothing that this namespace has in the mesh")
+            document.note(targets[0].path, "has no effect: it matches nothing of this namespace in the mesh")
         return PolicyScope(services, partial, gateways, selects=True)
     selector = spec.object("selector")
     labels = selector.mapping("matchLabels") if selector is not None else {}

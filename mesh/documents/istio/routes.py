@@ -107,7 +107,7 @@ def _read_direct_response(fields: Fields) -> HTTPDirectResponse:
         try:
             text = decode_base64(body.string("bytes")).decode()
         except ValueError:
-            raise body.refuse("bytes", "must be base64 of a string") from None
+            raise body.refuse("bytes", "must be a base64-encoded string") from None
     return HTTPDirectResponse(status=fields.integer("status") or 0, body=text)
 
 
@@ -236,7 +236,7 @@ def _add_cors(draft: Draft, cors: Fields, services: Iterable[str]) -> None:
     }
     if settings["Credentials"] and _allows_all_sites(cors, origins):
         settings["Credentials"] = False
-        cors.document.note(cors.path_of("allowCredentials"), "has no counterpart for origins that any site has")
+        cors.document.note(cors.path_of("allowCredentials"), "has no counterpart for origins that match any site")
     arguments = {name: value for name, value in settings.items() if value and value != "0s"}
     for service in services:
         draft.add_extension(cors.document, service, EnvoyExtension(name="lictor/cors", arguments=arguments))
@@ -246,7 +246,7 @@ def _allows_all_sites(cors: Fields, origins: list[str]) -> bool:
     try:
         return Cors(origins=origins).allows_all_sites()
     except RegexpError as error:
-        raise cors.refuse("allowOrigins", f"has an expression that is none: {error}") from None
+        raise cors.refuse("allowOrigins", f"has an invalid regular expression: {error}") from None
 
 
 def _read_percent(fields: Fields) -> float:

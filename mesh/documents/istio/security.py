@@ -91,7 +91,7 @@ def _translate_authorization_policy(document: Document, draft: Draft) -> None:
         for rule in spec.objects("rules"):
             alternatives += read_conditions(rule)
             if len(alternatives) > MAX_POLICY_PERMISSIONS:
-                raise spec.refuse("rules", "make too many permissions")
+                raise spec.refuse("rules", "generate too many permissions")
         spec.report_unsupported(UNSUPPORTED, "provider")
         document.reject_unknown()
         _add_policy(document, draft, scope, allows, alternatives)
@@ -127,7 +127,7 @@ def _add_policy(
         services = list((draft.names.selection(ISTIO_ROOT, {}, True) or Selection(())).services) if alternatives else []
     common_rules = _translate_rules(document, common, allows, Destination())
     if any(rule.requests for rule in common_rules):
-        reason = "must not judge requests without a selector: intentions for all services cannot"
+        reason = "must not match on requests without a selector: intentions for all services cannot"
         raise document.refuse("spec.rules", reason)
     attributes = {condition.attribute for item in alternatives for condition in item}
     destinations = {
@@ -159,7 +159,7 @@ def _translate_rules(
             rules.append(rule)
             size += len(rule.requests)
             if size > MAX_POLICY_PERMISSIONS:
-                raise document.refuse("spec.rules", "make too many permissions")
+                raise document.refuse("spec.rules", "generate too many permissions")
     return rules
 
 
@@ -210,7 +210,7 @@ def _translate_peer_authentication(document: Document, draft: Draft) -> None:
     if mode != "STRICT":
         document.is_applied = False  # It restricts nothing.
     if mode == "DISABLE":
-        raise document.refuse("spec.mtls.mode", "DISABLE has no counterpart: services of the mesh take mutual TLS")
+        raise document.refuse("spec.mtls.mode", "DISABLE has no counterpart: services of the mesh require mutual TLS")
     # A canary's Service has no defaults of its own.
     services = dict.fromkeys(map(draft.main_service, scope.services or ())) if mode != "UNSET" else {}
     if mode == "PERMISSIVE":
@@ -324,7 +324,7 @@ def _read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     try:
         normalize_provider(provider)
     except RpcError as error:
-        raise rule.refuse("", f"makes an invalid entry jwt-provider/{name}: {error.text}") from None
+        raise rule.refuse("", f"generates an invalid entry jwt-provider/{name}: {error.text}") from None
     return provider
 
 
@@ -339,7 +339,7 @@ def _has_keys(text: str) -> bool:
 def _read_keys(rule: Fields) -> JSONWebKeySet:
     local = rule.string("jwks")
     if local:
-        rule.report_unsupported("has no effect beside jwks", "jwksUri", "jwks_uri", "timeout")
+        rule.report_unsupported("has no effect together with jwks", "jwksUri", "jwks_uri", "timeout")
         return JSONWebKeySet(local=LocalJWKS(jwks=base64.b64encode(local.encode("utf-8", "replace")).decode()))
     timeout = rule.duration("timeout")
     uri = rule.string("jwksUri")

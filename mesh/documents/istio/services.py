@@ -27,7 +27,7 @@ def _translate_virtual_service(document: Document, draft: Draft) -> None:
     if not hosts:
         raise spec.refuse("hosts", "is required")
     if spec.strings("exportTo") not in ([], ["*"]):
-        document.note("spec.exportTo", "has no counterpart: entries hold in the whole cluster")
+        document.note("spec.exportTo", "has no counterpart: entries apply to the whole cluster")
     gateways = spec.strings("gateways") or [MESH_GATEWAY_NAME]
     services = []
     if MESH_GATEWAY_NAME in gateways:
@@ -61,7 +61,7 @@ def _translate_virtual_service(document: Document, draft: Draft) -> None:
 def _add_tcp_redirects(document: Document, draft: Draft, services: Sequence[str], tcp: Sequence[Fields]) -> None:
     """Add redirects for TCP: connections cannot be distinguished, but all can go to one subset or another service."""
     if len(tcp) != 1 or "match" in tcp[0] or len(backends := read_backends(document, draft, tcp[0])) != 1:
-        raise document.refuse("spec.tcp", "has no counterpart unless it leads all connections to one destination")
+        raise document.refuse("spec.tcp", "has no counterpart unless it routes all connections to one destination")
     target, subset = backends[0][0][:2]
     if backends[0][0].port:
         document.note(
@@ -90,7 +90,7 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
         raise document.refuse("spec.location", "has no counterpart: services of the mesh are registered with agents")
     ports = spec.objects("ports")
     if len(ports) != 1:
-        raise document.refuse("spec.ports", "must have one port, as a service has")
+        raise document.refuse("spec.ports", "must have one port, like a service")
     port = ports[0].integer("number") or 0
     protocol = ports[0].string("protocol").lower()
     ports[0].ignore("name")

@@ -62,7 +62,7 @@ def _find_field(message: Message, name: str) -> Any:
     field = message.DESCRIPTOR.fields_by_name.get(name)
     if field is None:
         field_names = ", ".join(sorted(message.DESCRIPTOR.fields_by_name))
-        raise ValueError(f'no field "{name}" in {message.DESCRIPTOR.full_name}; there are {field_names}')
+        raise ValueError(f'no field "{name}" in {message.DESCRIPTOR.full_name}; valid fields are {field_names}')
     return field
 
 

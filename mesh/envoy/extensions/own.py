@@ -136,5 +136,5 @@ def set_slow_start(cluster: Message, arguments: own.SlowStart) -> None:
     elif policy == cluster.ROUND_ROBIN:
         config = cluster.round_robin_lb_config
     else:
-        raise ValueError("only the load balancers round_robin and least_request start slowly")
+        raise ValueError("only the load balancers round_robin and least_request support slow start")
     config.slow_start_config.slow_start_window.CopyFrom(duration(arguments.window / SECOND))

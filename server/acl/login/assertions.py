@@ -32,6 +32,6 @@ def require_assertions(assertions: Iterable[str], identity: Identity, request: d
         try:
             is_true = compile_filter(interpolate(assertion, request), type(identity.fields))(identity.fields)
         except (FilterError, hil.HilError) as error:
-            raise LoginRefused(f"the assertion {assertion!r} cannot be judged: {error}") from None
+            raise LoginRefused(f"the assertion {assertion!r} cannot be evaluated: {error}") from None
         if not is_true:
-            raise LoginRefused("the claims of the token do not fit the request")
+            raise LoginRefused("the claims of the token do not match the request")

@@ -95,7 +95,7 @@ def _entity_request(settings: AwsSettings, headers: dict[str, str]) -> HttpReque
     values = {name: headers.get(_ENTITY_PREFIX + name, "") for name in ("method", "url", "headers", "body")}
     if not all(values.values()):
         raise LoginRefused(
-            "invalid token: it has no signed iam:GetRole or iam:GetUser request, which the auth method wants"
+            "invalid token: it has no signed iam:GetRole or iam:GetUser request, which the auth method requires"
         )
     if values["method"] != "POST":
         raise LoginRefused("invalid token: the method of the entity request must be POST")
@@ -156,13 +156,13 @@ def _parse_headers(settings: AwsSettings, raw_headers: dict[str, Any]) -> dict[s
         value = values[0] if isinstance(values, list) and len(values) == 1 else values
         key = name.lower()
         if not isinstance(value, str) or not _HEADER_VALUE.fullmatch(value) or not _HEADER_NAME.fullmatch(name):
-            raise LoginRefused("invalid token: a header is malformed or has not one value")
+            raise LoginRefused("invalid token: a header is malformed or does not have exactly one value")
         if not (
             key in _ALLOWED_HEADERS or key in settings.allowed_headers or key.startswith(("x-amz-", _ENTITY_PREFIX))
         ):
             raise LoginRefused(f"invalid token: header {name} is not allowed")
         if key in headers:
-            raise LoginRefused(f"invalid token: header {name} is there twice")
+            raise LoginRefused(f"invalid token: header {name} appears twice")
         headers[key] = value
     return headers
 
@@ -189,7 +189,7 @@ def _make_request(
         raise LoginRefused(f"invalid token: {description} is invalid")
     if not endpoint:
         if parts.scheme != "https" or port not in (None, 443) or not hosts.fullmatch(parts.hostname):
-            raise LoginRefused(f"invalid token: {description} is not an address of AWS")
+            raise LoginRefused(f"invalid token: {description} is not an AWS address")
         if parts.path not in ("", "/"):
             raise LoginRefused(f"invalid token: {description} has a path")
     passed_headers = tuple((name, value) for name, value in headers.items() if name not in _DERIVED_HEADERS)
@@ -204,7 +204,7 @@ def parse_caller(response: HttpResponse) -> Caller:
     # A role session's ID is the role's ID, a colon, and the session name.
     unique_id = user.partition(":")[0]
     if match is None or match[2] != account or not unique_id:
-        raise LoginRefused("STS tells of no IAM role or user")
+        raise LoginRefused("STS returned no IAM role or user")
     name = match[4] or match[5]
     kind = "user" if match[3] else "role"
     return Caller(f"arn:{match[1]}:iam::{account}:{kind}/{name}", account, unique_id, name)
@@ -216,7 +216,7 @@ def parse_entity(response: HttpResponse) -> Entity:
     kind = "Role" if root.find("GetRoleResult/Role") is not None else "User"
     element = root.find(f"Get{kind}Result/{kind}")
     if element is None:
-        raise LoginRefused("IAM tells of no role or user")
+        raise LoginRefused("IAM returned no role or user")
     tags = {_text(member, "Key"): _text(member, "Value") for member in element.findall("Tags/member")}
     return Entity(
         _text(element, "Arn"), _text(element, f"{kind}Id"), _text(element, f"{kind}Name"), _text(element, "Path"), tags
@@ -232,7 +232,7 @@ def _parse_xml(response: HttpResponse, service: str) -> ElementTree.Element:
             raise ValueError
         root = ElementTree.fromstring(text)
     except (ValueError, ElementTree.ParseError):
-        raise LoginRefused(f"the answer of {service} cannot be read") from None
+        raise LoginRefused(f"the response of {service} cannot be read") from None
     for element in root.iter():
         element.tag = element.tag.rpartition("}")[2]
     return root

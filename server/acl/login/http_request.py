@@ -94,5 +94,5 @@ async def _fetch_once(request: HttpRequest, url: str, tls: Tls | None) -> HttpRe
             body = await response.read(MAX_RESPONSE)
             return HttpResponse(response.status, {name.lower(): value for name, value in response.head.headers}, body)
     except (ExchangeError, ssl.SSLError, ValueError) as error:
-        reason = "the authorities cannot be read" if isinstance(error, ValueError) else str(error)
+        reason = "the CA certificates cannot be read" if isinstance(error, ValueError) else str(error)
         raise RequestFailed(f'{request.method.capitalize()} "{redact_url(url)}": {reason}') from None

@@ -124,7 +124,7 @@ class KeySource:
             _get_request(base.rstrip("/") + "/.well-known/openid-configuration", self._settings.authorities)
         )
         if response.status != 200:
-            raise LoginRefused(f"the server answered with status {response.status}")
+            raise LoginRefused(f"the server responded with status {response.status}")
         try:
             document: Any = parse_json(response.body)
         except JsonError as error:

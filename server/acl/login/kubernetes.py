@@ -142,8 +142,8 @@ def _parse_document(response: HttpResponse, context: str) -> dict[str, Any]:
         document = {}
     if response.status not in (200, 201):
         message = document.get("message")
-        reason = message[:300] if isinstance(message, str) and message else f"the API answered with {response.status}"
+        reason = message[:300] if isinstance(message, str) and message else f"the API responded with {response.status}"
         raise LoginRefused(f"{context}: {reason}")
     if not document:
-        raise LoginRefused(f"{context}: the API's answer is not an object")
+        raise LoginRefused(f"{context}: the API's response is not an object")
     return document

@@ -173,7 +173,7 @@ def parse_tokens(response: HttpResponse) -> tuple[str, str]:
     document = document if isinstance(document, dict) else {}
     if response.status != 200:
         reason = str(document.get("error_description") or document.get("error") or f"status {response.status}")[:300]
-        raise LoginRefused(f"the provider does not take the code: {reason}")
+        raise LoginRefused(f"the provider rejected the code: {reason}")
     id_token, access = document.get("id_token"), document.get("access_token")
     if not isinstance(id_token, str) or not id_token:
         raise LoginRefused("the provider sent no id_token")
@@ -184,7 +184,7 @@ def check_claims(settings: OidcSettings, claims: Mapping[str, Any], state: str, 
     """Raise LoginRefused unless an ID token was issued for this login and for us."""
     nonce = claims.get("nonce")
     if not isinstance(nonce, str) or not hmac.compare_digest(nonce.encode(), _nonce(secret, state).encode()):
-        raise LoginRefused("the id_token is of another login: its nonce differs")
+        raise LoginRefused("the id_token belongs to another login: its nonce differs")
     audiences = claims.get("aud")
     audiences = audiences if isinstance(audiences, list) else [audiences]
     party = claims.get("azp")

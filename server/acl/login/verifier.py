@@ -131,7 +131,7 @@ class Verifier:
         if method.type == AWS_IAM:
             return await self._verify_aws(aws_settings.read_settings(method.config), bearer_token)
         if method.type == OIDC:
-            raise LoginRefused("people log in with this auth method in a browser: use its auth URL")
+            raise LoginRefused("this auth method requires a login in a browser: use its auth URL")
         raise InvalidSettings(f'auth method type "{method.type}" is not supported')
 
     async def authorization_url(self, method: ACLAuthMethod, login: LoginAttempt) -> str:
@@ -158,7 +158,7 @@ class Verifier:
                     response = await self._fetch(oidc.user_info_request(settings, provider, access_token))
                     token_claims = oidc.merge_user_info(token_claims, response)
         except TimeoutError:
-            raise LoginRefused(f"the provider has not answered in {LOGIN_TIMEOUT:.0f} seconds") from None
+            raise LoginRefused(f"the provider did not respond within {LOGIN_TIMEOUT:.0f} seconds") from None
         logout_url = oidc.logout_url(settings, provider, id_token)
         if not logout_url and provider.end_session:
             log.warning("OIDC logout endpoint is not a valid https URL: auth_method=%s", method.name)

@@ -50,7 +50,7 @@ def login_request(settings: VaultSettings, contents: Mapping[str, str]) -> Vault
         value = content.strip()
         # A user who may set the path must not be able to send any file of this host to an address of their choice.
         if not value or not value.isascii() or not value.isprintable() or " " in value:
-            raise RpcError(f"AuthMethod.Params: the file for {name} does not hold one word")
+            raise RpcError(f"AuthMethod.Params: the file for {name} does not contain a single word")
         if name == "jwt" and value.count(".") != 2:
             raise RpcError("AuthMethod.Params: the file for jwt does not hold a JWT")
         body[name] = value

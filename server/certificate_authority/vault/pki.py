@@ -39,8 +39,8 @@ ROLE = "leaf-cert"
 """The role used to sign leaves; the same as in Consul."""
 _NEEDS_POLICY = "the token's policies must allow it, see docs/mesh-reference.md"
 _CROSS_SIGNING = (
-    "cross-signing needs a policy with `update` and `sudo` on it; with ForceWithoutCrossSigning the root changes"
-    " without, and calls of proxies that do not hear of it within seconds fail until they have"
+    "cross-signing needs a policy with `update` and `sudo` on it; with ForceWithoutCrossSigning the root changes "
+    "without cross-signing, and calls fail until the proxies have received it"
 )
 
 
@@ -251,7 +251,7 @@ class Pki:
         try:
             issued = certificates.parse_issued(response.text("certificate"), leaf.identity)
         except CertificateError as error:
-            raise RpcError(f"Vault's answer is of no use: {error}") from None
+            raise RpcError(f"Vault's response is invalid: {error}") from None
         return issued, certificates.to_pem(_certificate(response, "issuing_ca"))
 
     def cross_sign(self, root: str) -> Plan[tuple[str, ...]]:
@@ -271,7 +271,7 @@ def _certificates(text: str) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(text.encode("utf-8", "replace"))
     except ValueError:
-        raise RpcError("Vault's answer holds no certificates") from None
+        raise RpcError("Vault's response contains no certificates") from None
 
 
 def _certificate(response: VaultResponse, name: str) -> x509.Certificate:

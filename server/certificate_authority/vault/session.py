@@ -158,10 +158,10 @@ class VaultSession:
             async with asyncio.timeout(TIMEOUT):
                 response = await self._send_with_retries(HttpRequest(request.method, url, tuple(headers), body))
         except TimeoutError:
-            raise RpcError(f"Vault does not answer: {request.method} {url}: context deadline exceeded") from None
+            raise RpcError(f"Vault is not responding: {request.method} {url}: context deadline exceeded") from None
         except RequestFailed as error:
             self._tls = None  # Its files may have changed.
-            raise RpcError(f"Vault does not answer: {error}") from None
+            raise RpcError(f"Vault is not responding: {error}") from None
         return _parse_response(response)
 
     async def _send_with_retries(self, request: HttpRequest) -> http_request.HttpResponse:

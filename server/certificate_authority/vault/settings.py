@@ -71,7 +71,7 @@ def read_settings(config: dict[str, Any] | None) -> VaultSettings:
         if not _PATH.fullmatch(path) or {".", ".."} & set(path.split("/")):
             raise RpcError(f"{name} is not the path of a mount: {path!r}")
     if paths["RootPKIPath"] == paths["IntermediatePKIPath"] and _same_namespace(settings):
-        raise RpcError("RootPKIPath and IntermediatePKIPath must be two mounts")
+        raise RpcError("RootPKIPath and IntermediatePKIPath must be different mounts")
     for name, value in (("Address", settings.address), ("Token", settings.token), ("Namespace", settings.namespace)):
         if not value.isprintable() or not value.isascii():
             raise RpcError(f"{name} has characters that cannot be sent")

@@ -41,7 +41,7 @@ def login_calls(context: Context) -> dict[str, Method]:
 
     async def login(args: _Login, call: Call) -> ACLToken:
         if active_logins[call.host] >= MAX_LOGINS:
-            raise CallError(Code.RESOURCE_EXHAUSTED, f"{call.host} has {MAX_LOGINS} logins under way")
+            raise CallError(Code.RESOURCE_EXHAUSTED, f"{call.host} has {MAX_LOGINS} logins in progress")
         active_logins[call.host] += 1
         try:
             return await _login(context, args)

@@ -163,7 +163,7 @@ class _Subscription:
             last_index = index
             index, instances = await self._read(last_index)
             if index < last_index:
-                raise CallError(Code.ABORTED, "the state was restored from a snapshot: begin anew")
+                raise CallError(Code.ABORTED, "the state was restored from a snapshot: subscribe again")
             await self._send_changes(index, instances)
 
     async def _read(self, index: int) -> tuple[int, dict[_Key, CheckServiceNode]]:
@@ -182,7 +182,7 @@ class _Subscription:
                 events.append(_encode_change(index, op, row))
                 size += len(events[-1])
                 if size > MAX_UPDATE:  # All changes of an index must arrive in one message, or the client starts over.
-                    raise CallError(Code.ABORTED, "too much has changed at once: begin anew")
+                    raise CallError(Code.ABORTED, "too much has changed at once: subscribe again")
                 if len(events) % BATCH_SIZE == 0:
                     await asyncio.sleep(0)
         if events:

@@ -144,7 +144,7 @@ def _check_tree_reads(context: Context, ops: list[TxnOp]) -> list[TxnError]:
                 1 for _ in islice(context.fsm.store.kv.entries.with_prefix(op.kv.dir_ent.key), remaining + 1)
             )
             if remaining < 0:
-                text = f"a transaction that writes may read {MAX_ROWS_WITH_WRITES} keys of trees at most"
+                text = f"a transaction that writes may read at most {MAX_ROWS_WITH_WRITES} keys with get-tree"
                 return [TxnError(op_index=position, what=text)]
     return []
 

@@ -109,7 +109,7 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
             parts = submitted.submission.documents, outcome.documents, outcome.records, outcome.concerned
             release_gradually([*written, *(item for part in parts for item in part.values())])
             return reply
-    raise RpcError("others change the same configuration entries all the time; try again")
+    raise RpcError("the same configuration entries keep being modified concurrently; try again")
 
 
 @read("ConfigEntry.ListDocuments")
@@ -247,7 +247,7 @@ def _has_newer_denials(entry: Any) -> bool:
 def _explain_refusal(outcome: Outcome, key: Key, error: RpcError) -> list[SubmissionProblem]:
     """Return the problems of the documents whose entry was rejected."""
     record = outcome.records.get(key)
-    reason = f"makes the entry {'/'.join(key)}, which is refused: {error.text}"
+    reason = f"generates the entry {'/'.join(key)}, which is refused: {error.text}"
     if record is None or not record.documents:
         return [SubmissionProblem(None, "", f"{'/'.join(key)}: {error.text}", refused=True)]
     return [SubmissionProblem(document, "", reason, refused=True) for document in sorted(record.documents)]

@@ -94,7 +94,7 @@ async def _validate_and_propose(
                 return await propose(context, command, msgspec.structs.replace(request, judged_at=judged_at))
             except StaleCommand:
                 continue
-    raise RpcError("the configuration entries change all the time; try again")
+    raise RpcError("the configuration entries keep being modified concurrently; try again")
 
 
 def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) -> None:
@@ -113,4 +113,4 @@ def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) ->
         try:
             earlier_rules.check_change(Release.FIRST, entries.lookup, entries, kind, name, entry, change.datacenter)
         except RpcError as error:
-            raise RpcError(f"not before all servers have the new version of lictor: {error.text}") from None
+            raise RpcError(f"not possible until all servers are upgraded: {error.text}") from None

@@ -50,16 +50,16 @@ def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry)
     config, match, end = entry.config, entry.match, entry.expiration_time
     assert config is not None
     if end is not None and end.seconds <= context.now_nanoseconds() // SECOND:
-        raise RpcError("the ExpirationTime of the limit has passed already")
+        raise RpcError("the ExpirationTime of the limit has already passed")
     if match is None:
         if any(rate is not None and rate < MIN_GLOBAL_RATE for rate in (config.read_rate, config.write_rate)):
             raise RpcError(
-                "this limit would lock out everybody, also you: allow all callers at least 1 call per second"
+                "this limit would lock out all callers, including you: allow all callers at least 1 call per second"
             )
         return
     names = {row.name for row in context.fsm.store.config_entries.list_kind(EntryKind.RATE_LIMIT)[0]}
     if entry.name not in names and len(names) >= MAX_LIMITS:
-        raise RpcError(f"there are {MAX_LIMITS} limits already: remove some first")
+        raise RpcError(f"there are already {MAX_LIMITS} limits: remove some first")
     if match.caller and context.acl.enabled and context.fsm.store.acl.token_by_secret(match.caller) is not None:
         raise RpcError("Match.Caller is the secret of a token: use its accessor ID, which `lictor top` shows")
     usage = USAGE.get()

@@ -26,8 +26,8 @@ ADVICE = (
     "without it"
 )
 AFTER_CONSUL = (
-    "A Consul server has led so far, and the remaining servers do not elect a leader by themselves: start a Consul "
-    "server again, or let lictor's continue with `lictor operator takeover`"
+    "A Consul server has led so far, and the remaining servers do not elect a leader on their own: start a Consul "
+    "server again, or let lictor's servers continue with `lictor operator takeover`"
 )
 LEADERSHIP_TIMEOUT = 30.0
 """Seconds for the survivor to become the leader."""
@@ -54,7 +54,7 @@ async def recover(context: Context, args: RaftRecoverRequest) -> RaftRecoverResp
         raise RpcError(f"{NO_LEADER}, and no voting server with data is known to this one")
     if args.confirm and survivor.name != context.node_name:
         if args.passed_on:
-            raise RpcError("the servers do not agree on whose data reaches furthest: try again")
+            raise RpcError("the servers do not agree on whose log is the most complete: try again")
         return await _forward_recovery(
             context, msgspec.structs.replace(args, passed_on=True), [survivor.server.address]
         )
@@ -95,7 +95,7 @@ async def _recover_alone(context: Context) -> None:
             while not can_serve_reads(context):
                 await asyncio.sleep(0.02)
     except TimeoutError:
-        raise RpcError("the survivor did not take up leadership in time; its log says why") from None
+        raise RpcError("the survivor did not become leader in time; its log says why") from None
 
 
 async def assess_servers(context: Context) -> list[VoterStatus]:

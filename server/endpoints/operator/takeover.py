@@ -105,7 +105,7 @@ async def _elect_lictor_server(context: Context, args: TakeOverRequest, raft_mem
             raft_members = await probe_members(context) or raft_members
             continue
         return candidate.display_name
-    raise RpcError("no server of lictor's was elected; their logs say why, and Consul's servers may lead again")
+    raise RpcError("no lictor server was elected; their logs say why, and Consul's servers may lead again")
 
 
 async def _wait_for_leader(context: Context) -> str:

@@ -266,7 +266,7 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
         )
     existing = context.fsm.store.peerings.find_by_name(args.peer_name)
     if existing is not None and not existing.peer_id:
-        raise RpcError(f'this cluster has made a token for "{existing.name}"; delete that peering first')
+        raise RpcError(f'this cluster has generated a token for "{existing.name}"; delete that peering first')
     row = Peering(
         id=existing.id if existing is not None else context.uuid(),
         name=args.peer_name,

@@ -19,7 +19,7 @@ from server.raft.hashicorp.log_entries import decode_configuration, translate_en
 from server.raft.protocol import messages as m
 from server.raft.protocol.core import Raft
 
-NO_CANDIDATE = "this server is lictor's: it takes over at an operator's word only (lictor operator takeover)"
+NO_CANDIDATE = "this is a lictor server: it takes over only when an operator tells it to (lictor operator takeover)"
 LED_BY_LICTOR = "this server belongs to a cluster that lictor's servers lead"
 
 

@@ -95,20 +95,20 @@ class BoltFile:
         data = self._read_counted(number, offset, self._page_size)
         page_id, _, _, overflow = _PAGE.unpack_from(data)
         if page_id != number:
-            raise self._corrupt(number, f"it says to be page {page_id}")
+            raise self._corrupt(number, f"it claims to be page {page_id}")
         if overflow:
             if offset + (overflow + 1) * self._page_size > self._size:
-                raise self._corrupt(number, "it goes on beyond the file's end")
+                raise self._corrupt(number, "it extends past the end of the file")
             data += self._read_counted(number, offset + self._page_size, overflow * self._page_size)
         return data
 
     def _read_counted(self, number: int, offset: int, size: int) -> bytes:
         self._byte_budget -= size
         if self._byte_budget < 0:
-            raise self._corrupt(number, "pages refer to each other in a circle")
+            raise self._corrupt(number, "pages refer to each other in a cycle")
         data = self._read(offset, size)
         if len(data) < size:
-            raise self._corrupt(number, "it is cut short")
+            raise self._corrupt(number, "it is truncated")
         return data
 
     def _leaf_elements(self, number: int, data: bytes) -> Iterator[_Element]:
@@ -146,7 +146,7 @@ class BoltFile:
             for child in reversed(children) if backwards else children:
                 yield from self._walk(child, depth + 1, backwards)
         else:
-            raise self._corrupt(number, "it is no part of a tree")
+            raise self._corrupt(number, "it is not part of a tree")
 
     def items(self, bucket: bytes, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over keys and values of a top-level bucket, in key order; nothing if there is no such bucket."""
@@ -157,7 +157,7 @@ class BoltFile:
         else:
             return
         if len(element.value) < _BUCKET.size:
-            raise self._corrupt(self._root, "a bucket is cut short")
+            raise self._corrupt(self._root, "a bucket is truncated")
         root = _BUCKET.unpack_from(element.value)[0]
         self._byte_budget = self._size
         if root:
@@ -165,7 +165,7 @@ class BoltFile:
         else:
             inline = element.value[_BUCKET.size :]
             if len(inline) < _PAGE.size:
-                raise self._corrupt(self._root, "a small bucket is cut short")
+                raise self._corrupt(self._root, "an inline bucket is truncated")
             elements = iter(list(self._leaf_elements(self._root, inline))[:: -1 if backwards else 1])
         for key, value, is_bucket in elements:
             if not is_bucket:

@@ -87,7 +87,7 @@ class Connections:
                 await self._receive_snapshot(request, connection, reply, values.read_rest(), reader)
         except UnknownEntry as error:
             # Nothing of the request is applied: a server that skipped an entry would differ from the others.
-            self._log_once(f"{error}. This server follows Consul's leader no further")
+            self._log_once(f"{error}. This server stops following Consul's leader")
             self.adapter.reply_to(reply, {}, str(error))
 
     def _log_once(self, text: str) -> None:

@@ -167,7 +167,7 @@ def decode_configuration(data: bytes) -> Configuration:
         problem = str(error) or type(error).__name__
         raise UnknownEntry(f"the members in Consul's log cannot be read: {problem}") from None
     if any(suffrage not in (_VOTER, _NONVOTER, _STAGING) for _, _, suffrage in servers):
-        raise UnknownEntry("the members in Consul's log have rights to vote that lictor does not know")
+        raise UnknownEntry("the members in Consul's log have a suffrage that lictor does not know")
     return Configuration(
         voters=frozenset(name for name, _, suffrage in servers if suffrage == _VOTER),
         learners=frozenset(name for name, _, suffrage in servers if suffrage != _VOTER),

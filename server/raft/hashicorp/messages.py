@@ -117,14 +117,14 @@ def decode_request(kind: int, fields: Mapping[Any, Any]) -> Request:
 def _string(fields: Mapping[Any, Any], name: bytes) -> str:
     value = fields.get(name) or b""
     if not isinstance(value, bytes) or len(value) > 256:
-        raise Malformed(f"{name.decode()}: not a text, or too long")
+        raise Malformed(f"{name.decode()}: not a string, or too long")
     return value.decode("utf-8", "replace")
 
 
 def _number(fields: Mapping[Any, Any], name: bytes) -> int:
     value = fields.get(name) or 0
     if not isinstance(value, int) or not 0 <= value < 1 << 63:
-        raise Malformed(f"{name.decode()}: {value!r:.40} is not a number that it may be")
+        raise Malformed(f"{name.decode()}: {value!r:.40} is not a valid number")
     return value
 
 

@@ -52,7 +52,7 @@ def read_entries(segment: Segment, data: bytes, path: str) -> Iterator[LogEntry]
         raise CorruptLog(f"{path}: is not a segment of Consul's log, or one of a version that lictor does not know")
     _, _, base, number, codec = HEADER.unpack_from(data)
     if (base, number) != (segment.base, segment.number) or codec != _CODEC:
-        raise CorruptLog(f"{path}: is another segment than its name says, or its entries have an unknown form")
+        raise CorruptLog(f"{path}: is not the segment that its name says, or its entries have an unknown format")
     index = base
     for start, end in _committed_spans(data, path, sealed=bool(segment.highest)):
         if segment.highest and index > segment.highest:
@@ -115,12 +115,12 @@ class _EntryReader:
             if byte < 128:
                 self._offset += place + 1
                 return value
-        raise CorruptLog(f"{self._description} is cut short")
+        raise CorruptLog(f"{self._description} is truncated")
 
     def read_bytes(self) -> bytes:
         size = self.read_varint()
         if size > len(self._data) - self._offset:
-            raise CorruptLog(f"{self._description} is cut short")
+            raise CorruptLog(f"{self._description} is truncated")
         self._offset += size
         return self._data[self._offset - size : self._offset]
 

@@ -73,7 +73,7 @@ class _Draft:
         """Tie a server to its disk. With a different disk it is a different server, which must not inherit the vote."""
         votes = server_id in self.voters or server_id in self.outgoing
         if votes and self.disks.get(server_id, disk) != disk:
-            raise ConfigurationError(f"{server_id} has another disk than it voted with: it must begin as a learner")
+            raise ConfigurationError(f"{server_id} has a different disk than when it voted: it must start as a learner")
         self.disks[server_id] = disk
 
     def freeze(self, auto_leave: bool = False) -> Configuration:

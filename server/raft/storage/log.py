@@ -308,7 +308,7 @@ def _read_segment(path: str, data: bytes, size: int, is_last: bool) -> tuple[lis
             raise CorruptLog(f"{path}: format version {data[7]} is unknown to this version of lictor")
         raise CorruptLog(f"{path}: is not a segment of a lictor log (offset 0); {_RECOVERY_HINT}")
     if len(data) < size:
-        raise CorruptLog(f"{path}: something cut it off at {len(data)} bytes; {_RECOVERY_HINT}")
+        raise CorruptLog(f"{path}: it was truncated at {len(data)} bytes; {_RECOVERY_HINT}")
     frames: list[list[Any]] = []
     offset = len(HEADER)
     while True:
@@ -329,7 +329,7 @@ def _read_segment(path: str, data: bytes, size: int, is_last: bool) -> tuple[lis
         raise CorruptLog(f"{path}: damaged at offset {offset}, and later segments exist; {_RECOVERY_HINT}")
     if not _is_torn(data, offset):
         raise CorruptLog(f"{path}: damaged at offset {offset}, in the last write, which was complete; {_RECOVERY_HINT}")
-    return frames, offset, f"{path}: cut off a write that was not finished, at offset {offset}"
+    return frames, offset, f"{path}: truncated an unfinished write at offset {offset}"
 
 
 def _is_torn(data: bytes, offset: int) -> bool:

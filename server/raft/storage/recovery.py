@@ -128,7 +128,7 @@ def read_peers(path: Path) -> Configuration | None:
 def to_configuration(peers: list[_PeerEntry]) -> Configuration:
     """Return the configuration of listed peers. Raises ConfigurationError."""
     if len(peers) > MAX_PEERS:
-        raise ConfigurationError(f"{len(peers)} servers are more than {MAX_PEERS}")
+        raise ConfigurationError(f"{len(peers)} servers exceed the limit of {MAX_PEERS}")
     for number, peer in enumerate(peers):
         host, _, port = peer.address.rpartition(":")
         if not peer.id or len(peer.id) > 256:

@@ -132,7 +132,7 @@ def test_missing_or_bad_responses_give_a_clear_error() -> None:
         api({}, http_addr=f"127.0.0.1:{port}").get("/v1/kv/a")
     assert str(caught.value) == (
         f'Get "http://127.0.0.1:{port}/v1/kv/a": dial tcp 127.0.0.1:{port}: connect: connection refused\n'
-        f"No agent answers at 127.0.0.1:{port}. Start one with `lictor agent -dev`, or name another one with "
+        f"No agent is responding at 127.0.0.1:{port}. Start one with `lictor agent -dev`, or specify another one with "
         "-http-addr or CONSUL_HTTP_ADDR."
     )
     with pytest.raises(ApiError, match="no such host"):
@@ -174,8 +174,8 @@ def test_error_messages_have_consuls_prefixes(capsys: pytest.CaptureFixture[str]
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [
-        (b"<html>", "answers as no Consul agent does"),
-        (b"[" * 100_000, "answers as no Consul agent does"),
+        (b"<html>", "does not respond like a Consul agent"),
+        (b"[" * 100_000, "does not respond like a Consul agent"),
         (b'[{"Node": 1}]', "unexpected response from the agent"),
     ],
 )

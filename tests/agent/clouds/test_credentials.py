@@ -90,7 +90,7 @@ def test_a_profile_can_hold_static_keys_or_a_credential_process(home: Path) -> N
     [
         ("role_arn = a", "source_profile or credential_source"),
         ("role_arn = a\nsource_profile = me", "source_profile or credential_source"),
-        ("role_arn = a\nsource_profile = b\nmfa_serial = c", "code of a device"),
+        ("role_arn = a\nsource_profile = b\nmfa_serial = c", "MFA code"),
         ("sso_session = a", "needs an interactive login"),
         ("credential_process = /nowhere", "credential_process failed"),
         ("credential_process = false", "exit status 1"),
@@ -102,7 +102,7 @@ def test_a_named_identity_never_falls_back_to_another(cloud: Cloud, home: Path, 
     env = {"HOME": str(home), "AWS_PROFILE": "me", "AWS_EC2_METADATA_SERVICE_ENDPOINT": cloud.url}
     with pytest.raises(CloudError, match=reason):
         find_credentials(env, "")
-    with pytest.raises(CloudError, match="has a profile 'you'"):
+    with pytest.raises(CloudError, match="have no profile 'you'"):
         find_credentials({**env, "AWS_PROFILE": "you"}, "")
 
 

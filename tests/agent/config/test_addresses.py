@@ -66,7 +66,7 @@ def test_tagged_addresses_are_set_by_network_and_family(monkeypatch: pytest.Monk
         ((), 'advertise_addr_wan = "0.0.0.0"', "advertise_addr_wan cannot be 0.0.0.0"),
         ((), 'retry_join = ["{{ GetPrivateIPs }}"]', "retry_join: no addresses found"),
         ((), 'retry_join = ["provider=vsphere"]', "retry_join: unknown provider 'vsphere'"),
-        ((), 'retry_join = ["exec=/bin/find-servers"]', "runs no command"),
+        ((), 'retry_join = ["exec=/bin/find-servers"]', "does not run commands"),
         ((), 'retry_join = ["a b"]', "neither an address nor a name"),
         ((), 'recursors = ["0.0.0.0"]', "DNS recursor address cannot be"),
         (("10.0.0.1/8", "10.0.0.2/8"), 'bind_addr = "0.0.0.0"', "Multiple private IPv4 addresses found"),

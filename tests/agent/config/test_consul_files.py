@@ -105,7 +105,7 @@ def test_a_missing_interface_falls_back_to_the_bind_address(tmp_path: Path) -> N
     template = '{{ GetInterfaceIP "nowhere9" }}'
     config, warnings = _config(tmp_path, {"advertise_addr": template, "advertise_addr_wan": template})
     assert (config.advertise_addr, config.advertise_addr_wan) == ("127.0.0.1", "127.0.0.1")
-    assert f"advertise_addr: {template!r} gives no address; advertising 127.0.0.1" in warnings
+    assert f"advertise_addr: {template!r} yields no address; advertising 127.0.0.1" in warnings
 
 
 def test_tagged_addresses_do_not_hide_the_advertised_one(tmp_path: Path) -> None:

@@ -192,5 +192,5 @@ def test_repeated_blocks_are_merged() -> None:
 def test_hcl_errors_give_line_and_column(tmp_path: Path) -> None:
     path = tmp_path / "a.hcl"
     path.write_text('server = true\nservice {\n  name = "web\n}\n')
-    with pytest.raises(ConfigError, match=r"a\.hcl: line 3, column 10: the text is not closed"):
+    with pytest.raises(ConfigError, match=r"a\.hcl: line 3, column 10: the string is not closed"):
         load_config(["-dev", f"-config-file={path}"])

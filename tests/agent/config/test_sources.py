@@ -113,7 +113,7 @@ def test_folders_and_files_come_in_the_order_of_the_flags(tmp_path: Path) -> Non
         ('watches { type = "nodes" }', "watches[0]: Must define a watch handler"),
         ('watches { type = "connect_roots" args = ["x"] }', "watches[0]: Unsupported watch type"),
         ('limits { rpc_client_timeout = "-1s" }', "limits.rpc_client_timeout cannot be negative"),
-        ('connect { ca_provider = "aws-pca" }', "connect.ca_provider: lictor cannot have AWS Private CA sign"),
+        ('connect { ca_provider = "aws-pca" }', "connect.ca_provider: lictor does not support AWS Private CA"),
         ('connect { ca_provider = "vault" }', "connect.ca_config: must provide a Vault token or"),
         ('discovery_max_stale = "-1s"', "discovery_max_stale cannot be negative"),
     ],

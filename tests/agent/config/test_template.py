@@ -111,7 +111,7 @@ def test_templates_evaluate_to_the_expected_addresses(template: str, result: str
         ('{{ GetAllInterfaces | limit "x" }}', "expected a number"),
         ('{{ GetPrivateIP | attr "address" }}', "expected a list of addresses"),
         ("{{ GetAllInterfaces | offset 99 }}", "unable to seek past the end"),
-        ('{{ GetAllInterfaces | math "address" "1" }}', "not a number with its sign"),
+        ('{{ GetAllInterfaces | math "address" "1" }}', "not a signed number"),
         ('{{ GetAllInterfaces | unique "flags" }}', "unsupported argument"),
         ("{{ range GetAllInterfaces }}{{ end }}", '"range" is not supported'),
         ("{{ GetPrivateIP ) }}", "unexpected ')'"),

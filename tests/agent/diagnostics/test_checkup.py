@@ -69,11 +69,11 @@ def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
         ),
         ({"clock_offsets": {"s2": 0.1, "s3": 120.0, "s4": 0}}, "fault", "the clock of s3 is 2 minutes ahead", "chrony"),
         ({"unreachable": {"c": "i/o timeout"}}, "fault", "c cannot be reached: i/o timeout", "8301"),
-        ({"health_score": 5}, "warning", "packets (UDP) get no response", "UDP"),
+        ({"health_score": 5}, "warning", "UDP packets get no response", "UDP"),
         ({"dns_error": "no such host"}, "warning", "cannot resolve .consul names", "127.0.0.1:8600"),
         ({"dns_error": "no such host", "dns_port": -1}, "warning", "cannot resolve .consul names", "ports.dns"),
-        ({"free_disk": 100 << 20}, "fault", "100 MB are free in /data", "Free some space"),
-        ({"free_disk": 1 << 30}, "warning", "1.0 GB are free in /data", "Free some space"),
+        ({"free_disk": 100 << 20}, "fault", "100 MB free in /data", "Free some space"),
+        ({"free_disk": 1 << 30}, "warning", "1.0 GB free in /data", "Free some space"),
         ({"certificates": [Certificate("a.pem", 1e9 - 1)]}, "fault", "a.pem has expired", "lictor reload"),
         (
             {"certificates": [Certificate("a.pem", 1e9 + 3 * DAY)]},
@@ -82,7 +82,7 @@ def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
             "lictor tls cert create",
         ),
         ({"certificates": [Certificate("a.pem", 0, "no such file")]}, "fault", "a.pem: no such file", "Replace"),
-        ({"idle_sidecars": ["web"]}, "fault", "no proxy runs for web", "lictor connect envoy -sidecar-for=web"),
+        ({"idle_sidecars": ["web"]}, "fault", "no proxy is running for web", "lictor connect envoy -sidecar-for=web"),
         ({"is_encrypted": False}, "warning", "gossip is not encrypted", "lictor keygen"),
         (
             {"releases": {"a": "0.1.0", "b": "0.2.0", "c": ""}},
@@ -171,7 +171,7 @@ def test_hidden_members_are_checked_without_their_names() -> None:
     trouble = {
         "members": [server(1), server(2), server(3, status=Status.FAILED)],
         "clock_offsets": {"s2": 100.0, "s1": 0.0},
-        "unreachable": {"s2": "its port for calls (10.0.0.2:8300) does not respond"},
+        "unreachable": {"s2": "its RPC port (10.0.0.2:8300) is not responding"},
         "releases": {"s1": "0.2.0", "s2": "0.1.0"},
     }
     facts = Facts(**WELL | trouble)

@@ -21,7 +21,7 @@ from tests.agent.diagnostics.members import CLIENT, server
         ),
         (
             ClusterView([server(1), server(2, status=Status.FAILED), server(3, status=Status.FAILED)], may_name=False),
-            "2 of 3 servers do not respond (10.0.0.2:8300, 10.0.0.3:8300): start them again with their data",
+            "2 of 3 servers are not responding (10.0.0.2:8300, 10.0.0.3:8300): start them again with their data",
         ),
         (
             ClusterView([server(1), server(2), server(3, 5), server(4), server(5)]),
@@ -30,21 +30,23 @@ from tests.agent.diagnostics.members import CLIENT, server
         ),
         (
             ClusterView([server(1, 0)]),
-            "no server may begin a cluster: start the first one with -bootstrap-expect=1, or join an existing cluster",
+            "no server may bootstrap a cluster: start the first one with -bootstrap-expect=1, or join an existing "
+            "cluster",
         ),
         (
             ClusterView([server(1)], name_conflict="10.0.0.2:8301"),
-            "another agent has this one's name (10.0.0.2:8301): give each a name of its own, with -node=NAME",
+            "another agent has the same name (10.0.0.2:8301): give each a unique name, with -node=NAME",
         ),
         (
             ClusterView([CLIENT], True, "10.0.0.1:8301: connection refused"),
             "this agent cannot join the cluster: 10.0.0.1:8301: connection refused",
         ),
         (ClusterView([CLIENT], True), "this agent is still joining the cluster"),
-        (ClusterView([CLIENT, server(1, status=Status.FAILED)]), "no server responds any more (s1)"),
+        (ClusterView([CLIENT, server(1, status=Status.FAILED)]), "no server is responding any more (s1)"),
         (
             ClusterView([CLIENT]),
-            "this agent is a client and knows no server: name one with -retry-join=ADDRESS, or make this one a server",
+            "this agent is a client and knows no server: specify one with -retry-join=ADDRESS, or make this one a "
+            "server",
         ),
     ],
 )

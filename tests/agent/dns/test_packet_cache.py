@@ -220,7 +220,7 @@ async def test_changed_permissions_apply_to_the_next_response() -> None:
     world = World(server)
     await world.register("n1", "web", "10.0.0.1", token=ROOT)
     packet = question("web.service.consul")
-    assert addresses(await world.ask_until_kept(packet)) == [], "the anonymous token has no rights"
+    assert addresses(await world.ask_until_kept(packet)) == [], "the anonymous token has no permissions"
     policy = await server.policy("dns", 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }')
     world.token = (await server.token("dns")).secret_id
     world.kept.reload(world.config)  # As the agent does when its tokens change.

@@ -40,7 +40,7 @@ def test_dns_has_a_token_of_its_own_and_connections_a_policy(tmp_path: Path) -> 
         ask("PUT", "/v1/acl/token", {"SecretID": LOOKUPS, "TemplatedPolicies": [{"TemplateName": "builtin/dns"}]})
         agent.until(addresses)
         assert addresses() == ["10.0.0.1"]
-        assert agent.json("GET", "/v1/catalog/service/web") == [], "who brings no token over HTTP has no rights"
+        assert agent.json("GET", "/v1/catalog/service/web") == [], "who brings no token over HTTP has no permissions"
         ask("PUT", "/v1/agent/token/dns", {"Token": ""})
         agent.until(lambda: addresses() == [])
 

@@ -83,7 +83,7 @@ async def test_the_old_certificate_is_served_while_signing_fails(monkeypatch: py
     now, servers = [time.time()], Servers()
     leafs = LeafCertificates(servers, "dc1", lambda: now[0])
     first = await leafs.get("web")
-    servers.refuses = "Vault does not answer"
+    servers.refuses = "Vault is not responding"
     servers.rotate()
     following = asyncio.create_task(leafs.wait_for_change("web", first.modify_index, 600))
     async with asyncio.timeout(60):
@@ -93,7 +93,7 @@ async def test_the_old_certificate_is_served_while_signing_fails(monkeypatch: py
     servers.refuses = PERMISSION_DENIED
     with pytest.raises(RpcError, match=PERMISSION_DENIED):
         await following
-    servers.refuses = "Vault does not answer"
+    servers.refuses = "Vault is not responding"
     now[0] += 3700
     with pytest.raises(RpcError, match="Vault"):
         await leafs.get("web")
@@ -121,7 +121,7 @@ async def test_callers_do_not_wait_for_each_others_attempts() -> None:
     servers = Servers()
     leafs = LeafCertificates(servers, "dc1")
     first = await leafs.get("web")
-    servers.refuses = "Vault does not answer"
+    servers.refuses = "Vault is not responding"
     servers.rotate()
     while len((await leafs.roots()).roots or ()) == 1:
         await asyncio.sleep(0.01)

@@ -18,7 +18,7 @@ SERVER = ("-bind=127.0.0.1", "-server", "-node=s1", "-hcl", "connect { enable_me
 
 def test_servers_behind_gateways_need_certificates(tmp_path: Path) -> None:
     config, _ = load_config([f"-data-dir={tmp_path}", *SERVER])
-    with pytest.raises(ConfigError, match=r"by TLS: set tls\.internal_rpc\.ca_file, cert_file and key_file"):
+    with pytest.raises(ConfigError, match=r"requires TLS: set tls\.internal_rpc\.ca_file, cert_file and key_file"):
         rpc_rules(config)
 
 

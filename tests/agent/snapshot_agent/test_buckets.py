@@ -111,8 +111,8 @@ def test_each_of_azures_clouds_has_its_domain(environment: str, domain: str) -> 
         ({"account_key": "not base64"}, "account_key is not in base64"),
         ({"service_principal_secret": "a"}, "needs service_principal_id and tenant_id"),
         ({"account_key": ACCOUNT_KEY, **PRINCIPAL}, "cannot be combined"),
-        ({"environment": "MARS"}, "there is no 'mars'"),
-        ({"endpoint": "http://[x"}, "is not a URL of http or https"),
+        ({"environment": "MARS"}, "unknown value 'mars'"),
+        ({"endpoint": "http://[x"}, "is not an http or https URL"),
     ],
 )
 def test_errors_name_invalid_azure_settings(changes: dict[str, str], problem: str) -> None:

@@ -89,7 +89,7 @@ def test_the_bucket_is_in_the_host_name_where_that_works(changes: dict[str, str]
     ("settings", "problem"),
     [
         (S3Settings("a"), "the S3 region is missing"),
-        (S3Settings("a", "us-east-1", "ftp://x"), "'ftp://x' is not a URL of http or https"),
+        (S3Settings("a", "us-east-1", "ftp://x"), "'ftp://x' is not an http or https URL"),
         (S3Settings("a", "us-east-1", sts_endpoint="ftp://x"), "the STS endpoint 'ftp://x' is not a URL"),
     ],
 )

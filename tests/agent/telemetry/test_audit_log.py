@@ -62,7 +62,7 @@ def test_a_slow_disk_never_blocks_the_caller(
     for _ in range(5):
         events.add(large)
     assert events.dropped == 3
-    assert "audit events come faster than they can be written: sink=one dropped=1" in log.text
+    assert "audit events arrive faster than they can be written: sink=one dropped=1" in log.text
     os.close(reader)  # Ends the thread's writes.
     events.close()
 
@@ -83,7 +83,7 @@ async def test_a_hung_disk_blocks_neither_the_event_loop_nor_other_sinks(
     with pytest.raises(AuditError, match="sink strict: the disk has not responded"):
         await strict.record({})
     monkeypatch.setattr(audit_log, "MAX_QUEUED", 1)
-    with pytest.raises(AuditError, match="sink strict: events come faster"):
+    with pytest.raises(AuditError, match="sink strict: events arrive faster"):
         await strict.record({})
     waiting.cancel()
     os.close(reader)  # Ends the threads' writes.

@@ -49,6 +49,6 @@ def test_a_flood_is_suppressed_and_reported() -> None:
     now = 111.0
     later = record("from %d", 9)
     assert floods.filter(later)
-    assert LineFormatter().format(later).endswith("from 9 (2 more like this were left out)")
+    assert LineFormatter().format(later).endswith("from 9 (2 more like this were suppressed)")
     again = record("from %d", 10)
     assert floods.filter(again) and LineFormatter().format(again).endswith("from 10")

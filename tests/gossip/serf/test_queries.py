@@ -188,7 +188,7 @@ def test_only_responses_to_members_are_relayed() -> None:
     response = wire.message(wire.QUERY_RESPONSE, {"From": "b", "ID": 1, "LTime": 1})
     core.queries.on_relay(wire.message(wire.RELAY, header) + response)
     assert not core.outbox
-    with pytest.raises(GossipError, match="only answers"):
+    with pytest.raises(GossipError, match="only query responses"):
         core.queries.on_relay(wire.message(wire.RELAY, header) + b"\x00\x80")
 
 

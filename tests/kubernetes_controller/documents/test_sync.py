@@ -109,7 +109,7 @@ def test_entries_of_other_kubernetes_clusters_and_of_consul_k8s_stay() -> None:
     router = ROUTER % "[{destination: {service: api}}]"
     there = {"Kind": "service-router", "Name": "web", "Meta": there["Meta"], "Routes": []}
     wanted, problems = judged(router, there, DEFAULTS_HTTP)
-    assert not wanted and "exists already" in problems[0].reason
+    assert not wanted and "already exists" in problems[0].reason
 
 
 def test_a_deletion_applies_even_if_another_document_is_rejected() -> None:
@@ -222,7 +222,7 @@ spec: {parentRefs: [{group: "", kind: Service, name: web-v2}], rules: [{backendR
         meshed.update(about.key, {("n", "p"): {"Service": proxy, "Check": {"Status": "passing"}}})
     names = ClusterNames(services, {}, holder, meshed)
     assert (names.part("shop", "web-v2") or Part("", {})).service == "shop-web"
-    with pytest.raises(Unresolved, match="is called like the service 'web-v2' of the namespace 'shop'"):
+    with pytest.raises(Unresolved, match="has the same name as the service 'web-v2' of the namespace 'shop'"):
         names.part("evil", "web-v2")
 
 
@@ -244,9 +244,9 @@ def test_a_foreign_entry_is_taken_over_only_on_request_and_if_equal() -> None:
     text = ROUTER % "[{destination: {service: api}}]"
     api = {**DEFAULTS_HTTP, "Name": "api"}
     wanted, problems = judged(text, router("db"), DEFAULTS_HTTP, api)
-    assert not wanted and problems[0].refused and "exists already" in problems[0].reason
+    assert not wanted and problems[0].refused and "already exists" in problems[0].reason
     wanted, problems = judged(text, router("db"), DEFAULTS_HTTP, api, migrated=frozenset({WEB}))
-    assert not wanted and "says something else" in problems[0].reason
+    assert not wanted and "has different content" in problems[0].reason
     wanted, problems = judged(text, router("api"), DEFAULTS_HTTP, api, migrated=frozenset({WEB}))
     assert not problems and wanted[0].after is not None and wanted[0].after.meta[ORIGIN] == "kubernetes"
 

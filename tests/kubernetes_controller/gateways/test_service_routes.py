@@ -60,7 +60,7 @@ def test_any_route_can_replace_any_other() -> None:
 def test_a_route_for_a_port_that_does_not_exist_is_refused() -> None:
     found = synced(route("pages", 81))
     assert found.entry("service-router", "web") is None
-    assert found.reasons("pages")["Accepted"] != "Accepted" and "no port of the Service" in found.events["pages"]
+    assert found.reasons("pages")["Accepted"] != "Accepted" and "not a port of the Service" in found.events["pages"]
 
 
 def test_a_consumer_route_is_for_the_callers_in_its_namespace() -> None:

@@ -78,7 +78,7 @@ def test_the_peering_of_an_earlier_document_ends_first() -> None:
 @pytest.mark.parametrize("meta", [{}, {plan.OWNER: "there/shop"}])
 def test_a_foreign_peering_is_taken_over_with_its_token_or_on_request(meta: dict[str, str]) -> None:
     foreign = Peering("id", "ACTIVE", meta=meta)
-    with pytest.raises(Refused, match="someone else has made"):
+    with pytest.raises(Refused, match="someone else has created"):
         step(document(ACCEPTOR), None, foreign)
     assert step(document(ACCEPTOR), secret(), foreign) is Step.NOTHING
     assert step(document(ACCEPTOR, annotations={MIGRATE: "true"}), None, foreign) is Step.GENERATE

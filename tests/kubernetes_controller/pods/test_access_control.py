@@ -47,7 +47,7 @@ def test_two_kubernetes_clusters_never_share_an_auth_method() -> None:
         cluster = cast(AsyncApiClient, servers)
         await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "token"))
         await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "renewed"))
-        with pytest.raises(ApiError, match=r"exists already.*-auth-method"):
+        with pytest.raises(ApiError, match=r"already exists.*-auth-method"):
             await allow_logins(cluster, "kubernetes", "there", Reviewer("https://b", "ca", "token"))
         assert servers.there["/v1/acl/auth-method/kubernetes"]["Config"]["ServiceAccountJWT"] == "renewed"
 
@@ -63,7 +63,7 @@ def test_rules_from_an_earlier_version_no_longer_grant_a_service() -> None:
         other = {**FORMER, "BindName": "web", "ID": "2"}
         servers.there["/v1/acl/binding-rules"] = [{**FORMER, "ID": "1"}, other]
         cluster = cast(AsyncApiClient, servers)
-        with pytest.raises(ApiError, match="exists already"):
+        with pytest.raises(ApiError, match="already exists"):
             await allow_logins(cluster, "kubernetes", "there", Reviewer("https://a", "another", "token"))
         await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "token"))
         assert "cluster here" in servers.there[path]["Description"]

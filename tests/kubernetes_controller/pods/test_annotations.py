@@ -63,15 +63,15 @@ def test_upstreams_have_several_forms(text: str, upstream: dict[str, Any]) -> No
         ("db", "'' is not a port"),
         ("db:99999", "'99999' is not a port"),
         ("db:nobody", "'nobody' is not a port"),
-        ("db.other:5000", "no other namespace"),
-        ("db.svc.far:5000", "does not say what it is"),
-        ("db.svc.far.planet:5000", "far.planet is not a place"),
+        ("db.other:5000", "only the default namespace"),
+        ("db.svc.far:5000", "needs a suffix"),
+        ("db.svc.far.planet:5000", "far.planet is not a location"),
         ("prepared_query:5000", "prepared_query:NAME:PORT"),
         ("d/b:5000", "is not the name of a service"),
         ("db:5000:east?colour=red", "there is no option 'colour'"),
         ("db:5000?destination_port=s.l", "'s.l' is not the name of a port"),
         ("db:1234", "the same port"),
-        ("pay:5000", "the same service"),
+        ("pay:5000", "the same destination"),
     ],
 )
 def test_an_invalid_upstream_is_reported_and_the_others_are_kept(text: str, reason: str) -> None:
@@ -144,7 +144,7 @@ def test_the_cluster_namespace_or_pod_chooses_the_kind_of_proxy(
 @pytest.mark.parametrize(
     ("proxies", "notes", "problem"),
     [
-        ("pod", {PROXY: "node"}, "has no proxies of nodes"),
+        ("pod", {PROXY: "node"}, "has no node proxies"),
         ("both", {PROXY: "mine"}, "must be pod or node"),
         ("both", {PROXY: "node", f"{PREFIX}envoy-extra-args": "-l debug"}, "envoy-extra-args has no effect"),
         (

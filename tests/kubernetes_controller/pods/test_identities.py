@@ -94,7 +94,7 @@ def test_a_pod_may_be_several_services_whose_accounts_are_in_its_namespace() -> 
 def test_reserved_service_names_cannot_be_claimed() -> None:
     names = made(Servers(), "shop", "evil")
     assert names.claim_problem(pod("shop"), "web") == ""
-    assert "those of proxies" in names.claim_problem(pod("evil", "web-sidecar-proxy"), "web-sidecar-proxy")
+    assert "reserved for proxies" in names.claim_problem(pod("evil", "web-sidecar-proxy"), "web-sidecar-proxy")
     assert "namespace 'lictor'" in names.claim_problem(pod("evil", "consul"), "consul")
     said_of = ("Web", "web-sidecar-proxy", "consul", "*", "free")
     assert [names.owner_of(one, "evil") for one in said_of] == ["shop", "shop", "lictor", "lictor", ""]

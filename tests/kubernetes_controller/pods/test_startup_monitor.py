@@ -46,7 +46,7 @@ def test_a_pod_that_waits_for_longer_than_usual_gets_an_event_with_the_reason() 
             events[about.name] = text
 
     pods = [pod("refused", lictor_wait=RUNNING), pod("slow", lictor_join=RUNNING), pod("up", "Running")]
-    obstacles = {"refused": "the servers do not register it: no leader"}
+    obstacles = {"refused": "the servers refuse to register it: no leader"}
     monitor = StartupMonitor(
         cast(Informer[Pod], pods), cast(EventRecorder, Events()), lambda item: obstacles.get(item.metadata.name, "")
     )

@@ -36,7 +36,7 @@ def test_a_canary_is_a_part_of_its_service() -> None:
     assert selections.find_subset(canary) == Part("web", {"version": "v2"}, ("shop", "web"))
     assert selections.find_subset(web) is None and selections.find_subset(other) is None
     assert selections.find_subset(service("web-too", app="web")) == Part("web", {}, ("shop", "web"))
-    with pytest.raises(Unresolved, match="by the label a/b, which the catalog lacks"):
+    with pytest.raises(Unresolved, match="by the label a/b, which is not in the catalog"):
         selections.find_subset(service("x", app="web", **{"a/b": "c"}))
 
 

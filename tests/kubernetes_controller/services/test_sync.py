@@ -293,7 +293,7 @@ def test_a_pod_is_warned_when_another_namespaces_pod_has_its_place() -> None:
         endpoint = Endpoint(["10.1.0.2"], Conditions(True), target_ref=Reference("Pod", "staging", "web-0"))
         cluster.sources.slices._store(about.key, EndpointSlice(about, [endpoint]))
         await until_async(lambda: bool(said))
-        text = "a Pod of the namespace 'shop' on its node is called 'web-0-web', too"
+        text = "a Pod of the namespace 'shop' on its node is also called 'web-0-web'"
         assert said[0] == ("staging", "web-0", text)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)

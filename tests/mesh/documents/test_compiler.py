@@ -268,7 +268,7 @@ def test_manual_wildcards_and_routes_are_replaced_only_on_request() -> None:
     cluster.put(Kind="service-router", Name="web", Routes=[route])
     for text in (allow("checkout"), ROUTES % ("web", JASON + PLAIN) + "---" + SUBSETS):
         before = cluster.said()
-        with pytest.raises(Rejected, match=r"exists already and says something else.*; -force takes it over"):
+        with pytest.raises(Rejected, match=r"already exists and has different content.*; -force takes it over"):
             cluster.write(text)
         assert cluster.said() == before and not cluster.documents
     cluster.write(allow("checkout"), takeover=Takeover.ALWAYS)
@@ -311,14 +311,16 @@ def test_a_manual_denial_survives_deleting_an_equivalent_document() -> None:
         assert cluster.said() == kept
     cluster.write(deny(SHOP))
     told = cluster.delete(deny(SHOP)).problems
-    assert "web stays, as people or an earlier release made it: lictor config delete" in told[0].reason
+    assert "web is kept, as it was created by hand or by an earlier release: lictor config delete" in told[0].reason
 
 
 def test_a_manual_wildcard_denial_survives_deleting_an_equivalent_document() -> None:
     cluster, nobody = Written(), policy(f"{{{WEB}}}")
     cluster.put(Kind="service-intentions", Name="web", Sources=[{"Name": "*", "Action": "deny"}])
     cluster.write(nobody)
-    assert "web stays, as people or an earlier release made it" in cluster.delete(nobody).problems[0].reason
+    assert (
+        "web is kept, as it was created by hand or by an earlier release" in cluster.delete(nobody).problems[0].reason
+    )
     assert not cluster.may("shop")
 
 

@@ -35,7 +35,7 @@ def udp(**service: Any) -> dict[str, Any]:
     [
         (listener("tcp", Override={"JWT": OKTA}), "Override.JWT needs a listener for HTTP"),
         (listener(Default={"JWT": {"Providers": [{}]}}), r"Default.JWT.Providers\[0\]: Name is required"),
-        (listener(TLS={"ClientValidation": {}}), "needs a listener at which TLS ends"),
+        (listener(TLS={"ClientValidation": {}}), "needs a listener that terminates TLS"),
         (listener(TLS={"Certificates": [{"Name": "c"}], "ClientValidation": {}}), "must be certificates"),
         (listener("udp", Hostname="a.b"), "not supported when using UDP"),
         ({**listener(), "ClientCertificate": {"Kind": "secret", "Name": "c"}}, "unsupported certificate kind"),

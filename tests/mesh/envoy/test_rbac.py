@@ -82,4 +82,4 @@ def test_a_permission_leaves_out_what_earlier_ones_matched() -> None:
     assert condition.and_rules.rules[1].header.string_match.safe_regex.regex == "POST|PUT"
     assert earlier.not_rule.url_path.path.prefix == "/open"
     (bytes_only,) = rbac_rules(Authorization("web", "x.consul", rules), http=False).policies.values()
-    assert bytes_only.permissions[0].any, "what cannot be judged is denied"
+    assert bytes_only.permissions[0].any, "what cannot be evaluated is denied"

@@ -34,7 +34,7 @@ def web(*ports: ServicePort, **more: object) -> NodeService:
         ),
         (web(HTTP, ServicePort(name="a", port=65536)), "Ports[1].Port 65536 is not from 1 to 65535"),
         (web(HTTP, socket_path="/s"), "Ports cannot be combined with SocketPath"),
-        (web(*[HTTP] * 65), "Ports has 65 ports, and may have 64"),
+        (web(*[HTTP] * 65), "Ports has 65 ports, but may have at most 64"),
         (web(HTTP, kind="mesh-gateway", port=1), "Ports is for services themselves, not for a mesh-gateway"),
     ],
 )

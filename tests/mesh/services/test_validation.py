@@ -54,7 +54,7 @@ DB = Upstream(destination_name="db", local_bind_port=1)
         ),
         (
             proxy(Upstream(destination_name="db", local_bind_socket_path="/s", local_bind_socket_mode="0888")),
-            ['upstream local bind socket mode "0888" is not one such as 0600'],
+            ['upstream local bind socket mode "0888" is not an octal mode such as 0600'],
         ),
         (
             proxy(msgspec.structs.replace(DB, destination_type="x")),

@@ -215,7 +215,7 @@ async def test_scheduler_assigned_ports_yield_a_bounded_number_of_chains(
     found = await world.compose(await world.sidecar("client", Mode="transparent"))
     chains = listener(found, "outbound_listener").chains
     assert {chain.port for chain in chains} == {0, 9090, 20000} and len(chains) == 33
-    assert any("too many numbers" in problem for problem in found.problems)
+    assert any("too many port numbers" in problem for problem in found.problems)
 
 
 async def test_permissive_services_are_called_at_each_port_without_the_mesh(world: World) -> None:

@@ -243,12 +243,12 @@ async def test_mistakes_in_a_registration_are_reported(world: World) -> None:
     proxy = await world.sidecar("client", Upstreams=[upstream, named], AccessLogs=logs, **wrong)
     found = await world.compose(proxy)
     assert sorted(one.split(": ", 1)[-1] for one in found.problems) == [
-        "app.example is not an IP address to listen at",
+        "app.example is not an IP address to listen on",
         "balance_outbound_connections is not one of exact_balance, so it is ignored",
-        "there is no Mode 'open', so it is direct",
-        "there is no MutualTLSMode 'none', so it is strict",
+        "unknown Mode 'open', using direct",
+        "unknown MutualTLSMode 'none', using strict",
         "there is no extension 'builtin/none'",
-        "there is no type 'syslog' of access logs, so it is stdout",
+        "unknown access log type 'syslog', using stdout",
     ]
 
 

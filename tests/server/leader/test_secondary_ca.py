@@ -99,11 +99,11 @@ async def test_a_new_root_is_trusted_before_this_datacenter_issues_under_it(monk
     await primary.ca.configure(CAConfiguration(provider="consul", config=wanted, force_without_cross_signing=True))
 
     async def refuse(csr: str) -> str:
-        raise RpcError("Vault does not answer")
+        raise RpcError("Vault is not responding")
 
     with monkeypatch.context() as away:
         away.setattr(primary.ca, "sign_intermediate", refuse)
-        with pytest.raises(RpcError, match="Vault does not answer"):
+        with pytest.raises(RpcError, match="Vault is not responding"):
             await secondary.follow()
     known = {root.root_cert: root.active for root in secondary.store.connect_ca.roots}
     assert known == {certificates.to_pem(before): True, certificates.to_pem(primary.root()): False}

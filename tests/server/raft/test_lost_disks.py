@@ -30,7 +30,7 @@ def test_a_member_that_comes_back_empty_catches_up_as_a_learner_and_votes_again(
     for now in range(3):
         heartbeat(nodes, float(now))  # The leader assumes that it still has its old entries, and must not spin on it.
     assert nodes["b"].log.last_index == 0
-    with pytest.raises(ConfigurationError, match="must begin as a learner"):
+    with pytest.raises(ConfigurationError, match="must start as a learner"):
         nodes["a"].propose_change([MembershipChange("voter", "b", "x", "b2")])
     nodes["a"].propose_change([MembershipChange("learner", "b", "x", "b2")])
     settle(nodes, work(nodes["a"]))
@@ -64,7 +64,7 @@ def test_a_server_returning_after_a_recovery_with_a_longer_log_is_harmless() -> 
     survivor.propose_change([MembershipChange("learner", "b", "x", "b1")])
     append = next(one for one in work(survivor) if isinstance(one, m.AppendEntries))
     assert append.entries[0].index == 13
-    with pytest.raises(Diverged, match=r"another entry 13 .* Move its data directory away"):
+    with pytest.raises(Diverged, match=r"entry 13 differs .* Move its data directory away"):
         returned.step(append)
     with pytest.raises(ForeignHistory, match="server b holds entry 20, which this cluster never had"):
         survivor.step(m.AppendReply("a", "b", survivor.term, 20))

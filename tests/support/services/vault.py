@@ -44,7 +44,7 @@ class Vault:
                 self.ask("GET", "sys/mounts")
                 return
             except OSError:
-                assert time.monotonic() < deadline, "Vault does not answer"
+                assert time.monotonic() < deadline, "Vault is not responding"
                 time.sleep(0.1)
         raise AssertionError((self._folder / "vault.log").read_text()[-2000:])
 

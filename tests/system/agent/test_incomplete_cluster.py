@@ -52,7 +52,7 @@ def test_a_duplicate_node_name_is_logged(tmp_path: Path) -> None:
     with started(tmp_path / "1", server=True, bootstrap_expect=2, node_name="vm") as first:
         place = f"127.0.0.1:{first.ports['serf_lan']}"
         with started(tmp_path / "2", server=True, bootstrap_expect=2, node_name="vm", retry_join=[place]) as second:
-            second.until(lambda: f"another agent has this one's name ({place})" in second.log.read_text())
+            second.until(lambda: f"another agent has the same name ({place})" in second.log.read_text())
 
 
 def test_the_web_ui_address_is_shown(tmp_path: Path) -> None:

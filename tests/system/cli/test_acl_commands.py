@@ -547,7 +547,7 @@ def test_templated_policies_can_be_listed_previewed_and_attached(agent: Agent) -
         ("acl token create -templated-policy=builtin/nothing", "TemplatedPolicies[0]: TemplateName: no such"),
         ("acl token create -templated-policy=builtin/service -var=port:80", 'Malformed -var "port:80"'),
         ("acl token create -policy-name=x -var=name:a", "-var needs -templated-policy"),
-        ("acl role create -name=y -templated-policy-file=rules.hcl", "must have blocks TemplatedPolicy"),
+        ("acl role create -name=y -templated-policy-file=rules.hcl", "must contain only blocks TemplatedPolicy"),
         ("acl templated-policy preview -name=builtin/service", "Name is missing: builtin/service needs it"),
         ("acl templated-policy read -name=builtin/nothing", "Requested templated policy does not exist"),
     ):

@@ -98,7 +98,7 @@ def test_credentials_come_from_container_and_instance_metadata(aws: str) -> None
     assert answered == Credentials("AKIAROLE", "role-secret", "of-the-session")
     with pytest.raises(CommandError, match="status 401"):
         select_credentials(given(), container)
-    with pytest.raises(CommandError, match="must be https or lead to this machine"):
+    with pytest.raises(CommandError, match="must be https or point to this machine"):
         select_credentials(given(), {"AWS_CONTAINER_CREDENTIALS_FULL_URI": "http://example.com/steal"})
     machine = {"AWS_EC2_METADATA_SERVICE_ENDPOINT": aws}
     assert select_credentials(given(), machine) == Credentials("AKIAROLE", "role-secret", "machine")

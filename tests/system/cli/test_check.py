@@ -47,7 +47,7 @@ def test_a_single_agent_is_healthy_until_a_proxy_is_missing(tmp_path: Path) -> N
         document = json.loads(ill.stdout)
         assert ill.returncode == 1 and document["Healthy"] is False
         sidecar = next(finding for finding in document["Findings"] if finding["Subject"] == "sidecars")
-        assert sidecar["Text"] == "no proxy runs for shop" and "-sidecar-for=shop" in sidecar["Advice"]
+        assert sidecar["Text"] == "no proxy is running for shop" and "-sidecar-for=shop" in sidecar["Advice"]
 
         occupied = agent.cli("check", "-format=xml")
         assert occupied.returncode == 1 and "Unknown format" in occupied.stderr
@@ -57,7 +57,7 @@ def test_an_unreachable_agent_is_reported_with_advice(tmp_path: Path) -> None:
     with dev_agent(tmp_path) as agent:
         nobody = agent.cli("check", "-http-addr=127.0.0.1:1")
         assert nobody.returncode == 1
-        assert lines_of(nobody.stdout)["agent"] == "✗ no agent answers at http://127.0.0.1:1: connection refused"
+        assert lines_of(nobody.stdout)["agent"] == "✗ no agent is responding at http://127.0.0.1:1: connection refused"
         assert "lictor agent -dev" in nobody.stdout
 
 

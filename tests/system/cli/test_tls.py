@@ -183,7 +183,7 @@ def test_unusable_tls_settings_report_the_reason(secured: Secured) -> None:
     for environment, problem in (
         ({"CONSUL_CLIENT_KEY": ""}, "both client cert and client key must be provided"),
         ({"CONSUL_CACERT": "/none.pem"}, "Error loading CA File: open /none.pem: no such file or directory"),
-        ({"CONSUL_CACERT": __file__}, "holds no PEM certificate"),
+        ({"CONSUL_CACERT": __file__}, "contains no PEM certificate"),
         ({"CONSUL_CACERT": "", "CONSUL_CAPATH": "/none"}, "Error loading CA path: open /none: no such file"),
         ({"CONSUL_CLIENT_CERT": __file__}, "Error loading client certificate"),
     ):

@@ -160,7 +160,7 @@ def test_one_command_recovers_from_losing_a_quorum_of_disks(tmp_path: Path) -> N
         lost[1].start()
         for server in lost:
             server.until(lambda server=server: "existing Raft peers reported by s0" in server.log.read_text())
-        survivor.until(lambda: "1 of 3 voting servers are there with their data" in survivor.log.read_text())
+        survivor.until(lambda: "1 of 3 voting servers are present with their data" in survivor.log.read_text())
         for server in cluster.servers:
             assert server.runs
             assert len(server.json("GET", "/v1/kv/k?keys&stale")) == 50

@@ -176,7 +176,7 @@ def test_with_an_enforced_sink_a_full_disk_refuses_requests_until_there_is_room(
             assert set(agent.json("GET", "/v1/kv/?keys")) == admitted and len(admitted) < 20
             for stage in ("OperationStart", "OperationComplete"):
                 assert {f"/v1/kv/{name}" for name in admitted} <= set(recorded(stage))
-            assert "sink strict writes again, but has dropped" in agent.cli("check").stdout
+            assert "sink strict is writing again, but has dropped" in agent.cli("check").stdout
             disk.fill()
             agent.until(lambda: agent.request("GET", "/v1/kv/0")[0] == 503)
             next(disk.folder.glob("audit-*.json")).unlink()  # The file that is open.
@@ -190,7 +190,7 @@ def test_a_full_disk_is_reported_and_requests_go_on(tmp_path: Path) -> None:
         assert agent.json("PUT", "/v1/kv/a", b"1") is True
         agent.until(lambda: "cannot write audit events, dropping them: sink=full" in agent.log.read_text())
         check = agent.cli("check")
-        assert check.returncode == 1 and "events are lost: sink full: no space left on device" in check.stdout
+        assert check.returncode == 1 and "events are being lost: sink full: no space left on device" in check.stdout
     log = agent.log.read_text()
     assert "no space left on device" in log and "audit events are missing: sink=full dropped=" in log
 

@@ -232,6 +232,8 @@ def test_a_decompression_bomb_is_rejected_in_bounded_memory(agent: Agent) -> Non
             bomb.write(zeros)
     assert len(out.getvalue()) < 1 << 20
     status, answer = agent.request("PUT", "/v1/snapshot", out.getvalue(), seconds=60)
-    assert status == 500 and (b"far more than a snapshot holds" in answer or b"unexpected EOF" in answer), answer
+    assert status == 500 and (b"far more data than a snapshot can hold" in answer or b"unexpected EOF" in answer), (
+        answer
+    )
     assert usage(agent).resident < early.resident + (64 << 20)
     assert agent.json("PUT", "/v1/kv/well", b"1")

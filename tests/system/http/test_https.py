@@ -192,7 +192,7 @@ def test_limits_change_with_a_reload(secured: Secured) -> None:
         ({"tls": {"internal_rpc": {"verify_incoming": True}}}, "tls.internal_rpc.verify_incoming"),
         ({"verify_outgoing": True, "ca_file": "/none.pem"}, "ca_file: open /none.pem: no such file"),
         ({"verify_outgoing": True, "ca_path": "/proc/none"}, "ca_path: open /proc/none: no such file"),
-        ({"verify_outgoing": True, "ca_file": __file__}, "holds no PEM certificate"),
+        ({"verify_outgoing": True, "ca_file": __file__}, "contains no PEM certificate"),
     ],
 )
 def test_unusable_settings_are_named_in_the_error(tmp_path: Path, settings: Any, problem: str) -> None:

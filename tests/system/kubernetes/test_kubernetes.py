@@ -572,7 +572,7 @@ def test_bad_documents_do_not_block_others(kubernetes: ControlPlane) -> None:
     bad = {
         "word": ('"spec": "word", "status": 7', "spec must be an object"),
         "deep": ('"spec": ' + '{"a":' * 5000 + "1" + "}" * 5000, "spec is nested too deeply"),
-        "large": (f'"spec": {{"hosts": ["large"], "comment": "{"x" * 1_000_000}"}}', "and may have 524288"),
+        "large": (f'"spec": {{"hosts": ["large"], "comment": "{"x" * 1_000_000}"}}', "but may have at most 524288"),
     }
     for name, (content, _) in bad.items():
         path = "/apis/networking.istio.io/v1/namespaces/default/virtualservices"

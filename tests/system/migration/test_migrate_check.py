@@ -24,7 +24,7 @@ def test_a_running_agent_and_files_are_checked(tmp_path: Path) -> None:
         said = json.loads(barred.stdout)
         assert barred.returncode == 2
         assert not said["Ready"]
-        assert "moved already" in said["Consul"].pop("Program")
+        assert "already been migrated" in said["Consul"].pop("Program")
         assert said["Consul"] == {"Version": "1.16.4", "Datacenter": "dc1", "Servers": 1}
         assert [(one["Level"], one["Subject"]) for one in said["Findings"]] == [(MUST, "configuration files")]
         assert "ca_provider" in said["Findings"][0]["Text"]

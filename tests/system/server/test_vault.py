@@ -173,7 +173,7 @@ async def test_a_new_leader_continues_and_renews_in_time(vault: Vault, monkeypat
     assert server.root() == root
     monkeypatch.setattr(authority, "PROPAGATION_DELAY", 0.0)
     anew = configuration(vault, "d", Token=token)
-    with pytest.raises(RpcError, match="the present root cannot sign the next one"):
+    with pytest.raises(RpcError, match="the current root cannot sign the next one"):
         await server.ca.configure(anew)
     await server.ca.configure(msgspec.structs.replace(anew, force_without_cross_signing=True))
     assert server.root() != root and is_trusted(await server.leaf(), server.root())
@@ -321,7 +321,7 @@ async def test_an_outage_is_reported_and_survived(vault: Vault) -> None:
     given = configuration(vault, "h", Token=vault.token(managed_by_us("h")), Address=cable.address).config
     server.ca.initial_provider, server.ca.initial_config = "vault", given or {}
     await server.ca.initialize()  # A new leader does not wait for Vault.
-    refused = f"Vault does not answer: .*127.0.0.1:{cable.address.rpartition(':')[2]}: connect: connection refused"
+    refused = f"Vault is not responding: .*127.0.0.1:{cable.address.rpartition(':')[2]}: connect: connection refused"
     with pytest.raises(RpcError, match=refused):
         await server.ca.maintain()
     with pytest.raises(RpcError, match=f"CA is not initialized: {refused}"):

@@ -46,7 +46,7 @@ def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = No
     server_id = flags["aws-server-id-header-value"]
     if server_id:
         if not PRINTABLE.fullmatch(server_id):
-            raise CommandError("Invalid -aws-server-id-header-value: it must have printable ASCII only")
+            raise CommandError("Invalid -aws-server-id-header-value: it must contain only printable ASCII")
         headers[_SERVER_ID] = server_id
     scope = Scope("sts", region)
     if flags["aws-include-entity"]:
@@ -68,7 +68,7 @@ def _sts_url(flags: Flags, region: str) -> str:
     if "://" not in url:
         url = f"https://{url}"
     if not url.startswith(("https://", "http://")):
-        raise CommandError("Invalid -aws-sts-endpoint: it must be a URL of https or http")
+        raise CommandError("Invalid -aws-sts-endpoint: it must be an http or https URL")
     return str(url)
 
 
@@ -110,7 +110,7 @@ def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
         raise CommandError(str(error)) from None
     match = _ARN.search(response.decode("utf-8", "replace"))
     if match is None:
-        raise CommandError(f"Error asking {url}: the answer tells of no IAM role or user")
+        raise CommandError(f"Error querying {url}: the response contains no IAM role or user")
     return "user" if match[1] else "role", match[2]
 
 

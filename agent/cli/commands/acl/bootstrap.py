@@ -39,7 +39,7 @@ def set_agent_token(flags: Flags) -> int:
         return fail(f"Error: set-agent-token takes a type and a token (got {len(flags.arguments)} arguments)")
     kind, secret = flags.arguments
     if kind not in AGENT_TOKENS:
-        return fail(f"Error: unknown token type {kind!r}; known are {', '.join(AGENT_TOKENS)}")
+        return fail(f"Error: unknown token type {kind!r}; valid types are {', '.join(AGENT_TOKENS)}")
     api = create_client(flags)
     api.put(f"/v1/agent/token/{_PATHS.get(kind, kind)}", {"Token": secret})
     print(f'ACL token "{kind}" set successfully')

@@ -60,7 +60,7 @@ def read_value(value: str, description: str) -> str:
         else:
             return value
         if len(raw) > MAX_INPUT:
-            raise CommandError(f"Error loading {description}: it has more than {MAX_INPUT >> 20} MiB")
+            raise CommandError(f"Error loading {description}: it is larger than {MAX_INPUT >> 20} MiB")
         return decode_text(raw)
     except (OSError, ValueError) as error:
         raise CommandError(f"Error loading {description}: {go_text(error)}") from None

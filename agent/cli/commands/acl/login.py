@@ -27,7 +27,7 @@ def login(flags: Flags) -> int:
     if problem:
         return fail(problem)
     if flags["type"] not in TYPES:
-        return fail(f"Invalid -type {flags['type']!r}: known are {', '.join(TYPES[1:])}")
+        return fail(f"Invalid -type {flags['type']!r}: valid types are {', '.join(TYPES[1:])}")
     for name in ("method", "token-sink-file"):
         if not flags[name]:
             return fail(f"Missing required '-{name}' flag")
@@ -47,7 +47,7 @@ def _log_in_by_browser(flags: Flags) -> Any:
     from agent.cli.commands.acl.oidc import log_in
 
     if flags["bearer-token-file"] or flags["aws-auto-bearer-token"]:
-        raise CommandError("Cannot use a bearer token with -type=oidc, which logs in in a browser")
+        raise CommandError("Cannot use a bearer token with -type=oidc, which uses a browser to log in")
     return log_in(flags)
 
 
@@ -119,4 +119,4 @@ def _log_out_at_provider(token_file: str, opens_browser: bool) -> None:
         if open_browser(url):
             print("Opened the identity provider logout URL in your default browser.")
         else:
-            print("No browser could be opened.", file=sys.stderr)
+            print("Could not open a browser.", file=sys.stderr)

@@ -81,7 +81,7 @@ def log_in(flags: Flags) -> dict[str, Any]:
         server = _CallbackServer((host.strip("[]"), int(port)))
     except (OSError, OverflowError) as error:
         reason = go_text(error) if isinstance(error, OSError) else "invalid port"
-        raise CommandError(f"Cannot listen at {listen}: {reason}") from None
+        raise CommandError(f"Cannot listen on {listen}: {reason}") from None
     with server:
         redirect = f"http://{host}:{server.server_port}{CALLBACK}"
         body = {"AuthMethod": flags["method"], "RedirectURI": redirect, "ClientNonce": nonce, "Meta": flags["meta"]}

@@ -31,7 +31,7 @@ def create(flags: Flags) -> int:
     reject_arguments(flags)
     require_flags(flags, "name")
     if not any(flags[name] for name in _GRANTS):
-        raise CommandError(f"Cannot create a role that grants nothing: give one of -{', -'.join(_GRANTS)}")
+        raise CommandError(f"Cannot create a role that grants nothing: specify one of -{', -'.join(_GRANTS)}")
     check_variables_are_used(flags, *_TEMPLATED)
     services, nodes, templated = (
         parse_service_identities(flags),

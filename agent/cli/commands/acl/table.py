@@ -29,7 +29,7 @@ _APPEND_TEMPLATED = (
     F("append-templated-policy-file", "File with templated policies to add.", "list", names="file"),
 )
 _GRANTS = (
-    F("policy-id", "ID of a policy, or its first characters.", "list", names="policy-id"),
+    F("policy-id", "ID of a policy, or a prefix of it.", "list", names="policy-id"),
     F("policy-name", "Name of a policy.", "list", names="policy"),
     F(
         "service-identity",
@@ -42,10 +42,13 @@ _GRANTS = (
 )
 _TOKEN_GRANTS = (
     *_GRANTS,
-    F("role-id", "ID of a role, or its first characters.", "list", names="role-id"),
+    F("role-id", "ID of a role, or a prefix of it.", "list", names="role-id"),
     F("role-name", "Name of a role.", "list", names="role"),
 )
-_BIND_NAME = F("bind-name", "Name of what a login gets; may contain attributes of the login as ${…}.")
+_BIND_NAME = F(
+    "bind-name",
+    "Name of the service, node, role or policy that a login is bound to; may contain attributes of the login as ${…}.",
+)
 _BIND_TYPES = "|service|node|role|policy|templated-policy|"
 _BIND_VARS = F(
     "bind-vars", "Variable of a templated policy, as name:VALUE; may contain attributes like -bind-name.", "list"
@@ -58,22 +61,22 @@ _METHOD = (
         names="data",
     ),
     _DESCRIPTION,
-    F("display-name", "Name to show to people."),
+    F("display-name", "Display name."),
     F("kubernetes-ca-cert", "CA certificate of the Kubernetes API, as PEM or @FILE.", names="data"),
     F("kubernetes-host", "Address of the Kubernetes API."),
     F("kubernetes-service-account-jwt", "Token of a service account that may verify logins, or @FILE."),
-    F("max-token-ttl", "How long the tokens of logins are valid.", "duration", None),
-    F("token-locality", "Whether the tokens of logins are local or global.", names="|local|global|"),
+    F("max-token-ttl", "How long tokens created by a login are valid.", "duration", None),
+    F("token-locality", "Whether tokens created by a login are local or global.", names="|local|global|"),
 )
 
 
 def _policy_flags(text: str) -> tuple[Flag, ...]:
-    return (F("id", f"ID of the policy{text}, or its first characters.", names="policy-id"),)
+    return (F("id", f"ID of the policy{text}, or a prefix of it.", names="policy-id"),)
 
 
 def _token_flags() -> tuple[Flag, ...]:
     return (
-        F("accessor-id", 'Accessor ID of the token, or its first characters, or "anonymous".', names="accessor-id"),
+        F("accessor-id", 'Accessor ID of the token, a prefix of it, or "anonymous".', names="accessor-id"),
         F("id", "The same as -accessor-id.", names="accessor-id"),
     )
 
@@ -92,7 +95,7 @@ Manages tokens, the policies and roles that define their permissions, and logins
     "acl auth-method": (
         "Manages auth methods",
         """
-An auth method lets people and programs log in with credentials of another system. Binding rules define what they may
+An auth method lets people and programs log in with credentials from another system. Binding rules define what they may
 do.
 
     $ lictor acl auth-method create -type=jwt -name=ci -config=@ci.json
@@ -127,9 +130,9 @@ A role is a named set of policies and identities.
 """,
     ),
     "acl templated-policy": (
-        "Works with templated policies",
+        "Shows and previews templated policies",
         """
-A templated policy is made of a template that every cluster has, and of a name. Tokens, roles and logins can have it.
+A templated policy is a built-in template filled in with a name. It can be attached to tokens, roles and logins.
 
     $ lictor acl templated-policy list
     $ lictor acl templated-policy preview -name=builtin/service -var=name:web
@@ -171,7 +174,7 @@ Creates an auth method.
         "delete_method",
         "Deletes an auth method",
         (F("name", "Name (required).", names="auth-method"),),
-        "Deletes an auth method, its binding rules, and the tokens of its logins.",
+        "Deletes an auth method, its binding rules, and the tokens created through it.",
         http=TENANT,
         failed="Error deleting auth method",
     ),
@@ -206,7 +209,7 @@ Creates an auth method.
         "Creates a binding rule",
         (
             _BIND_NAME,
-            F("bind-type", "What a login gets.", default="service", names=_BIND_TYPES),
+            F("bind-type", "What a login is bound to.", default="service", names=_BIND_TYPES),
             _BIND_VARS,
             _DESCRIPTION,
             F("method", "Name of the auth method (required).", names="auth-method"),
@@ -227,7 +230,7 @@ Creates a binding rule.
         ".auth_methods",
         "delete_rule",
         "Deletes a binding rule",
-        (F("id", "ID of the rule, or its first characters.", names="rule-id"),),
+        (F("id", "ID of the rule, or a prefix of it.", names="rule-id"),),
         http=TENANT,
         failed="Error deleting binding rule",
     ),
@@ -243,7 +246,7 @@ Creates a binding rule.
         ".auth_methods",
         "read_rule",
         "Shows a binding rule",
-        (F("id", "ID of the rule, or its first characters.", names="rule-id"), *_OUTPUT_FLAGS),
+        (F("id", "ID of the rule, or a prefix of it.", names="rule-id"), *_OUTPUT_FLAGS),
         http=TENANT,
         failed="Error reading binding rule",
     ),
@@ -253,10 +256,10 @@ Creates a binding rule.
         "Updates a binding rule",
         (
             _BIND_NAME,
-            F("bind-type", "What a login gets.", names=_BIND_TYPES),
+            F("bind-type", "What a login is bound to.", names=_BIND_TYPES),
             _BIND_VARS,
             _DESCRIPTION,
-            F("id", "ID of the rule, or its first characters.", names="rule-id"),
+            F("id", "ID of the rule, or a prefix of it.", names="rule-id"),
             _NO_MERGE,
             _SELECTOR,
             *_OUTPUT_FLAGS,
@@ -368,7 +371,7 @@ Creates a role with at least one policy, identity or templated policy.
         "delete",
         "Deletes a role",
         (
-            F("id", "ID of the role, or its first characters.", names="role-id"),
+            F("id", "ID of the role, or a prefix of it.", names="role-id"),
             F("name", "Name of the role.", names="role"),
         ),
         "Deletes a role, and removes it from tokens.",
@@ -388,7 +391,7 @@ Creates a role with at least one policy, identity or templated policy.
         "read",
         "Shows a role",
         (
-            F("id", "ID of the role, or its first characters.", names="role-id"),
+            F("id", "ID of the role, or a prefix of it.", names="role-id"),
             F("name", "Name of the role.", names="role"),
             *_OUTPUT_FLAGS,
         ),
@@ -401,7 +404,7 @@ Creates a role with at least one policy, identity or templated policy.
         "Updates a role",
         (
             _DESCRIPTION,
-            F("id", "ID of the role, or its first characters (required).", names="role-id"),
+            F("id", "ID of the role, or a prefix of it (required).", names="role-id"),
             F("name", "New name of the role."),
             _NO_MERGE,
             *_APPEND_TEMPLATED,
@@ -441,7 +444,7 @@ With `acl.enable_token_persistence`, the agent keeps it across restarts.
     "acl templated-policy preview": Command(
         ".templates",
         "preview",
-        "Shows the policy that a templated policy makes",
+        "Shows the policy that a templated policy generates",
         (
             F("file", _TEMPLATED[1].help, names="file"),
             F("name", "Name of the templated policy.", names="templated-policy"),
@@ -449,7 +452,7 @@ With `acl.enable_token_persistence`, the agent keeps it across restarts.
             *_OUTPUT_FLAGS,
         ),
         """
-Shows the policy that a templated policy makes; nothing is written.
+Shows the policy that a templated policy generates; nothing is written.
 
     $ lictor acl templated-policy preview -name=builtin/service -var=name:web
 """,
@@ -460,7 +463,7 @@ Shows the policy that a templated policy makes; nothing is written.
         ".templates",
         "read",
         "Shows a templated policy",
-        (F("name", "Its name; it must be given.", names="templated-policy"), FORMAT),
+        (F("name", "Name of the templated policy (required).", names="templated-policy"), FORMAT),
         http=BOTH,
         failed="Error reading templated policy",
     ),
@@ -489,7 +492,8 @@ Creates a token with the same permissions as another one.
             *_TOKEN_GRANTS,
             F(
                 "secret",
-                "Secret of the token, a UUID. By default, the servers create one. Others may see the command line.",
+                "Secret of the token, a UUID. By default, the servers create one. Other users may see the command "
+                "line.",
             ),
             *_OUTPUT_FLAGS,
         ),
@@ -544,9 +548,9 @@ Shows a token.
         (
             *_token_flags(),
             F("append-node-identity", "Node identity to add: NODE:DATACENTER.", "list"),
-            F("append-policy-id", "ID of a policy to add, or its first characters.", "list", names="policy-id"),
+            F("append-policy-id", "ID of a policy to add, or a prefix of it.", "list", names="policy-id"),
             F("append-policy-name", "Name of a policy to add.", "list", names="policy"),
-            F("append-role-id", "ID of a role to add, or its first characters.", "list", names="role-id"),
+            F("append-role-id", "ID of a role to add, or a prefix of it.", "list", names="role-id"),
             F("append-role-name", "Name of a role to add.", "list", names="role"),
             F("append-service-identity", "Service identity to add: SERVICE or SERVICE:DC1,DC2.", "list"),
             *_APPEND_TEMPLATED,
@@ -570,9 +574,9 @@ identities; -append-policy-name and similar flags add to them.
     "login": Command(
         ".login",
         "login",
-        "Exchanges credentials of another system for a token",
+        "Exchanges credentials from another system for a token",
         (
-            Flag("aws-access-key-id", "Access key to use instead of the one that is found."),
+            Flag("aws-access-key-id", "Access key to use instead of the default AWS credentials."),
             Flag(
                 "aws-auto-bearer-token",
                 "Create the credential from requests that are signed with your AWS credentials.",
@@ -590,14 +594,14 @@ identities; -append-policy-name and similar flags add to them.
             Flag("method", "Name of the auth method."),
             Flag(
                 "oidc-callback-listen-addr",
-                "Where the browser returns to, with -type=oidc. Must be in AllowedRedirectURIs.",
+                "Callback address for the browser, with -type=oidc. Must be in AllowedRedirectURIs.",
                 default="localhost:8550",
             ),
             Flag("token-sink-file", "File for the new token, readable only by its owner.", names="file"),
             Flag("type", "Type of the auth method (optional).", names="|jwt|kubernetes|aws-iam|oidc|"),
         ),
         """
-Logs in with a credential of another system, and writes the new token to a file.
+Logs in with a credential from another system, and writes the new token to a file.
 
     $ lictor login -method=k8s -bearer-token-file=/run/token -token-sink-file=consul.token
     $ lictor login -method=aws -aws-auto-bearer-token -aws-include-entity -token-sink-file=consul.token

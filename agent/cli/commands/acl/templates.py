@@ -26,9 +26,7 @@ def templated_policies(flags: Flags, begin: str = "") -> list[Row]:
         return _from_files(files)
     variables = parse_variables(flags["var"])
     if variables and len(names) > 1:
-        raise CommandError(
-            "-var is for a single templated policy: write several into a file for -templated-policy-file"
-        )
+        raise CommandError("-var is for a single templated policy: use -templated-policy-file for several")
     return [_row(name, variables) for name in names] + _from_files(files)
 
 
@@ -75,16 +73,14 @@ def _from_file(path: str) -> list[Row]:
         raise CommandError(f"Error parsing {path}: {error}") from None
     blocks = parsed.get(_BLOCK)
     if parsed.keys() != {_BLOCK} or not isinstance(blocks, dict):
-        raise CommandError(f'Error parsing {path}: it must have blocks {_BLOCK} "TEMPLATE" {{ … }} and nothing else')
+        raise CommandError(f'Error parsing {path}: it must contain only blocks {_BLOCK} "TEMPLATE" {{ … }}')
     found = []
     for name, bodies in blocks.items():
         for body in bodies if isinstance(bodies, list) else [bodies]:
             fields = {key.casefold(): value for key, value in body.items()} if isinstance(body, dict) else {"": body}
             value = fields.pop(_VARIABLE.casefold(), "")
             if fields or not isinstance(value, str):
-                raise CommandError(
-                    f'Error parsing {path}: {_BLOCK} "{name}" may have a text {_VARIABLE} and nothing else'
-                )
+                raise CommandError(f'Error parsing {path}: {_BLOCK} "{name}" may contain only the string {_VARIABLE}')
             found.append(_row(name, {_VARIABLE: value} if value else {}))
     return found
 

@@ -26,10 +26,10 @@ def format_expanded_token(row: Row, meta: bool = False) -> list[str]:
         f'Resolved By Agent: "{row.get("ResolvedByAgent", "")}"',
         "",
         f"Default Policy: {row.get('AgentACLDefaultPolicy', '')}",
-        "\tDescription: Holds where no rule above does (default_policy of the agent's configuration)",
+        "\tDescription: Applies where no rule above matches (default_policy of the agent's configuration)",
         "",
         f"Down Policy: {row.get('AgentACLDownPolicy', '')}",
-        "\tDescription: Holds while the primary datacenter cannot be asked about the token (down_policy of the agent's "
+        "\tDescription: Applies while the primary datacenter cannot resolve the token (down_policy of the agent's "
         "configuration)",
         "",
         "",

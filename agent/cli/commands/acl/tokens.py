@@ -58,7 +58,7 @@ def _warn(text: str) -> None:
 def _resolve_token_id(flags: Flags, api: ApiClient) -> str:
     text = flags["accessor-id"] or flags["id"]
     if flags["id"]:
-        _warn("-id is an old name of -accessor-id")
+        _warn("-id is a deprecated alias of -accessor-id")
     if not text:
         raise CommandError("Must specify the -accessor-id parameter")
     return resolve_id(api, "tokens", text)
@@ -69,7 +69,7 @@ def create(flags: Flags) -> int:
     check_format(flags)  # Checked first, so that the secret is not lost.
     reject_arguments(flags)
     if not any(flags[name] for name in _GRANTS):
-        raise CommandError(f"Cannot create a token that grants nothing: give one of -{', -'.join(_GRANTS)}")
+        raise CommandError(f"Cannot create a token that grants nothing: specify one of -{', -'.join(_GRANTS)}")
     check_variables_are_used(flags, *_TEMPLATED)
     services, nodes, templated = (
         parse_service_identities(flags),

@@ -54,7 +54,7 @@ def _print_findings(findings: list[dict[str, str]]) -> None:
             print(f"  {'':<{width}}  → {printable(finding['Advice'])}")
     counts = [(sum(finding["Result"] == result for finding in findings), result) for result in ("fault", "warning")]
     summary = ", ".join(f"{count} {result}{'s' * (count != 1)}" for count, result in counts if count)
-    print(f"\n{summary or 'All is well.'}")
+    print(f"\n{summary or 'No problems found.'}")
 
 
 def _check_agent(flags: Flags) -> list[dict[str, str]]:
@@ -72,7 +72,7 @@ def _check_agent(flags: Flags) -> list[dict[str, str]]:
         if error.status:
             raise
         reason, _, advice = str(error).partition("\n")
-        text = f"no agent answers at {api.config.agents.first}: {reason.rpartition(': ')[2]}"
+        text = f"no agent is responding at {api.config.agents.first}: {reason.rpartition(': ')[2]}"
         return [{"Result": "fault", "Subject": "agent", "Text": text, "Advice": advice.partition(". ")[2]}]
     return findings
 
@@ -134,9 +134,9 @@ def _find_connection_error(host: str, port: int) -> str:
     except ConnectionRefusedError:
         return ""
     except TimeoutError:
-        return f"port {port} does not respond; a firewall may drop the packets"
+        return f"port {port} is not responding; a firewall may be dropping the packets"
     except (OSError, UnicodeError) as error:
-        return go_text(error) if isinstance(error, OSError) else "this is no host name"
+        return go_text(error) if isinstance(error, OSError) else "this is not a host name"
 
 
 def _measure_memory() -> int | None:
@@ -159,7 +159,7 @@ def _check_kubernetes(kubeconfig: str) -> list[dict[str, str]]:
     try:
         facts = asyncio.run(_inspect_kubernetes(kubeconfig))
     except (AccessError, KubernetesError) as error:
-        raise CommandError(f"Error asking Kubernetes: {error}") from None
+        raise CommandError(f"Error querying Kubernetes: {error}") from None
     return _to_documents(diagnose_kubernetes(facts))
 
 

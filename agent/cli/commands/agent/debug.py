@@ -59,7 +59,7 @@ def debug(flags: Flags) -> int:
     ]
     print("\n".join(f"{name:>18}: '{value}'" for name, value in rows), flush=True)
     if PROFILES in requested:
-        print("Profiles of Go programs (pprof) cannot be captured: lictor is none", flush=True)
+        print("Go profiles (pprof) cannot be captured: lictor is not a Go program", flush=True)
     try:
         with tempfile.TemporaryDirectory(dir=output.parent, prefix=f".{output.name}-") as temporary_directory:
             bundle = Path(temporary_directory) / output.name
@@ -91,7 +91,7 @@ def _check_flags(flags: Flags) -> str:
         return f"the interval ({formatted[0]}) must not be longer than the duration ({formatted[1]})"
     unknown = sorted(set(_requested_targets(flags)) - {*TARGETS, PROFILES})
     if unknown:
-        return f"invalid target for -capture: {', '.join(unknown)}; known are {', '.join((*TARGETS, PROFILES))}"
+        return f"invalid target for -capture: {', '.join(unknown)}; valid targets are {', '.join((*TARGETS, PROFILES))}"
     return ""
 
 
@@ -147,7 +147,7 @@ def _follow_log(api: ApiClient, path: Path, finished: threading.Event) -> None:
                 while not finished.is_set() and response.status == 200 and (line := response.readline()):
                     file.write(line)
             if response.status != 200:
-                file.write(f"the agent answered {response.status}\n".encode())
+                file.write(f"the agent responded with {response.status}\n".encode())
     except (ApiError, OSError) as error:
         if not finished.is_set():
             print(f"Stopped capturing logs: {error}", flush=True)

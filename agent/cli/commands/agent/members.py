@@ -23,7 +23,7 @@ def members(flags: Flags) -> int:
     matches = [member for member in matches if status_pattern.matches(_STATUS.get(member["Status"], ""))]
     if not matches:
         if flags["wan"] and flags["status"] == ".*" and not flags["filter"]:
-            fail("This agent is a client, which is not in the WAN pool: ask a server, with -http-addr")
+            fail("This agent is a client, which is not in the WAN pool: query a server with -http-addr")
         return 2
     matches.sort(key=lambda member: (member["Tags"].get("role") != "consul", member["Name"]))
     rows = []

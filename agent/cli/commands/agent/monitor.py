@@ -24,4 +24,4 @@ def monitor(flags: Flags) -> int:
     except ApiError:
         if not has_started:
             raise
-    return fail("Remote side ended the monitor! It has stopped, or the connection broke off.")
+    return fail("Remote side ended the monitor! The agent has stopped, or the connection was lost.")

@@ -23,22 +23,22 @@ COMMANDS: dict[str, Command] = {
     "check": Command(
         ".check",
         "check",
-        "Checks whether all is well, and says what to do",
+        "Diagnoses the agent and the cluster",
         (
             FORMAT,
             Flag("kubeconfig", "With -kubernetes, the kubeconfig file. By default, kubectl's file.", names="file"),
             Flag("kubernetes", "With -pre, check a Kubernetes cluster instead of this host.", "bool", False),
-            Flag("pre", "Check what an installation needs; no agent has to run.", "bool", False),
-            Flag("snapshot-service", "Service of the snapshot agents, if it is not consul-snapshot.", "list"),
+            Flag("pre", "Check the prerequisites for an installation; needs no running agent.", "bool", False),
+            Flag("snapshot-service", "Service name of the snapshot agents, if it is not consul-snapshot.", "list"),
         ),
         """
 Checks the agent, its host and its cluster: leader, servers, clocks, ports between members, DNS on this host, disk,
 certificates, sidecars, gossip encryption and versions. Each line that needs attention says what to do.
 
-With -pre, it checks before an installation whether this host is ready, and whether it reaches the hosts that you name;
-with -kubernetes also the version, nodes and rights of a cluster.
+With -pre, it checks before an installation whether this host is ready, and whether it reaches the given hosts;
+with -kubernetes also the version, nodes and your permissions in a cluster.
 
-The exit code is 0 if nothing is at fault, and 1 otherwise.
+The exit code is 0 if no fault is found, and 1 otherwise.
 
     $ lictor check
     $ lictor check -pre 10.0.0.1 10.0.0.2
@@ -60,7 +60,7 @@ Prints a script that lets a shell complete lictor's commands, their flags, and n
     $ source <(lictor completion zsh)
     $ lictor completion fish | source
 
-`lictor -autocomplete-install` adds a short form of it to the start files of your shells.
+`lictor -autocomplete-install` adds a short form of it to the startup files of your shells.
 """,
         "bash|zsh|fish",
         names=("|bash|zsh|fish|",),
@@ -79,11 +79,11 @@ Prints a script that lets a shell complete lictor's commands, their flags, and n
             ),
             Flag("duration", "How long to record, at least 10s.", "duration", 120_000_000_000),
             Flag("interval", "Time between two samples of the metrics, at least 5s.", "duration", 30_000_000_000),
-            Flag("output", "Name of the result, without .tar.gz.", names="file"),
+            Flag("output", "Name of the output, without .tar.gz.", names="file"),
         ),
         """
-Records the agent's configuration, host, members, metrics and log in one archive, which you can send to someone who
-helps you. It contains host names and addresses, but no secrets. If you stop it early, it saves what it has.
+Records the agent's configuration, host, members, metrics and log in one archive, which you can attach to a support
+request. It contains host names and addresses, but no secrets. If you stop it early, it saves what it has.
 
     $ lictor debug -duration=1m -interval=15s
 """,
@@ -94,7 +94,7 @@ helps you. It contains host names and addresses, but no secrets. If you stop it 
     "demo": Command(
         ".demo",
         "demo",
-        "Shows a whole cluster on this machine",
+        "Runs a demo cluster on this machine",
         (
             Flag("http-port", "Port of the client agent's HTTP API and UI.", "count", 8500),
             Flag("once", "Exit after the tour.", "bool", False),
@@ -107,7 +107,7 @@ helps you. It contains host names and addresses, but no secrets. If you stop it 
         "force_leave",
         "Marks a failed member as left",
         (
-            Flag("prune", "Forget the member at once; otherwise it stays listed for three days.", "bool", False),
+            Flag("prune", "Remove the member immediately; otherwise it stays listed for three days.", "bool", False),
             Flag("wan", "Only in the WAN pool, the servers of all datacenters.", "bool", False),
         ),
         """
@@ -123,7 +123,7 @@ Tells the cluster that a failed member will not return. A member that is still a
     "info": Command(
         ".members",
         "info",
-        "Shows statistics of the agent",
+        "Shows the agent's statistics",
         (),
         "Shows the agent's statistics: Raft, gossip, runtime, services and checks.",
         "",
@@ -161,11 +161,11 @@ Prints a new random key of 32 bytes in base64, for the setting `encrypt` of all 
         "Manages gossip encryption keys",
         (
             Flag("install", "Key to install on all members."),
-            Flag("list", "List the keys that members have.", "bool", False),
-            Flag("list-primary", "List the keys that members encrypt with.", "bool", False),
-            Flag("local-only", "Leave out other datacenters; for lists only.", "bool", False),
+            Flag("list", "List the keys installed on the members.", "bool", False),
+            Flag("list-primary", "List the members' primary keys, which they encrypt with.", "bool", False),
+            Flag("local-only", "Query only this datacenter; for -list and -list-primary.", "bool", False),
             Flag("relay-factor", "How many other members relay each response, 5 at most.", "int", 0),
-            Flag("remove", "Key to remove from all members; not the one that they encrypt with."),
+            Flag("remove", "Key to remove from all members; it must not be the primary key."),
             Flag("use", "Key to encrypt with from now on; all members must have it already."),
         ),
         """
@@ -183,7 +183,7 @@ Lists the keys that encrypt gossip, or changes them on all members at once. To r
         "leave",
         "Makes the agent leave the cluster and stop",
         (),
-        "Makes the agent announce that it leaves, then stop. A server gives up its vote.",
+        "Makes the agent announce that it is leaving, then stop. A server gives up its vote.",
         "",
         (CLIENT,),
         "Error leaving",
@@ -259,7 +259,7 @@ and the agents (/v1/agent/metrics?format=prometheus).
         "reload",
         "Reloads the agent's configuration",
         (),
-        "Makes the agent read its configuration files again. Settings that need a restart stay as they are.",
+        "Makes the agent read its configuration files again. Settings that need a restart are not changed.",
         "",
         (CLIENT,),
         "Error reloading",
@@ -323,7 +323,7 @@ Checks an agent's configuration files and directories together, as the agent doe
             F("server", "Create a certificate for a server.", "bool", False),
         ),
         """
-Creates a certificate and its key in the working directory, signed by an authority that `lictor tls ca create` has made.
+Creates a certificate and its key in the working directory, signed by a CA from `lictor tls ca create`.
 
     $ lictor tls cert create -server -dc=dc1
     $ lictor tls cert create -client -dc=dc1

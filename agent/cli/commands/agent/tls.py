@@ -93,7 +93,7 @@ def _check_flags(flags: Flags) -> str:
         return f"Unexpected argument: {flags.arguments[0]}"
     for name in ("domain", "dc"):
         if name in flags.values and not re.fullmatch(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", flags[name]):
-            return f"-{name}={flags[name]}: it must be letters, digits, - and _ between dots"
+            return f"-{name}={flags[name]}: it must consist of letters, digits, - and _, separated by dots"
     return ""
 
 

@@ -20,7 +20,7 @@ def validate(flags: Flags) -> int:
         sources = [("config-dir" if os.path.isdir(name) else "config-file", name) for name in flags.arguments]
         warnings, start_errors = check_files(sources, flags["config-format"])
     except ConfigError as error:
-        hint = "\nName all files of the agent together, such as /etc/lictor.d" if str(error) == NO_DATA_DIR else ""
+        hint = "\nSpecify all of the agent's files together, such as /etc/lictor.d" if str(error) == NO_DATA_DIR else ""
         return fail(f"Config validation failed: {error}{hint}")
     if not flags["quiet"]:
         for warning in warnings:

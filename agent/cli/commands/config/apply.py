@@ -56,7 +56,7 @@ def _submit(flags: Flags, documents: Sequence[SourceDocument], **body: Any) -> d
     except ApiError as error:
         if "Invalid URL path" in str(error) or "can't find method" in str(error):
             raise CommandError(
-                "Error: the servers of this cluster keep no documents yet: upgrade all of them"
+                "Error: the servers of this cluster do not support documents yet: upgrade all of them"
             ) from None
         raise
     general_problems = []

@@ -89,7 +89,7 @@ def read_directory(directory: str) -> list[SourceDocument]:
     """Read the documents in all files below a directory. Raises CommandError."""
     top = Path(directory)
     if not top.exists():
-        raise CommandError(f"Error: there is no {directory}")
+        raise CommandError(f"Error: {directory} does not exist")
     if top.is_file():
         return read_documents(directory)
     files = [

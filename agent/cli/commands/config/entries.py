@@ -45,7 +45,7 @@ def write(flags: Flags) -> int:
     if kind == EntryKind.MESH and any(
         key.lower().replace("_", "") == _PERMISSIVE and value is True for key, value in body.items()
     ):
-        print("Warning: services may now let callers in without TLS (MutualTLSMode = permissive)", file=sys.stderr)
+        print("Warning: services may now accept calls without TLS (MutualTLSMode = permissive)", file=sys.stderr)
     return 0
 
 

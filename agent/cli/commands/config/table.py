@@ -11,7 +11,7 @@ _KIND = Flag("kind", "Kind of the entry, such as service-defaults.", names=_KIND
 _NAME = Flag("name", "Name of the entry: a service, global for proxy-defaults, or mesh for mesh.", names="entry")
 _CAS = Flag("cas", "Check-and-set: change the entry only if its index is still -modify-index.", "bool", False)
 _INDEX = Flag("modify-index", "ModifyIndex that you last read, for -cas.", "count", 0)
-_STRICT = Flag("strict", "Write nothing if a part of a document has no counterpart.", "bool", False)
+_STRICT = Flag("strict", "Write nothing if part of a document cannot be translated.", "bool", False)
 
 GROUPS = {
     "config": (
@@ -36,7 +36,7 @@ COMMANDS: dict[str, Command] = {
             Flag("force", "Replace entries of another -owner, and denials that were written by hand.", "bool", False),
             Flag(
                 "owner",
-                "Name of the directory. Directories that are applied separately need different names.",
+                "Name that identifies the directory. Directories that are applied separately need different names.",
                 default="default",
             ),
             Flag(
@@ -49,8 +49,8 @@ COMMANDS: dict[str, Command] = {
         ),
         """
 Reads all files in a directory and its subdirectories (HCL, JSON, YAML), with entries or with documents for `lictor
-config write`. It shows how they differ from the cluster's entries and writes the differences, in an order in which the
-entries always fit together.
+config write`. It shows how they differ from the cluster's entries and writes the differences, in an order that keeps
+the entries consistent at every step.
 
 -prune removes only what an earlier apply with the same -owner wrote; such entries have applied-by in their Meta. The
 exit code is 0 if the cluster now has the directory's entries. It is 1 if there is an error in them, and then nothing is
@@ -76,7 +76,7 @@ written.
             _NAME,
         ),
         """
-Deletes an entry. It is no error if the entry does not exist.
+Deletes an entry. A missing entry is not an error.
 
     $ lictor config delete -kind=service-defaults -name=web
     $ lictor config delete -filename=web.hcl
@@ -91,13 +91,13 @@ Deletes an entry. It is no error if the entry does not exist.
         "list_entries",
         "Lists the configuration entries of a kind",
         (
-            Flag("documents", "List documents of other meshes, instead of entries.", "bool", False),
+            Flag("documents", "List documents from other meshes, instead of entries.", "bool", False),
             Flag("filter", "Only entries that match this expression; for service-defaults only."),
             _KIND,
         ),
         """
-Lists the names of all entries of a kind. With -documents, it lists the documents of other meshes, and the entries that
-each of them creates.
+Lists the names of all entries of a kind. With -documents, it lists the documents from other meshes, and the entries
+that each of them creates.
 
     $ lictor config list -kind=service-defaults -filter='Protocol == http'
     $ lictor config list -documents
@@ -126,7 +126,7 @@ Prints an entry as JSON, with its indexes.
         "Writes a configuration entry",
         (
             _CAS,
-            Flag("dry-run", "Show the entries that the documents result in, without writing them.", "bool", False),
+            Flag("dry-run", "Show the entries that the documents translate to, without writing them.", "bool", False),
             Flag("force", "Let documents replace entries that were written by hand.", "bool", False),
             _INDEX,
             _STRICT,
@@ -135,7 +135,7 @@ Prints an entry as JSON, with its indexes.
 Writes the entry in a file (HCL, JSON or YAML), or from standard input if the file is -. It replaces the entry of the
 same kind and name. With -cas, nothing is written if the entry has changed, and the exit code is 1.
 
-The file may also contain documents of other meshes: Istio's VirtualService, DestinationRule, Gateway, ServiceEntry,
+The file may also contain documents from other meshes: Istio's VirtualService, DestinationRule, Gateway, ServiceEntry,
 AuthorizationPolicy, PeerAuthentication and RequestAuthentication; SMI's TrafficSplit, TrafficTarget and HTTPRouteGroup;
 the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the custom resources of consul-k8s. They are
 translated into entries with the same effect, and parts without a counterpart are reported.

@@ -41,7 +41,7 @@ def run(flags: Flags) -> int:
             print("Drained: Envoy can be stopped")
             return 0
         if now >= deadline:
-            raise CommandError(f"calls that have not ended within the timeout: {active}")
+            raise CommandError(f"calls still open after the timeout: {active}")
         time.sleep(POLL_INTERVAL)
 
 

@@ -62,7 +62,9 @@ def run(flags: Flags) -> int:
         words += restart_options(settings.proxy_id, settings.admin)
     if not any(word.partition("=")[0] in _LOG_OPTIONS for word in words):
         words += ["-l", "warning"]  # By default, Envoy logs everything it was compiled with.
-        print(f"Starting Envoy for {settings.service}. Only its warnings follow; `-- -l info` shows more.", flush=True)
+        print(
+            f"Starting Envoy for {settings.service}. Only its warnings are shown; `-- -l info` shows more.", flush=True
+        )
     return exec_envoy(binary, bootstrap, words)
 
 
@@ -215,14 +217,14 @@ def _find_agent_address(flags: Flags, api: ApiClient) -> tuple[Address, str | No
             if error.status != 403:
                 raise
             print(
-                "This token may not ask the agent for its gRPC port: using 8502; -grpc-addr names another",
+                "This token may not read the agent's gRPC port: using 8502; set -grpc-addr to override it",
                 file=sys.stderr,
             )
             ports = {"Plaintext": 8502}
         secure = ports.get("TLS", -1) > 0
         port = ports["TLS"] if secure else ports.get("Plaintext", -1)
         if port <= 0:
-            raise CommandError("this agent serves no Envoys: set ports.grpc (usually 8502) in its configuration")
+            raise CommandError("the agent's gRPC port is disabled: set ports.grpc (usually 8502) in its configuration")
         text = f"{'https' if secure else 'http'}://127.0.0.1:{port}"
     if text.startswith("unix://"):
         return Address(text.removeprefix("unix://"), 0), None
@@ -265,7 +267,7 @@ def find_binary(configured: str) -> str:
     binary = configured or find_envoy()
     if not binary:
         raise CommandError(
-            f"Couldn't find envoy binary. Install it: {advise_installation()}\nOr name one with -envoy-binary"
+            f"Couldn't find envoy binary. Install it: {advise_installation()}\nOr specify one with -envoy-binary"
         )
     return binary
 
@@ -275,7 +277,7 @@ def check_version(binary: str, minimum: Release = MIN_RELEASE) -> None:
     try:
         output = subprocess.run([binary, "--version"], capture_output=True, text=True, timeout=30, check=False).stdout
     except (OSError, subprocess.SubprocessError) as error:
-        text = go_text(error) if isinstance(error, OSError) else "it does not answer"
+        text = go_text(error) if isinstance(error, OSError) else "it is not responding"
         raise CommandError(f"Couldn't run envoy binary {binary}: {text}") from None
     match = re.search(r"/(\d+)\.(\d+)\.\d+", output)
     if match is None:

@@ -26,7 +26,7 @@ VERDICTS = {
     "yes": "works",
     "no": "fails",
     "partly": "works for some calls only",
-    "unknown": "nothing seen here hinders it, but not everything could be seen",
+    "unknown": "no problem found, but some checks were skipped",
 }
 SYMBOLS = {Level.FAULT: "✗", Level.PARTIAL: "✗", Level.HIDDEN: "?", Level.WARNING: "!", Level.NOTE: "·"}
 
@@ -62,7 +62,7 @@ def explain(flags: Flags) -> int:
     except InvalidResponse as error:
         raise ApiError(str(error)) from None
     except RegexpError as error:
-        raise CommandError(f"Error: an entry has an expression that proxies do not understand: {error}") from None
+        raise CommandError(f"Error: an entry has an expression that proxies do not support: {error}") from None
     print(
         json.dumps(explanation.document(), indent=4, ensure_ascii=False)
         if flags["format"] == "json"
@@ -90,7 +90,7 @@ def _parse_request(flags: Flags) -> Request | None:
 def _format_explanation(explanation: Explanation, entries_only: bool) -> str:
     verdict = VERDICTS[explanation.works]
     if entries_only and explanation.works == "yes":
-        verdict = "nothing in these entries hinders it"
+        verdict = "no problem found in these entries"
     lines = [f"{explanation.source} → {explanation.destination}: {verdict}"]
     for finding in explanation.findings:
         lines.append(f"  {SYMBOLS[finding.level]} {printable(finding.text)}")

@@ -28,7 +28,9 @@ def expose(flags: Flags) -> int:
     if add_service(entry, flags["port"], flags["protocol"], service, flags["host"]):
         print(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
     if not api.call("PUT", "/v1/config", {"cas": str(index)}, entry):
-        return fail(f"Error writing config entry for ingress service {gateway!r}: it has changed meanwhile; try again")
+        return fail(
+            f"Error writing config entry for ingress service {gateway!r}: it was modified concurrently; try again"
+        )
     print(f'Successfully updated config entry for ingress service "{gateway}"')
     _ensure_intention(api, gateway, service)
     return 0
@@ -41,7 +43,7 @@ def _check_flags(flags: Flags) -> str:
     if not 0 < flags["port"] <= MAX_PORT:
         return "A port must be provided via the -port flag."
     if flags["protocol"] not in PROTOCOLS:
-        return f"Protocol {flags['protocol']!r} is not known; it must be one of {', '.join(PROTOCOLS)}"
+        return f"Protocol {flags['protocol']!r} is unknown; it must be one of {', '.join(PROTOCOLS)}"
     return ""
 
 

@@ -112,7 +112,7 @@ def _apply_rules(text: str, namespace: str) -> None:
             result = _run_command(["iptables-legacy-restore", "--noflush"], namespace, removal)
             if result.returncode:
                 raise CommandError(
-                    f"The rules are active, but those of Consul could not be removed: {result.stderr.strip()}"
+                    f"The rules are active, but Consul's rules could not be removed: {result.stderr.strip()}"
                 )
 
 

@@ -16,7 +16,7 @@ from http_client.api.protocol import ApiError
 def tap(flags: Flags) -> int:
     """Print requests until a signal arrives or -max is reached; returns 1 when the agent ends the stream."""
     if not flags.arguments:
-        return fail("Must specify the service whose requests are to be shown")
+        return fail("Must specify the service whose requests to show")
     problem = check_argument_count(flags, 1)
     if problem:
         return fail(problem)

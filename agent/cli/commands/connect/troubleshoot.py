@@ -90,7 +90,7 @@ def proxy(flags: Flags) -> int:
         _print_line(CheckResult(True, "Upstream resources are valid"))
     print(
         "If you are still experiencing issues, you can:\n"
-        "-> Ask `lictor explain SOURCE DESTINATION`, which looks at intentions and checks, too\n"
+        "-> Run `lictor explain SOURCE DESTINATION`, which also examines intentions and health checks\n"
         "-> If using transparent proxy, ensure DNS resolution is to the same IP you have verified here"
     )
     return 0
@@ -130,10 +130,10 @@ def _query_admin(endpoint: str, path: str) -> Any:
     try:
         with send(request, TIMEOUT) as response:
             if response.status != 200:
-                raise CommandError(f"Envoy at {endpoint} answers {path} with status {response.status}")
+                raise CommandError(f"Envoy at {endpoint} responded to {path} with status {response.status}")
             return json.loads(response.read(MAX_RESPONSE))
     except (ExchangeError, ValueError, RecursionError) as error:
-        raise CommandError(f"Envoy at {endpoint} cannot be asked: {error}") from None
+        raise CommandError(f"Envoy at {endpoint} cannot be reached: {error}") from None
 
 
 def ports(flags: Flags) -> int:

@@ -29,7 +29,7 @@ def export(flags: Flags) -> int:
     services = _add_consumers(entry.get("Services") or [], name, consumers)
     body = {"Kind": EntryKind.EXPORTED_SERVICES, "Name": entry["Name"], "Meta": entry.get("Meta"), "Services": services}
     if not api.put("/v1/config", body, cas=str(entry.get("ModifyIndex", 0))):
-        return fail("Someone else has changed the exported services at the same time. Try again")
+        return fail("The exported services were modified concurrently. Try again")
     to = [f'cluster peers "{",".join(peers)}"'] if peers else []
     to += [f'partitions "{",".join(partitions)}"'] if partitions else []
     print(f'Successfully exported service "{name}" to {" and to ".join(to)}')

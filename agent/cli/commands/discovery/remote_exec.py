@@ -142,7 +142,7 @@ def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
             api.put(f"/v1/session/destroy/{session}")
             api.call("DELETE", f"/v1/kv/{flags['prefix']}/{session}/", {"recurse": True})
         except ApiError as error:
-            print(f"Failed to tidy up: {error}", file=sys.stderr)
+            print(f"Failed to clean up: {error}", file=sys.stderr)
 
 
 def _run_job(api: ApiClient, flags: Flags, session: str, job: dict[str, Any]) -> int:

@@ -31,7 +31,7 @@ def _read_definitions(paths: list[str]) -> list[dict[str, Any]]:
     definitions: list[dict[str, Any]] = []
     for name in paths:
         if not os.path.exists(name) and not name.endswith((".json", ".hcl")):
-            raise CommandError(f"Error: there is no file {name}. To name a service: -id={name} or -name={name}")
+            raise CommandError(f"Error: there is no file {name}. To specify a service: -id={name} or -name={name}")
         is_config = os.path.isdir(name) or name.endswith((".json", ".hcl"))
         try:
             services = read_services([("config-file", name)], "" if is_config else "hcl")

@@ -174,7 +174,7 @@ one node, the other is the agent's own.
         "Lists the services of this agent with their health",
         (),
         """
-Lists the services that are registered with this agent, and what their checks say if one is not well. `lictor catalog
+Lists the services that are registered with this agent, with the output of failing checks. `lictor catalog
 services` lists those of the whole datacenter.
 
     $ lictor services list
@@ -279,7 +279,7 @@ across restarts, until they are deregistered.
     "watch": Command(
         ".watch",
         "watch",
-        "Follows a part of the cluster, and runs a command when it changes",
+        "Watches keys, services, nodes, checks or events, and runs a command on changes",
         (
             Flag("filter", "Expression that results must match (types services, nodes, service, checks)."),
             Flag("key", "Key to watch (type key).", names="key"),
@@ -297,8 +297,8 @@ across restarts, until they are deregistered.
             ),
         ),
         """
-Without a command, prints the current result once as JSON. With a command, runs it at once and after every change, until
-it fails. The command gets the result as JSON on standard input, and the index in CONSUL_INDEX.
+Without a command, prints the current result once as JSON. With a command, runs it immediately and after every change,
+until it fails. The command gets the result as JSON on standard input, and the index in CONSUL_INDEX.
 
     $ lictor watch -type=service -service=web -passingonly=true
     $ lictor watch -type=key -key=app/config ./reload.sh

@@ -99,7 +99,7 @@ def inject(flags: Flags) -> int:
     if not flags["f"]:
         return fail("-f is required: a file with documents, or - for standard input")
     if not flags["servers"]:
-        return fail("-servers is required: where Pods reach the servers")
+        return fail("-servers is required: the address at which Pods reach the servers")
     injection = _create_injection(flags, _read_file(flags["ca-file"]) if flags["ca-file"] else "")
     texts = [sys.stdin.read() if name == "-" else _read_file(name) for name in flags["f"]]
     try:
@@ -193,7 +193,9 @@ def server(flags: Flags) -> int:
 
     environment = [os.environ.get(name, "") for name in ("POD_NAME", "POD_NAMESPACE", "POD_IP")]
     if not all(environment):
-        return fail("POD_NAME, POD_NAMESPACE and POD_IP must be set: this command is for Pods of the manifests")
+        return fail(
+            "POD_NAME, POD_NAMESPACE and POD_IP must be set: this command is meant to be run by lictor's manifests"
+        )
     pod = server_settings.PodIdentity(*environment)
 
     async def fetch_secrets() -> dict[str, str]:

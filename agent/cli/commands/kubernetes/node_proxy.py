@@ -47,7 +47,9 @@ def run(flags: Flags) -> int:
     """Run the proxy of all Pods of this node until SIGTERM."""
     node = os.environ.get("NODE_NAME", "")
     if not node or not flags["servers"]:
-        return fail(f"{'-servers' if node else 'NODE_NAME'} must be set: this command is for Pods of the manifests")
+        return fail(
+            f"{'-servers' if node else 'NODE_NAME'} must be set: this command is meant to be run by lictor's manifests"
+        )
     state = Path(flags["state"])
     try:
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -164,11 +166,11 @@ def join(flags: Flags) -> int:
                 replies = connection.makefile("rb")
                 if replies.readline() == ACCEPTED and replies.readline() == READY:
                     return 0
-                text = "the proxy of this node went away"
+                text = "the node's proxy closed the connection"
         except TimeoutError:
-            text = "the proxy of this node does not serve this Pod yet: `kubectl describe pod` says why"
+            text = "the node's proxy is not serving this Pod yet: `kubectl describe pod` says why"
         except (OSError, CommandError) as error:
-            text = f"waiting for the proxy of this node: {go_text(error) if isinstance(error, OSError) else error}"
+            text = f"waiting for the node's proxy: {go_text(error) if isinstance(error, OSError) else error}"
         if text != last_message:
             last_message = text
             print(text, file=sys.stderr, flush=True)

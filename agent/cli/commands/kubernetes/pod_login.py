@@ -69,7 +69,7 @@ class PodLogin:
         """A description of the condition being waited for."""
         if self._auth_method and not self.token:
             return "the Pod's service account may log in"
-        return "the Pod is in the catalog; if it stays out, `kubectl describe pod` says why"
+        return "the Pod is in the catalog; if it does not appear, `kubectl describe pod` says why"
 
     def attempt(self) -> dict[str, Any] | None:
         """Return the proxy's row with central defaults; None if not registered yet. Raises ApiError, CommandError."""

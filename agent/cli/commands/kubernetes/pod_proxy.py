@@ -30,7 +30,7 @@ def run(flags: Flags) -> int:
     """Log in as the Pod's service account, wait until the Pod is in the catalog, then exec its Envoy."""
     pod = current_pod()
     if not flags["servers"]:
-        return fail("-servers must be set: this command is for Pods that lictor has changed")
+        return fail("-servers must be set: this command is meant for Pods with an injected proxy")
     binary = find_binary(flags["envoy-binary"])
     authority = read_file(flags["ca-file"]) if flags["ca-file"] else os.environ.get("CONSUL_CACERT_PEM", "")
     with tempfile.TemporaryDirectory() as temporary_directory:
@@ -81,7 +81,7 @@ def current_pod() -> PodIdentity:
     pod = {name: os.environ.get(name, "") for name in ("POD_NAMESPACE", "POD_NAME", "POD_UID", "NODE_NAME")}
     missing = [name for name, value in pod.items() if not value]
     if missing:
-        raise CommandError(f"{', '.join(missing)} must be set: this command is for Pods that lictor has changed")
+        raise CommandError(f"{', '.join(missing)} must be set: this command is meant for Pods with an injected proxy")
     return PodIdentity(pod["POD_NAMESPACE"], pod["POD_NAME"], pod["POD_UID"], f"{pod['NODE_NAME']}-virtual")
 
 

@@ -12,7 +12,7 @@ _SERVERS = (
 _LOGIN = F("auth-method", "Auth method for the service accounts of Pods.")
 _METHOD = F(
     "auth-method",
-    "Auth method for the service accounts of Pods. Kubernetes clusters with the same servers need one each.",
+    "Auth method for the service accounts of Pods. Kubernetes clusters that share servers each need their own.",
     default="kubernetes",
 )
 _CA = F("ca-file", "File with the servers' CA certificates. Without it, the connection uses no TLS.", names="file")
@@ -21,15 +21,15 @@ _KUBECONFIG = F(
 )
 _TRANSPARENT = F(
     "transparent",
-    "Redirect all connections of Pods through their proxies, unless an annotation disables it. Without this flag, new "
-    "installations do so where Pods would run with it.",
+    "Redirect all connections of Pods through their proxies, unless an annotation disables it. Without this flag, "
+    "new installations do so for Pods that support it.",
     "bool",
     None,
 )
-_METRICS = F("metrics", "Serve the metrics of all proxies for Prometheus, at port 20200.", "bool", False)
+_METRICS = F("metrics", "Serve the metrics of all proxies for Prometheus, on port 20200.", "bool", False)
 _GATEWAYS = F("gateways", "Run Gateways of the Gateway API with lictor's class.", "bool", False)
 _PEERING = F(
-    "peering", "Let PeeringAcceptors and PeeringDialers take effect. It needs access to all Secrets.", "bool", False
+    "peering", "Reconcile PeeringAcceptors and PeeringDialers. This needs access to all Secrets.", "bool", False
 )
 _SERVICE_TYPES = "|ClusterIP|NodePort|LoadBalancer|"
 _SHOW = F("show-in", "Namespace in which to create Services for the catalog's other services.")
@@ -39,14 +39,14 @@ _BEARER = F(
     default="/var/run/secrets/lictor/token",
     names="file",
 )
-_NUMBER = F("number", "Number of this proxy in the Pod, from 0; each listens at different ports.", "count", 0)
+_NUMBER = F("number", "Number of this proxy in the Pod, from 0; each listens on different ports.", "count", 0)
 _PROXIES = F(
     "proxies",
     "Where proxies run: pod (one in each Pod), node (one for all Pods of a node), or both (chosen by annotations).",
     default="pod",
     names="|pod|node|both|",
 )
-_IMAGE = F("image", "Image of lictor.", default="lictor")
+_IMAGE = F("image", "Container image of lictor.", default="lictor")
 
 GROUPS = {
     "kubernetes": (
@@ -78,8 +78,16 @@ COMMANDS: dict[str, Command] = {
             F("ingress-service", "Type of the ingress gateways' Services.", default="ClusterIP", names=_SERVICE_TYPES),
             F("inject-all", "Add a proxy to every Pod unless its annotation disables it.", "bool", False),
             F("mesh-gateway", "Run a mesh gateway, through which other clusters call this one.", "bool", False),
-            F("mesh-gateway-address", "HOST:PORT at which other clusters reach it. By default, that of its Service."),
-            F("mesh-gateway-service", "Type of its Service.", default="LoadBalancer", names=_SERVICE_TYPES),
+            F(
+                "mesh-gateway-address",
+                "HOST:PORT at which other clusters reach the mesh gateway. By default, its Service's address.",
+            ),
+            F(
+                "mesh-gateway-service",
+                "Type of the mesh gateway's Service.",
+                default="LoadBalancer",
+                names=_SERVICE_TYPES,
+            ),
             _METRICS,
             F("namespace", "Namespace of the installation.", default="lictor"),
             _PEERING,
@@ -91,11 +99,11 @@ COMMANDS: dict[str, Command] = {
             F("storage-class", "Storage class of the servers' disks. By default, the cluster's."),
             F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),
             F("terminating-gateway", "Name of a terminating gateway to run.", "list"),
-            F("terminating-secret", "Secret whose files terminating gateways have in /consul/userconfig/NAME.", "list"),
+            F("terminating-secret", "Secret to mount in terminating gateways at /consul/userconfig/NAME.", "list"),
             _TRANSPARENT,
         ),
         about="""
-Prints everything that an installation consists of: read it, store it in Git, or pipe it into kubectl. It contains no
+Prints all objects of an installation: read it, store it in Git, or pipe it into kubectl. It contains no
 secrets; the first server creates them in the cluster. To remove the installation, delete the same manifests.
 
     $ lictor kubernetes manifests | kubectl apply -f -
@@ -108,7 +116,7 @@ secrets; the first server creates them in the cluster. To remove the installatio
         "Writes the installation as a Helm chart",
         arguments="DIRECTORY",
         about="""
-The chart contains the manifests of `lictor kubernetes manifests`. Its values have the names of consul-k8s.
+The chart contains the manifests of `lictor kubernetes manifests`. Its values are named as in consul-k8s.
 
     $ lictor kubernetes chart lictor-chart
     $ helm install lictor ./lictor-chart --namespace lictor --create-namespace --set server.replicas=1
@@ -158,8 +166,8 @@ consul.hashicorp.com/connect-inject disables it, and prints all other manifests 
             *_SERVERS,
             _SHOW,
             F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),
-            F("sync-prefix", "Prefix for the names of such Services in the catalog."),
-            F("sync-tag", "Tag of such Services in the catalog.", default="k8s"),
+            F("sync-prefix", "Prefix for the names of synced Services in the catalog."),
+            F("sync-tag", "Tag for synced Services in the catalog.", default="k8s"),
             F("token-file", "File with a management token.", names="file"),
             F("token-review", "Directory with the service account that may verify the tokens of Pods.", names="file"),
             _TRANSPARENT,
@@ -197,7 +205,7 @@ token, and stores them in a Secret.
             _BEARER,
             F(
                 "ca-file",
-                "File with the servers' CA certificates. By default, CONSUL_CACERT_PEM has them.",
+                "File with the servers' CA certificates. By default, they are read from CONSUL_CACERT_PEM.",
                 names="file",
             ),
             F("envoy-binary", "Envoy's binary. By default, the installed one.", names="file"),
@@ -226,7 +234,7 @@ and then runs Envoy.
             F("networks", "Directory with the Pods' network namespaces.", default="/var/run/netns", names="file"),
             F(
                 "state",
-                "Directory that stores the Pods for the next process.",
+                "Directory in which the list of Pods is kept across restarts.",
                 default="/run/lictor-proxy",
                 names="file",
             ),
@@ -235,19 +243,19 @@ and then runs Envoy.
         child=True,
         about="""
 The manifests run this command on each node with -proxies=node. Each Pod has its own identity, and listeners in its own
-network.
+network namespace.
 """,
     ),
     "kubernetes join-node": Command(
         ".node_proxy",
         "join",
-        "Connects this Pod to the proxy of its node, and waits until that serves it",
+        "Connects this Pod to its node's proxy, and waits until the proxy serves it",
         (_LOGIN, _BEARER),
     ),
     "kubernetes await-proxy": Command(
         ".pod_proxy",
         "await_proxy",
-        "Waits until the proxies of this Pod run",
+        "Waits until this Pod's proxies are running",
         (F("number", "Number of the last proxy to wait for, from 0.", "count", 0),),
     ),
 }

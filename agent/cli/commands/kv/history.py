@@ -65,7 +65,7 @@ def rollback(flags: Flags) -> int:
             print(f"Would {'delete' if old is None else 'restore'}: {printable(name)}")
             continue
         if not retry_while_limited(partial(_restore, api, name, old, cas)):
-            return fail(f"Error! {printable(name)} was changed meanwhile; run the command again to continue")
+            return fail(f"Error! {printable(name)} was modified concurrently; run the command again to continue")
         print(f"{'Deleted' if old is None else 'Restored'}: {printable(name)}")
     if not changed:
         print(f"Nothing has changed since index {flags['index']}.")
@@ -124,7 +124,7 @@ def set_retention(flags: Flags) -> int:
         if flags[flag] is not None:
             settings[name] = format_duration(flags[flag])
     if not api.put("/v1/operator/retention", settings, cas=str(settings["ModifyIndex"])):
-        return fail("The settings were changed meanwhile, please try again")
+        return fail("The settings were modified concurrently, please try again")
     return _print_retention(settings)
 
 

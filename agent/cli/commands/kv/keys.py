@@ -292,7 +292,7 @@ def _check_import(api: ApiClient, pairs: list[tuple[str, int, bytes, float | Non
         elif fits_path(name):
             continue
         elif expiration is not None:
-            problem = "no URL can name this key, so it cannot have an expiration_time"
+            problem = "this key cannot be written as a URL, so it cannot have an expiration_time"
         elif len(_encode_transaction(_set_operation(name, number, value))) > max_transaction:
             problem = f"this key needs a transaction, and limits.txn_max_req_len allows {max_transaction} bytes"
         else:

@@ -150,7 +150,7 @@ class _LockedCommand:
                 await self._lock.release()
                 await self._lock.destroy()
         except TimeoutError:
-            print("Lock release failed: the agent does not answer", file=sys.stderr)
+            print("Lock release failed: the agent is not responding", file=sys.stderr)
         except LockError as error:
             self._print_verbose(f"Cleanup aborted: {error}")
         except OSError as error:

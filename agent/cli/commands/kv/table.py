@@ -26,8 +26,8 @@ COMMANDS: dict[str, Command] = {
         "Deletes a key, or all keys with a prefix",
         (_CAS, _INDEX, Flag("recurse", "Delete all keys that begin with KEY_OR_PREFIX.", "bool", False)),
         """
-Deletes a key; it is no error if the key does not exist. With -recurse, it deletes all keys with the prefix in one step,
-and without a prefix every key that there is.
+Deletes a key; a missing key is not an error. With -recurse, it deletes all keys with the prefix in one step,
+and without a prefix all keys.
 
     $ lictor kv delete app/greeting
     $ lictor kv delete -recurse app/
@@ -91,7 +91,7 @@ Prints the value of a key, byte for byte, and a line feed. It is an error if the
             Flag("since", "Only show changes after this index.", "count", 0),
         ),
         """
-Lists the changes of a key, the newest first. Tokens and addresses are shown to those with operator:read.
+Lists the changes of a key, the newest first. Tokens and addresses are shown to tokens with operator:read.
 Enable the history first: lictor operator retention set -key-history=16MB
 
     $ lictor kv history app/greeting
@@ -111,7 +111,7 @@ Enable the history first: lictor operator retention set -key-history=16MB
         """
 Writes the keys in a JSON document from `lictor kv export`. DATA is the document itself, @FILE, or - for standard input.
 The document is checked before the first key is written, and with agent:read also the sizes of the values. Keys are
-written one by one, waiting for rate limits; if the import stops, it says how far it came, and can be repeated.
+written one by one, waiting for rate limits; if the import stops, it reports how far it got, and can be repeated.
 
     $ lictor kv import @app.json
     $ lictor kv export app/ | lictor kv import -prefix=copy/ -
@@ -154,15 +154,15 @@ the value is empty.
     "kv rollback": Command(
         ".history",
         "rollback",
-        "Sets keys back to an earlier index",
+        "Rolls keys back to an earlier index",
         (
             Flag("dry-run", "Only show what would change.", "bool", False),
-            Flag("index", "Index to go back to; the change with this index stays.", "count", 0),
-            Flag("recurse", "Set back all keys with the prefix.", "bool", False),
+            Flag("index", "Index to go back to; the change with this index is kept.", "count", 0),
+            Flag("recurse", "Roll back all keys with the prefix.", "bool", False),
         ),
         """
-Writes the values and flags that keys had at an index of `lictor kv history`, and deletes keys that came later.
-It changes one key after the other, and stops at one that somebody else changes meanwhile.
+Writes the values and flags that keys had at an index of `lictor kv history`, and deletes keys that were created later.
+It changes one key at a time, and stops if a key is modified concurrently.
 
     $ lictor kv rollback -index=456 -recurse -dry-run app/
 """,
@@ -185,16 +185,16 @@ It changes one key after the other, and stops at one that somebody else changes 
             Flag(
                 "monitor-retry",
                 "Retries, a second apart, if the servers fail while the lock is held. More retries survive longer"
-                " outages, and notice a lost lock later.",
+                " outages, but take longer to notice a lost lock.",
                 "count",
                 3,
             ),
-            Flag("n", "Number of holders at the same time; must be the same for all users of a prefix.", "int", 1),
+            Flag("n", "Maximum number of concurrent holders; must be the same for all users of a prefix.", "int", 1),
             Flag("name", "Name of the session. By default, it contains the command."),
             Flag("pass-stdin", "Pass standard input to the command.", "bool", False),
             Flag("shell", "Run the command in a shell ($SHELL or /bin/sh).", "bool", True),
             Flag("timeout", "How long to wait for the lock; 0: forever.", "duration", 0),
-            Flag("try", "Old name of -timeout.", "duration", None),
+            Flag("try", "Deprecated alias of -timeout.", "duration", None),
             Flag("verbose", "Print details.", "bool", False),
         ),
         """

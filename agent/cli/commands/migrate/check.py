@@ -61,7 +61,7 @@ def check(flags: Flags) -> int:
     if flags["back"] or flags["snapshot"]:
         return _check_return(flags)
     if flags["offline"] and not flags.arguments and not flags["data-dir"]:
-        return fail("With -offline, name configuration files or a -data-dir")
+        return fail("With -offline, specify configuration files or a -data-dir")
     findings: list[Finding] = []
     consul_info: dict[str, Any] = {}
     if not flags["offline"]:
@@ -70,7 +70,7 @@ def check(flags: Flags) -> int:
         except ApiError as error:
             if error.status or not (flags.arguments or flags["data-dir"]):
                 raise
-            advice = "Name another address with -http-addr. With -offline, only files are checked."
+            advice = "Specify another address with -http-addr. With -offline, only files are checked."
             findings.append(Finding(UNKNOWN, "cluster", str(error).partition("\n")[0], advice))
     findings += _check_files(flags.arguments, flags["config-format"])
     if flags["data-dir"]:
@@ -144,7 +144,7 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
     config = agent_info.get("Config") or {}
     consul_info["Version"], consul_info["Datacenter"] = config.get("Version", ""), config.get("Datacenter", "")
     if release := agent_info.get("Stats", {}).get("build", {}).get("lictor"):
-        consul_info["Program"] = f"lictor {release}: this agent has moved already"
+        consul_info["Program"] = f"lictor {release}: this agent has already been migrated"
     findings = list(check_agent(agent_info))
 
     def check_path(

@@ -47,7 +47,9 @@ def check_agent(agent_info: dict[str, Any]) -> Iterator[Finding]:
         yield Finding(MUST, "version", "This is Consul Enterprise", advice)
     if not settings:
         text = "this token may not see the agent's settings"
-        yield Finding(UNKNOWN, "configuration", text, "Use a token with agent:read, or name the configuration files.")
+        yield Finding(
+            UNKNOWN, "configuration", text, "Use a token with agent:read, or specify the configuration files."
+        )
         return
     for key, name in (("SegmentName", "segment"), ("Segments", "segments")):
         if settings.get(key):

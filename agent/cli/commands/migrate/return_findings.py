@@ -119,7 +119,7 @@ def _check_metadata(metadata: SystemMetadataEntry) -> Iterator[Finding]:
     if metadata.key.startswith(stash.PREFIX):
         subject = metadata.key.removeprefix(stash.PREFIX)
         if subject.partition("/")[0] in CONFIG_ENTRY_KINDS.keys() - ENTRY_KINDS:
-            yield Finding(DIFFERS, subject, "Consul lacks this kind of entry, so it has no effect there")
+            yield Finding(DIFFERS, subject, "Consul does not support this kind of entry, so it has no effect there")
     elif metadata.key == POLICY:
         yield Finding(DIFFERS, "feature gates", "have no effect in Consul")
     elif metadata.key == RETENTION:

@@ -27,7 +27,7 @@ COMMANDS: dict[str, Command] = {
             Flag("snapshot", "Check the return with this snapshot, without asking an agent.", names="file"),
         ),
         """
-Checks the settings and state of a running Consul, and the configuration files that you name. It lists what you must
+Checks the settings and state of a running Consul, and the given configuration files. It lists what you must
 change before lictor can replace Consul, and what will differ. It changes nothing.
 
 With -back, it lists the entries, fields, tokens, roles, services and keys of a lictor cluster that Consul 1.16 does not
@@ -42,7 +42,7 @@ The exit code is 0 if nothing needs a change, 2 if something does, and 1 if not 
 """,
         "[FILE_OR_DIRECTORY...]",
         BOTH,
-        "Error asking Consul",
+        "Error querying Consul",
         names=("file",),
     ),
 }

@@ -72,7 +72,10 @@ def _list(flags: Flags) -> int:
         print(json.dumps(entries, indent=4))
         return 0
     if not entries:
-        print("There are no limits. To set one: lictor limit -caller=CALLER; `lictor top` shows who causes the load.")
+        print(
+            "There are no limits. To set one: lictor limit -caller=CALLER; `lictor top` shows which clients cause "
+            "the load."
+        )
         return 0
     rows = [["NAME", "READS/S", "WRITES/S", "ENDS", "FOR"]]
     for entry in entries:

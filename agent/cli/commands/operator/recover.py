@@ -70,8 +70,8 @@ What recovery does
 
 Before you continue
   If you can start enough of the lost servers with their data (a disk that was not mounted, a machine that was switched
-  off), or reconnect them to the network, do that instead: nothing is lost then. A lost server that returns later with
-  its old data must be started without it.
+  off), or reconnect them to the network, do that instead: nothing is lost then. If a lost server returns later, start
+  it without its old data.
 """
     )
     if not flags["yes"] and not confirm(CONFIRMATION):
@@ -106,7 +106,7 @@ def _print_state(server_state: DirectoryState) -> None:
         rows.append(
             [name, configuration.addresses.get(name, ""), votes, "yes" if name == server_state.server_id else ""]
         )
-    print("\nMembers of Raft, as known to this server:\n")
+    print("\nRaft peers, as known to this server:\n")
     print("\n".join(format_columns(rows)))
     voters = len(configuration.voters)
     print(f"\n{voters} of them vote, so the cluster needs {voters // 2 + 1} for a quorum.")
@@ -116,7 +116,7 @@ def _prepare_recovery(data_dir: Path, server_state: DirectoryState, is_confirmed
     server_id = server_state.server_id
     address = server_state.configuration.addresses.get(server_id, "")
     if not address:
-        return fail(f"Error: this server ({server_id or 'of unknown ID'}) is not among the servers of Raft")
+        return fail(f"Error: this server ({server_id or 'of unknown ID'}) is not in the Raft configuration")
     print(
         f"""
 What recovery does

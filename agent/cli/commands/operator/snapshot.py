@@ -249,9 +249,9 @@ def count_records(state: BinaryIO, keys: KeyCounts | None = None) -> RecordCount
                 unpacker.skip()
             tally.add(RECORD_NAMES.get(kind, f"Unknown({kind})"), unpacker.tell() - start)
     except msgpack.OutOfData:
-        raise ValueError("the state is cut short in the middle of a record") from None
+        raise ValueError("the state is truncated in the middle of a record") from None
     except (msgpack.exceptions.UnpackException, ValueError, TypeError, KeyError) as error:
-        raise ValueError(f"the state holds something that is not a record: {error}") from None
+        raise ValueError(f"the state contains something that is not a record: {error}") from None
 
 
 def format_size(size: int) -> str:

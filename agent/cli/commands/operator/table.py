@@ -31,7 +31,7 @@ Shows and changes feature gates, which enable or disable single features in the 
 """,
     ),
     "operator raft": (
-        "Manages the members of Raft",
+        "Manages Raft peers",
         """
 Shows and changes which servers take part in Raft.
 
@@ -39,9 +39,9 @@ Shows and changes which servers take part in Raft.
 """,
     ),
     "operator retention": (
-        "Manages the history of keys and the removal of dead nodes",
+        "Manages key history and the removal of dead nodes",
         """
-Shows and changes how much history of keys the datacenter keeps, and for how long dead nodes and services stay.
+Shows and changes how much key history the datacenter keeps, and how long it keeps dead nodes and services.
 
     $ lictor operator retention set -key-history=16MB -dead-nodes=24h
 """,
@@ -70,23 +70,23 @@ COMMANDS: dict[str, Command] = {
     "limit": Command(
         ".limit",
         "limit",
-        "Slows down who causes too much load",
+        "Rate-limits a client",
         (
             Flag("caller", "Accessor ID of a token, or an address, as `lictor top` shows it."),
             Flag("end", "End the limit with this name."),
-            Flag("for", "How long the limit lasts; 0 for no end.", "duration", 3600 * 10**9),
+            Flag("for", "How long the limit lasts; 0 for no expiry.", "duration", 3600 * 10**9),
             FORMAT,
             Flag("key", "Prefix of the keys."),
             Flag("method", "RPC method, such as KVS.List, or the part before the dot."),
-            Flag("name", "Name of the limit; by default, it is made from what the limit is for."),
+            Flag("name", "Name of the limit; by default, it is derived from what the limit matches."),
             Flag("rate", "Calls per second that each server accepts.", default="1"),
-            Flag("service", "Name of a service that is asked for."),
+            Flag("service", "Name of the service that is queried."),
         ),
         """
 Limits the calls that match all of -caller, -method, -key and -service that you set, on all servers at once. Further
 calls get status 429, with the time to wait in Retry-After. Without these flags, it lists the limits.
 
-Health updates, the renewal of sessions, certificates, and this command itself are never limited. The limits are
+Health updates, session renewals, certificates, and this command itself are never limited. The limits are
 configuration entries of the kind rate-limit.
 
     $ lictor limit -caller=10.0.0.7
@@ -113,20 +113,29 @@ configuration entries of the kind rate-limit.
         "Changes autopilot's settings",
         (
             Flag("cleanup-dead-servers", "Remove servers that stay failed.", "bool", None),
-            Flag("disable-upgrade-migration", "Let servers vote whatever their version is.", "bool", None),
+            Flag("disable-upgrade-migration", "Let servers vote regardless of their version.", "bool", None),
             Flag(
                 "last-contact-threshold",
-                "A healthy server has heard from the leader within this time, such as 200ms.",
+                "Longest time without contact with the leader for a healthy server, such as 200ms.",
                 "duration",
                 None,
             ),
-            Flag("max-trailing-logs", "Log entries that a healthy server may be behind.", "count", None),
+            Flag(
+                "max-trailing-logs",
+                "Number of log entries by which a healthy server may trail the leader.",
+                "count",
+                None,
+            ),
             Flag("min-quorum", "Dead servers are removed only while this many voters remain.", "count", None),
-            Flag("redundancy-zone-tag", "Key of node metadata with a zone; one server of each votes.", default=None),
+            Flag(
+                "redundancy-zone-tag",
+                "Node metadata key that holds the redundancy zone; one server per zone votes.",
+                default=None,
+            ),
             Flag("server-stabilization-time", "How long a new server must be healthy to get a vote.", "duration", None),
             Flag(
                 "upgrade-version-tag",
-                "Key of node metadata with a version, or lictor-version; the newest servers take over together.",
+                "Node metadata key that holds a version, or lictor-version; the newest servers take over together.",
                 default=None,
             ),
         ),
@@ -188,9 +197,9 @@ Enables or disables a feature in the whole datacenter, at once and without resta
     "operator raft list-peers": Command(
         ".servers",
         "raft_peers",
-        "Lists the members of Raft",
+        "Lists the Raft peers",
         (),
-        "Lists the servers in Raft, which one leads and which vote. Use -stale while there is no leader.",
+        "Lists the servers in Raft, with the leader and the voters. Use -stale while there is no leader.",
         "",
         BOTH,
         "Error getting peers",
@@ -206,7 +215,7 @@ Enables or disables a feature in the whole datacenter, at once and without resta
         ),
         """
 Use this when the data of a quorum of the servers is lost for good. The survivor with the most complete log continues,
-and the others join it by themselves. The command shows the state of the servers and explains everything before it acts.
+and the others join it automatically. The command shows the state of the servers and explains everything before it acts.
 
     $ lictor operator raft recover
 
@@ -248,7 +257,7 @@ Removes a lost server from Raft. If it is still a member of the cluster, use `li
         "get_retention",
         "Shows the retention settings",
         (),
-        "Shows how much history of keys is kept, and for how long dead nodes and services stay; 0 is disabled.",
+        "Shows how much key history is kept, and how long dead nodes and services are kept; 0 means disabled.",
         "",
         BOTH,
         "Error querying the retention settings",
@@ -258,14 +267,19 @@ Removes a lost server from Raft. If it is still a member of the cluster, use `li
         "set_retention",
         "Changes the retention settings",
         (
-            Flag("dead-nodes", "Remove nodes that are dead for this long; 0 disables it.", "duration", None),
-            Flag("dead-services", "Remove services that are critical for this long; 0 disables it.", "duration", None),
-            Flag("key-history", "Size of the history of keys, up to 64MB; 0 disables it.", default=None),
+            Flag("dead-nodes", "Remove nodes that have been dead for this long; 0 disables it.", "duration", None),
+            Flag(
+                "dead-services",
+                "Remove services that have been critical for this long; 0 disables it.",
+                "duration",
+                None,
+            ),
+            Flag("key-history", "Size of the key history, up to 64MB; 0 disables it.", default=None),
             Flag("key-history-prefix", 'Only keep the history below this prefix, "" for all.', "list"),
         ),
         """
-Changes the given settings in the whole datacenter, and leaves the others.
-A smaller size or other prefixes delete the history.
+Changes the given settings in the whole datacenter, and keeps the others.
+Reducing the size or changing the prefixes deletes the history.
 
     $ lictor operator retention set -key-history=16MB -key-history-prefix=config/
     $ lictor operator retention set -dead-nodes=24h -dead-services=2h
@@ -311,18 +325,18 @@ will happen before it acts.
     "top": Command(
         ".top",
         "top",
-        "Shows who causes the load of the servers",
+        "Shows which clients load the servers most",
         (
-            Flag("by", "Tell apart only by caller, method or target.", "list"),
+            Flag("by", "Group only by caller, method or target.", "list"),
             FORMAT,
             Flag("once", "Print the load once, instead of refreshing it.", "bool", False),
-            Flag("server", "Name of the only server to ask. By default, all are asked."),
+            Flag("server", "Query only the server with this name. By default, all."),
         ),
         """
-Shows the callers of the last seconds, by their share of the servers' CPU time: the accessor ID of their token or their
-address, the method, the folder of keys or the service, and the share of bytes. It works without a leader, too.
+Shows the callers of the last few seconds, by their share of the servers' CPU time: the accessor ID of their token or
+their address, the method, the key prefix or the service, and the share of bytes. It works without a leader, too.
 
-An asterisk stands for many small callers or targets together. What a server does for itself is not listed.
+An asterisk stands for many small callers or targets together. A server's internal work is not listed.
 
     $ lictor top
     $ lictor top -once -by=caller -server=server-1
@@ -336,27 +350,27 @@ An asterisk stands for many small callers or targets together. What a server doe
         "agent",
         "Saves snapshots regularly",
         (
-            Flag("aws-access-key-id", "Access key for S3; by default, as AWS's tools find it."),
+            Flag("aws-access-key-id", "Access key for S3; by default, it is looked up as AWS's tools do."),
             Flag("aws-iam-endpoint", "Accepted for compatibility."),
             Flag("aws-role-arn", "Role to assume for S3."),
             Flag("aws-role-session-name", "Name of the role's session."),
             Flag("aws-s3-bucket", "Bucket for snapshots; replaces -local-path."),
-            Flag("aws-s3-enable-kms", "Let S3 encrypt snapshots with a key of KMS.", "bool", False),
-            Flag("aws-s3-endpoint", "URL of another store with S3's protocol. Also set by AWS_S3_ENDPOINT."),
+            Flag("aws-s3-enable-kms", "Let S3 encrypt snapshots with a KMS key.", "bool", False),
+            Flag("aws-s3-endpoint", "URL of an S3-compatible store. Also set by AWS_S3_ENDPOINT."),
             Flag("aws-s3-force-path-style", "Put the bucket into the path, not the host name.", "bool", False),
             Flag("aws-s3-key-prefix", "Prefix of the objects' keys (consul-snapshot)."),
-            Flag("aws-s3-kms-key", "Key of KMS to use instead of the default one."),
+            Flag("aws-s3-kms-key", "KMS key to use instead of the default one."),
             Flag("aws-s3-region", "Region of the bucket."),
             Flag("aws-s3-server-side-encryption", "Let S3 encrypt snapshots with its own keys.", "bool", False),
-            Flag("aws-s3-static-snapshot-name", "Key of all snapshots, for a bucket that keeps versions."),
+            Flag("aws-s3-static-snapshot-name", "Object key to use for every snapshot, in a versioned bucket."),
             Flag("aws-secret-access-key", "Secret of -aws-access-key-id."),
-            Flag("aws-session-token", "Session of -aws-access-key-id, if it is temporary."),
+            Flag("aws-session-token", "Session token for -aws-access-key-id, if it is temporary."),
             Flag("aws-sts-endpoint", "URL of the service for temporary credentials."),
             Flag("aws-web-identity-token-file", "File with the token for -aws-role-arn.", names="file"),
             Flag("azure-blob-account-key", "Key of the storage account; by default, the host's identity is used."),
-            Flag("azure-blob-account-name", "Storage account at Azure."),
+            Flag("azure-blob-account-name", "Azure storage account."),
             Flag("azure-blob-container-name", "Container for snapshots; replaces -local-path."),
-            Flag("azure-blob-endpoint", "URL of the account's blobs, if it is not the one of the environment."),
+            Flag("azure-blob-endpoint", "URL of the account's blobs, if it differs from the environment's default."),
             Flag("azure-blob-environment", "Azure's cloud, such as AZURECHINACLOUD (AZUREPUBLICCLOUD)."),
             Flag("azure-blob-service-principal-id", "Client ID of a service principal, in place of the account's key."),
             Flag("azure-blob-service-principal-secret", "Secret of the service principal."),
@@ -364,24 +378,24 @@ An asterisk stands for many small callers or targets together. What a server doe
             Flag("config-dir", "Directory with JSON configuration files.", "list", names="file"),
             Flag("config-file", "JSON configuration file.", "list", names="file"),
             Flag("deregister-after", "Time after which the service of a dead agent is removed; 0: never (72h)."),
-            Flag("gcs-bucket", "Bucket of Google Cloud Storage for snapshots; replaces -local-path."),
+            Flag("gcs-bucket", "Google Cloud Storage bucket for snapshots; replaces -local-path."),
             Flag("interval", "Time between two snapshots; 0: take a single one and exit (1h)."),
             Flag("local-path", "Directory for snapshots (the working directory).", names="file"),
-            Flag("local-scratch-path", "Directory for temporary files (that of the system).", names="file"),
+            Flag("local-scratch-path", "Directory for temporary files (the system's default).", names="file"),
             Flag("lock-key", "Key of the lock that only one agent holds (consul-snapshot/lock)."),
             Flag("log-level", "Lowest level to log: trace, debug, info, warn, error (info)."),
             Flag("login-auth-method", "Auth method to log in with, in place of a token."),
             Flag("login-bearer-token", "Credential for the auth method. Other users may see the command line."),
             Flag("login-bearer-token-file", "File with the credential; replaces -login-bearer-token.", names="file"),
             Flag("login-meta", "Metadata of the login, stored with the token.", "map"),
-            Flag("max-failures", "Failures after which another agent gets its turn (3).", "int", None),
+            Flag("max-failures", "Failures after which another agent takes over (3).", "int", None),
             Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
-            Flag("service", "Name of the service as which the agent registers itself (consul-snapshot)."),
+            Flag("service", "Service name under which the agent registers itself (consul-snapshot)."),
             Flag("syslog", "Also log to syslog.", "bool", False),
-            Flag("syslog-facility", "Facility of syslog (LOCAL0)."),
+            Flag("syslog-facility", "Syslog facility (LOCAL0)."),
         ),
         """
-Saves the cluster's state regularly to a directory, to S3 and other stores with its protocol, to Azure Blob Storage or
+Saves the cluster's state regularly to a directory, to S3 or a compatible store, to Azure Blob Storage or
 to Google Cloud Storage, and deletes old snapshots. Several agents can run: the one that holds a lock in the cluster
 saves snapshots, and another one takes over when it fails. Flags and configuration files are those of Consul Enterprise.
 
@@ -435,14 +449,15 @@ Replaces the whole state of the cluster with the snapshot. Everything written af
         (
             Flag(
                 "append-filename",
-                "What to add to the name, before its extension: the agent's version, dc, node or status, with commas.",
+                "What to add to the name, before its extension: the agent's version, dc, node or status, separated "
+                "by commas.",
                 "list",
                 names="|version|dc|node|status|",
             ),
         ),
         """
 Saves the whole state of the cluster. The file appears once it is complete and verified. It contains tokens and private
-keys, so protect it like them. With -stale, any server can provide it, also while there is no leader.
+keys, so keep it safe. With -stale, any server can provide it, even while there is no leader.
 
     $ lictor snapshot save backup.snap
     $ lictor snapshot save -append-filename=dc,status backup.snap

@@ -18,7 +18,7 @@ ONCE_ROWS = 20
 """Number of rows printed when the output is not a terminal."""
 MAX_CELL = 100
 _CLEAR = b"\x1b[H\x1b[J"
-_HINT = "Slow one down: lictor limit -caller=CALLER -key=PREFIX"
+_HINT = "Rate-limit a caller: lictor limit -caller=CALLER -key=PREFIX"
 
 
 def top(flags: Flags) -> int:

@@ -40,7 +40,7 @@ from model.structs.acl import (
 from model.structs.catalog_rpc import DCSpecificRequest
 
 MAX_AUTHORIZATIONS = 64
-EXPANDED = Param("expanded", "Show the policies and roles themselves, too.", "flag")
+EXPANDED = Param("expanded", "Also return the policies and roles in full.", "flag")
 _INVALID_REQUEST_ERRORS = ("Invalid ACL resource requested", "Invalid access level for")
 
 
@@ -150,7 +150,7 @@ async def policy(request: ApiRequest) -> Any:
 @acl_route(
     "GET",
     "/v1/acl/roles",
-    Operation(query=(*READ, Param("policy", "Only roles with the policy of this ID.")), answer=list[ACLRole]),
+    Operation(query=(*READ, Param("policy", "Only roles with the policy that has this ID.")), answer=list[ACLRole]),
 )
 async def roles(request: ApiRequest) -> Any:
     """All roles."""
@@ -226,8 +226,8 @@ async def role(request: ApiRequest) -> Any:
     Operation(
         query=(
             *READ,
-            Param("policy", "Only tokens with the policy of this ID."),
-            Param("role", "Only tokens with the role of this ID."),
+            Param("policy", "Only tokens with the policy that has this ID."),
+            Param("role", "Only tokens with the role that has this ID."),
             Param("servicename", "Only tokens with the identity of this service."),
             Param("authmethod", "Only tokens of this auth method."),
         ),

@@ -11,8 +11,12 @@ from model.kinds import CRITICAL, MAINTENANCE, PASSING, WARNING, HealthStatus
 from model.structs.catalog import HealthCheck, NodeService
 
 NODE_MAINTENANCE = "_node_maintenance"
-TEXT_FORMAT = Param("format", "text: only the word.", choice=("text",))
-HEALTH_STATUSES = {404: "There is no such service.", 429: "A check warns.", 503: "A check fails, or maintenance."}
+TEXT_FORMAT = Param("format", "text: return only the status, as plain text.", choice=("text",))
+HEALTH_STATUSES = {
+    404: "There is no such service.",
+    429: "A check is in the warning state.",
+    503: "A check is critical, or the service is in maintenance mode.",
+}
 
 _STATUS_CODES = {PASSING: 200, WARNING: 429, CRITICAL: 503, MAINTENANCE: 503}
 

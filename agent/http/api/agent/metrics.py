@@ -12,7 +12,11 @@ PROMETHEUS_OFF = "Prometheus is not enabled since its retention time is not posi
 @route(
     "GET",
     "/v1/agent/metrics",
-    Operation(query=(Param("format", "prometheus: in its text format."),), answer=dict[str, Any], also=("text/plain",)),
+    Operation(
+        query=(Param("format", "prometheus: use Prometheus's text format."),),
+        answer=dict[str, Any],
+        also=("text/plain",),
+    ),
 )
 async def metrics(request: ApiRequest) -> Any:
     """The last complete interval of ten seconds as JSON, or everything in Prometheus' format if enabled."""
@@ -36,7 +40,7 @@ async def stream(request: ApiRequest) -> ApiResponse:
     await request.require("agent", "read", request.agent.config.node_name)
     telemetry = request.agent.telemetry
     if not telemetry.can_stream():
-        raise HttpError(429, "too many clients follow the metrics already")
+        raise HttpError(429, "too many clients are already streaming metrics")
     response = ApiResponse(b"", 200, JSON)
     response.stream = telemetry.stream
     return response

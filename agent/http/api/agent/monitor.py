@@ -17,8 +17,8 @@ _open = 0
     "GET",
     "/v1/agent/monitor",
     Operation(
-        query=(Param("loglevel", "Least level to show."), Param("logjson", "Lines of JSON.", "flag")),
-        answer=Raw("text/plain", "Lines, as an endless stream."),
+        query=(Param("loglevel", "Lowest level to show."), Param("logjson", "Lines of JSON.", "flag")),
+        answer=Raw("text/plain", "Log lines, as an endless stream."),
     ),
 )
 async def monitor(request: ApiRequest) -> ApiResponse:
@@ -48,4 +48,4 @@ async def monitor(request: ApiRequest) -> ApiResponse:
 
 def _check_limit() -> None:
     if _open >= MONITORS:
-        raise HttpError(429, f"{MONITORS} clients watch already")
+        raise HttpError(429, f"{MONITORS} clients are already monitoring the log")

@@ -23,9 +23,9 @@ from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
 from model.structs.catalog import NodeService, ServiceDefinition
 
-ENABLE = Param("enable", "true: start, false: end.", "truth", required=True)
-REASON = Param("reason", "Why; shown with the check that this makes.")
-REPLACE_CHECKS = Param("replace-existing-checks", "Checks that the body does not name go.", "truth")
+ENABLE = Param("enable", "true enables maintenance mode, false disables it.", "truth", required=True)
+REASON = Param("reason", "The reason, shown in the maintenance check.")
+REPLACE_CHECKS = Param("replace-existing-checks", "Remove existing checks that are not in the body.", "truth")
 
 
 @route("GET", "/v1/agent/services", Operation(query=(FILTER,), answer=dict[str, dict[str, Any]]))

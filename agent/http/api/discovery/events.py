@@ -7,7 +7,7 @@ from agent.http.routing import JSON, SMALL_BODY, ApiRequest, ApiResponse, HttpEr
 from model.go.json import encode_json
 from model.structs.catalog_rpc import EventFireRequest
 
-EVENT_FILTERS = tuple(Param(name, f"Expression for a {name}.") for name in ("node", "service", "tag"))
+EVENT_FILTERS = tuple(Param(name, f"Regular expression that filters by {name}.") for name in ("node", "service", "tag"))
 EVENT = {
     **dict.fromkeys(("ID", "Name", "NodeFilter", "ServiceFilter", "TagFilter"), str),
     "Payload": bytes | None,
@@ -22,7 +22,7 @@ EVENT = {
     Operation(
         "{name}",
         (DC, *EVENT_FILTERS),
-        Raw("application/octet-stream", "The payload; with the name and filters at most 512 bytes."),
+        Raw("application/octet-stream", "The payload; together with the name and filters, at most 512 bytes."),
         EVENT,
     ),
     prefix=True,

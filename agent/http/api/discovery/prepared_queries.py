@@ -23,7 +23,7 @@ from model.structs.queries import (
     QueryDNSOptions,
 )
 
-CONNECT = Param("connect", "Proxies of the service, or instances that speak the mesh's TLS themselves.", "truth")
+CONNECT = Param("connect", "Proxies of the service, or instances with native mesh support.", "truth")
 EXECUTE = (*ASK, NEAR, CACHED, Param("limit", "Maximum number of instances.", "number"), CONNECT)
 EXECUTED = {
     "Service": str,

@@ -21,10 +21,13 @@ _MAX_NUMBER = (1 << 63) - 1
 _PARAMS = (
     *(*READ, RECURSE, RAW),
     Param("since", "Only changes after this index.", "number"),
-    Param("limit", f"Number of changes, {DEFAULT_LIMIT} without it; 0 for all.", "number"),
+    Param("limit", f"Number of changes, by default {DEFAULT_LIMIT}; 0 for all.", "number"),
     Param("at", "Instead of changes, the entries as they were right after this index.", "number"),
 )
-_STATUSES = {404: NoBody("With `at`: there was no such key."), 410: "The history is disabled, or does not reach there."}
+_STATUSES = {
+    404: NoBody("With `at`: there was no such key."),
+    410: "The history is disabled, or does not go back that far.",
+}
 
 
 @route(

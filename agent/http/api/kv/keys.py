@@ -28,13 +28,13 @@ from model.structs.txn import (
 )
 from model.structs.txn import TxnResponse as Results
 
-RECURSE = Param("recurse", "All keys that begin with this one.", "flag")
+RECURSE = Param("recurse", "All keys with this prefix.", "flag")
 RAW = Param("raw", "Only the value, as it was written.", "flag")
 KEYS = (
     *READ,
     RECURSE,
-    Param("keys", "Only the names of the keys that begin with this one.", "flag"),
-    Param("separator", "With `keys`: names up to this only."),
+    Param("keys", "Only the names of the keys with this prefix.", "flag"),
+    Param("separator", "With `keys`: list names only up to this separator."),
     RAW,
 )
 FLAGS = Param("flags", "Number to store with the value.", "number")

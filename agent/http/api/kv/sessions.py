@@ -144,7 +144,9 @@ def _require_coordinates(request: ApiRequest) -> None:
 
 
 @route(
-    "GET", "/v1/coordinate/datacenters", Operation(answer=list[DatacenterMap], statuses={401: "Coordinates are off."})
+    "GET",
+    "/v1/coordinate/datacenters",
+    Operation(answer=list[DatacenterMap], statuses={401: "Coordinates are disabled."}),
 )
 async def coordinate_datacenters(request: ApiRequest) -> Any:
     """The network coordinates of the servers of each datacenter."""
@@ -155,7 +157,7 @@ async def coordinate_datacenters(request: ApiRequest) -> Any:
 @route(
     "GET",
     "/v1/coordinate/nodes",
-    Operation(query=(*ROWS, SEGMENT), answer=list[Coordinate], statuses={401: "Coordinates are off."}),
+    Operation(query=(*ROWS, SEGMENT), answer=list[Coordinate], statuses={401: "Coordinates are disabled."}),
 )
 async def coordinate_nodes(request: ApiRequest) -> ApiResponse:
     """The network coordinates of all nodes."""
@@ -176,7 +178,7 @@ async def coordinate_nodes(request: ApiRequest) -> ApiResponse:
         "{node}",
         READ,
         answer=list[Coordinate],
-        statuses={401: "Coordinates are off.", 404: NoBody("The node has no coordinates.")},
+        statuses={401: "Coordinates are disabled.", 404: NoBody("The node has no coordinates.")},
     ),
     prefix=True,
 )
@@ -191,7 +193,9 @@ async def coordinate_node(request: ApiRequest) -> ApiResponse:
     return ApiResponse(encode_json(reply.coordinates, request.pretty), 200, JSON, headers)
 
 
-@route("PUT", "/v1/coordinate/update", Operation(body=CoordinateUpdateRequest, statuses={401: "Coordinates are off."}))
+@route(
+    "PUT", "/v1/coordinate/update", Operation(body=CoordinateUpdateRequest, statuses={401: "Coordinates are disabled."})
+)
 async def coordinate_update(request: ApiRequest) -> ApiResponse:
     """Update the network coordinates of a node."""
     _require_coordinates(request)

@@ -20,9 +20,9 @@ from model.structs.intentions import (
     IntentionRequest,
 )
 
-SOURCE = Param("source", "Name of the service that calls.", required=True)
-DESTINATION = Param("destination", "Name of the service that is called.", required=True)
-BY = Param("by", "Which side the names are of.", required=True, choice=("source", "destination"))
+SOURCE = Param("source", "Name of the source service.", required=True)
+DESTINATION = Param("destination", "Name of the destination service.", required=True)
+BY = Param("by", "Whether the names are sources or destinations.", required=True, choice=("source", "destination"))
 NAMES = Param("name", "Name of a service.", many=True, required=True)
 
 
@@ -181,7 +181,7 @@ async def match(request: ApiRequest) -> ApiResponse:
     "GET",
     "/v1/connect/intentions/check",
     Operation(
-        query=(*ASK, SOURCE, DESTINATION, Param("source-type", "What the source is.", choice=("consul",))),
+        query=(*ASK, SOURCE, DESTINATION, Param("source-type", "Type of the source.", choice=("consul",))),
         answer={"Allowed": bool},
     ),
 )

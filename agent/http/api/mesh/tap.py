@@ -23,12 +23,12 @@ CLIENT_CHECK_INTERVAL = 2.0
         query=(
             Param("method", "Method of the requests, such as GET."),
             Param("path", "Path prefix."),
-            Param("source", "The service that makes them."),
-            Param("status", "Their status: 503, or 5xx."),
+            Param("source", "The service that sends the requests."),
+            Param("status", "Status of the responses: 503, or 5xx."),
             Param("slower-than", "Minimum duration, such as 100ms."),
         ),
         answer=Raw("application/json", "One JSON object per request and line, as an endless stream."),
-        statuses={404: "This agent configures no Envoy of the service."},
+        statuses={404: "No Envoy of the service is connected to this agent."},
     ),
     prefix=True,
 )
@@ -49,10 +49,8 @@ async def tap(request: ApiRequest) -> ApiResponse:
     proxies = [snapshot for item in streams for snapshot in item.snapshots.values() if snapshot.service == service]
     if not any(table.authorization for snapshot in proxies for table in snapshot.routes):
         if any(snapshot.kind in GATEWAY_KINDS for snapshot in proxies):
-            raise HttpError(
-                400, f'"{service}" is a gateway: requests can be seen where they arrive, at the services behind'
-            )
-        raise HttpError(400, f'the proxies of service "{service}" read no requests: its protocol is tcp')
+            raise HttpError(400, f'"{service}" is a gateway: tap the services behind it instead')
+        raise HttpError(400, f'the proxies of service "{service}" do not parse requests: its protocol is tcp')
 
     async def send(write: Callable[[bytes], Awaitable[None]]) -> None:
         try:

@@ -10,7 +10,7 @@ from model.structs.operator import KeyringRequest, KeyringResponse
 
 MAX_RELAY = 5
 OPERATIONS = {"GET": "list", "POST": "install", "PUT": "use", "DELETE": "remove"}
-RELAY = Param("relay-factor", "Other members that pass on each answer, too; at most 5.", "number")
+RELAY = Param("relay-factor", "Number of other members that relay each response; at most 5.", "number")
 LOCAL_ONLY = Param("local-only", "Only this datacenter (GET only).", "truth")
 
 
@@ -28,7 +28,7 @@ class KeyBody(Wire, frozen=True):
         query=(RELAY, LOCAL_ONLY),
         body=KeyBody,
         answer=list[dict[str, Any]],
-        summary="List (GET), install (POST), use (PUT) or remove (DELETE) a key; only the list has an answer.",
+        summary="List (GET), install (POST), use (PUT) or remove (DELETE) a key; only GET returns a body.",
     ),
 )
 async def keyring(request: ApiRequest) -> Any:

@@ -33,7 +33,7 @@ from model.structs.operator import (
     Usage,
 )
 
-POLICY_INDEX = Param("cas", "Only if `PolicyIndex` is still this; 0 means in any case.", "number")
+POLICY_INDEX = Param("cas", "Only if `PolicyIndex` is still this; 0 means unconditionally.", "number")
 GLOBAL = Param("global", "Count in all datacenters.", "flag")
 _UNHEALTHY = 429
 """The status that signals an unhealthy server to a load balancer or script."""

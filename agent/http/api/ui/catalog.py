@@ -90,7 +90,7 @@ async def node(request: ApiRequest) -> ApiResponse:
     return await request.answer("Internal.NodeInfo", args, respond)
 
 
-REASONS = Param("reasons", "Add a `Reason` to services that are not passing: what their worst check says.", "flag")
+REASONS = Param("reasons", "Add a `Reason` to services that are not passing: the output of their worst check.", "flag")
 
 
 @route("GET", "/v1/internal/ui/services", Operation(query=(*ROWS, PEER, REASONS), answer=list[dict[str, Any]]))
@@ -189,7 +189,7 @@ async def exported_services(request: ApiRequest) -> ApiResponse:
     )
 
 
-KIND = Param("kind", "Kind of the service; it has to be there and may be empty.", required=True)
+KIND = Param("kind", "Kind of the service; required, but may be empty.", required=True)
 
 
 @route(

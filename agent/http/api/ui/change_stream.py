@@ -54,24 +54,25 @@ _queued_responses = Bodies()
         query=(
             Param(
                 "read",
-                "What to follow: a path of this API with its parameters; with `index` from when that has changed.",
+                "What to watch: a path of this API with its parameters; with `index`, only changes after that index "
+                "are sent.",
                 many=True,
                 required=True,
             ),
         ),
         answer=Raw(
             "text/plain",
-            "A line for each answer: the number of the read (from 0), status, index (0 for none) and body, with spaces "
-            "between them. Empty lines mean nothing.",
+            "One line per response: the number of the read (from 0), status, index (0 for none) and body, separated "
+            "by spaces. Empty lines are keep-alives.",
         ),
-        statuses={429: "Too many reads are already being followed."},
+        statuses={429: "Too many reads are already being watched."},
     ),
 )
 async def follow(request: ApiRequest) -> ApiResponse:
     """Follow several reads: each is sent now, and again after every change."""
     if "Accept-Language" in request.headers and "X-Requested-With" not in request.headers:
         # Other sites could link here or embed this in frames, and each request would cause the agent a lot of work.
-        raise HttpError(403, "In browsers this is for the pages of the UI only.")
+        raise HttpError(403, "In a browser, only the UI's own pages may use this.")
     await request.authorizer()  # Reject a deleted token once, rather than for each read.
     reads = request.params.get("read", [])
     if not reads:
@@ -82,7 +83,7 @@ async def follow(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, "read: must begin with /v1/, and be encoded as in a URL")
     client = request.remote
     if _open[client] + len(reads) > MAX_READS_PER_CLIENT or _open.total() + len(reads) > MAX_TOTAL_READS:
-        raise HttpError(429, "too many reads are followed already")
+        raise HttpError(429, "too many reads are already being watched")
     agent, token = request.agent, request.own_token
     response = ApiResponse(b"", 200, TEXT, {"X-Accel-Buffering": "no"})  # Else nginx would buffer the lines.
     use_gzip = accepts_gzip(request.headers)
@@ -124,7 +125,7 @@ async def stream_reads(reads: list[str], ask: Ask, write: Callable[[bytes], Awai
 
     async def send(data: bytes) -> None:
         if not _queued_responses.take(client, len(data)):
-            raise ConnectionResetError("the client takes its answers too slowly")
+            raise ConnectionResetError("the client reads its responses too slowly")
         try:
             async with lock:
                 await write(data)

@@ -185,7 +185,7 @@ async def _call_server(agent: AgentContext, member: Member) -> float | str | Non
         async with asyncio.timeout(PROBE_TIMEOUT):
             stats = await agent.delegate.pool.call(server.address, "Status.RaftStats", Empty())
     except TimeoutError:
-        return f"its port for calls ({server.address}) does not respond"
+        return f"its RPC port ({server.address}) is not responding"
     except (RpcError, OSError) as error:
         return go_text(error) if isinstance(error, OSError) else error.text
     assert isinstance(stats, RaftStats)
@@ -198,7 +198,7 @@ async def _resolve(name: str) -> str:
         async with asyncio.timeout(PROBE_TIMEOUT):
             await resolve_host(name, 0)
     except TimeoutError:
-        return "the resolver does not respond"
+        return "the resolver is not responding"
     except OSError as error:
         return lookup_text(name, error)
     return ""
@@ -217,7 +217,7 @@ def _read_certificate(path: str) -> Certificate:
     except OSError as error:
         return Certificate(path, 0.0, go_text(error))
     except ValueError:
-        return Certificate(path, 0.0, "it is no certificate")
+        return Certificate(path, 0.0, "it is not a certificate")
     return Certificate(path, certificate.not_valid_after_utc.timestamp())
 
 

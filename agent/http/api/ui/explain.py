@@ -28,7 +28,7 @@ SOURCE = Param("source", "The calling service.", required=True)
 DESTINATION = Param("destination", "The called service.", required=True)
 PATH = Param("path", "Path of one request; without path, method and header, all calls are explained.")
 METHOD = Param("method", "Method of the request; GET by default.")
-HEADER = Param("header", "A header of it, `name: value`.", many=True)
+HEADER = Param("header", "A header of the request, as `name: value`.", many=True)
 PEER = Param("peer", "The peer that exports the called service.")
 SOURCE_PEER = Param("source-peer", "The peer to which the calling service belongs.")
 ANSWER = {
@@ -103,7 +103,7 @@ class OwnRoutes:
         query=(
             Param("service", "The service behind the proxies, or the name of a gateway.", required=True),
             Param("node", "A node on which it has proxies.", many=True),
-            Param("endpoint", "An `address:port` that they call, and now try.", many=True),
+            Param("endpoint", "An `address:port` that the proxies connect to, which the agent probes.", many=True),
             *WRITE,
         ),
         answer=[ProxyReport],
@@ -153,9 +153,9 @@ async def explain_call(request: ApiRequest) -> Any:
         except ApiRefusal as error:
             raise HttpError(error.status, str(error)) from None
         except TimeoutError:
-            raise HttpError(503, f"The cluster has not answered all questions in {SECONDS:.0f} seconds") from None
+            raise HttpError(503, f"The cluster did not answer all queries within {SECONDS:.0f} seconds") from None
         except (RegexpError, InvalidResponse) as error:
-            raise HttpError(500, f"An entry cannot be understood: {error}") from None
+            raise HttpError(500, f"An entry cannot be parsed: {error}") from None
         finally:
             api.end()
     return explanation.document()

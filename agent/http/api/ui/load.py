@@ -32,8 +32,8 @@ ANSWER = {
     ],
 }
 _PARAMETERS = (
-    Param("server", "Name of the only server to ask; all without it."),
-    Param("by", "Columns to tell apart; all without it.", many=True, choice=COLUMNS),
+    Param("server", "Query only the server with this name; by default, all."),
+    Param("by", "Columns to group by; by default, all.", many=True, choice=COLUMNS),
 )
 
 
@@ -46,7 +46,9 @@ async def load(request: ApiRequest) -> dict[str, object]:
     """The servers' load by caller, with each caller's share over the last few seconds."""
     agent, name = request.agent, request.param("server")
     if request.datacenter != agent.config.datacenter:
-        raise HttpError(400, f"ask an agent in {request.datacenter}: this one sees only the servers of its datacenter")
+        raise HttpError(
+            400, f"query an agent in {request.datacenter}: this one sees only the servers of its datacenter"
+        )
     columns = request.params.get("by") or COLUMNS
     if unknown := set(columns) - set(COLUMNS):
         raise HttpError(400, f"by must be one of {', '.join(COLUMNS)}, not {min(unknown)}")

@@ -49,7 +49,11 @@ def proxied_url(proxy: MetricsProxy, rest: str) -> str | None:
     Operation(
         "{path}",
         answer=Raw("application/json", "The backend's response."),
-        statuses={403: "The path is not allowed.", 404: "No backend is configured.", 502: "It cannot be reached."},
+        statuses={
+            403: "The path is not allowed.",
+            404: "No backend is configured.",
+            502: "The backend cannot be reached.",
+        },
     ),
     prefix=True,
 )
@@ -95,10 +99,10 @@ def _forward_response(backend: AsyncExitStack, response: Response) -> ApiRespons
                 async for piece in response.iter_chunks():
                     remaining -= len(piece)
                     if remaining < 0:
-                        raise ConnectionResetError("the answer of the metrics backend is too large")
+                        raise ConnectionResetError("the response of the metrics backend is too large")
                     await write(piece)
         except (ExchangeError, TimeoutError) as error:
-            raise ConnectionResetError(f"the metrics backend broke off: {error}") from None
+            raise ConnectionResetError(f"the metrics backend closed the connection: {error}") from None
         finally:
             await backend.aclose()
 

@@ -29,8 +29,8 @@ class Text(Wire, frozen=True):
     "/v1/internal/ui/text-check",
     Operation(
         query=(
-            Param("language", "What the text should be.", required=True, choice=tuple(PARSERS)),
-            Param("value", "Answer with what the text says, too; for YAML with a list of its documents.", "flag"),
+            Param("language", "The language of the text.", required=True, choice=tuple(PARSERS)),
+            Param("value", "Also return the parsed value; for YAML, a list of its documents.", "flag"),
         ),
         body=Text,
         answer={"Error": str, "Value": Any},
@@ -43,7 +43,7 @@ async def check_text(request: ApiRequest) -> Any:
         raise HttpError(400, f"language must be one of: {', '.join(PARSERS)}")
     authz = await request.authorizer()
     if not any(authz.allowed_some(kind, "write") for kind in ("key", "service")) and not authz.allowed("mesh", "write"):
-        raise RpcError(f"{PERMISSION_DENIED}: this is for those who may write keys or configuration entries")
+        raise RpcError(f"{PERMISSION_DENIED}: this requires permission to write keys or configuration entries")
     body = await request.body(Text, limit=SMALL_BODY)
 
     def check() -> dict[str, Any]:

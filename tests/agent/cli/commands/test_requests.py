@@ -168,7 +168,7 @@ def test_a_gateway_is_not_overwritten(capsys: pytest.CaptureFixture[str]) -> Non
     answers["PUT /v1/config"] = False
     words = ["connect", "expose", "-service=web", "-ingress-gateway=edge", "-port=80"]
     assert run(words) == 1
-    assert "changed meanwhile" in capsys.readouterr().err
+    assert "modified concurrently" in capsys.readouterr().err
     question, body = asked[-1]
     assert question == "PUT /v1/config?cas=7" and body["Listeners"][0]["Services"] == [{"Name": "web"}]
     assert "ModifyIndex" not in body
@@ -213,7 +213,7 @@ PEERING_TOKEN = base64.b64encode(b'{"ServerAddresses": ["10.0.0.1:8503"]}').deco
 @pytest.mark.parametrize(
     ("line", "replies", "advice"),
     [
-        ("members -wan", {"GET /v1/agent/members": []}, "ask a server"),
+        ("members -wan", {"GET /v1/agent/members": []}, "query a server"),
         ("members", {"GET /v1/agent/members": []}, ""),
         ("kv put a", {"PUT /v1/kv/a": True}, "The value is empty"),
         ("kv put a b", {"PUT /v1/kv/a": True}, ""),

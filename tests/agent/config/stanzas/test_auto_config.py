@@ -23,11 +23,14 @@ def static(rest: str) -> str:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        (f"server = true {ASKS % ''}", "auto_config.enabled: a server gets no configuration"),
+        (f"server = true {ASKS % ''}", "auto_config.enabled: only client agents can use it"),
         ("auto_config { enabled = true }", "auto_config.server_addresses: required to get the configuration"),
-        (f"auto_encrypt {{ tls = true }} {ASKS % ''}", "auto_encrypt.tls and auto_config.enabled exclude each other"),
+        (
+            f"auto_encrypt {{ tls = true }} {ASKS % ''}",
+            "auto_encrypt.tls and auto_config.enabled are mutually exclusive",
+        ),
         (ASKS % 'ip_sans = ["x"]', "auto_config.ip_sans: 'x' is not an IP address"),
-        (static("").replace("server = true", "server = false"), "only servers configure others"),
+        (static("").replace("server = true", "server = false"), "only servers can enable it"),
         (static('jwks_url = "http://x"'), "auto_config.authorization.static: exactly one of"),
         (static('claim_assertions = ["value.node_name =="]'), "static.claim_assertions: 'value.node_name =='"),
         (static('claim_assertions = ["value.x == \\"${host}\\""]'), "unknown variable accessed: host"),

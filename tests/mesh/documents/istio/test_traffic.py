@@ -414,7 +414,7 @@ def test_a_service_takes_its_routes_from_one_document() -> None:
     )
     (problem,) = translated(f"{CANARY}---\n{virtual_service(routes).replace('{name: web}', '{name: more}')}").problems
     assert problem.refused and str(problem) == (
-        "VirtualService default/more: routes the requests for web, which VirtualService default/web does already"
+        "VirtualService default/more: routes the requests for web, which VirtualService default/web already does"
     )
 
 

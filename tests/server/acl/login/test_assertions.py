@@ -17,7 +17,7 @@ def request(node: str) -> dict[str, str]:
 def test_an_identity_must_satisfy_the_assertions() -> None:
     require_assertions(MATCHING, WEB, request("web-1"))
     require_assertions([], WEB, request("anything"))
-    with pytest.raises(LoginRefused, match="do not fit"):
+    with pytest.raises(LoginRefused, match="do not match"):
         require_assertions(MATCHING, WEB, request("web-2"))
 
 

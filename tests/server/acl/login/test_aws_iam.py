@@ -120,10 +120,10 @@ def test_only_get_caller_identity_is_allowed(body: str, text: str) -> None:
         ({"Authorization": ["Bearer x"]}, "no AWS signature"),
         ({"Authorization": ["AWS4-HMAC-SHA256 Credential=x"]}, "no AWS signature"),
         ({**HEADERS, "X-Forwarded-Host": ["x"]}, "header X-Forwarded-Host is not allowed"),
-        ({**HEADERS, "X-Amz-Date": ["a", "b"]}, "has not one value"),
+        ({**HEADERS, "X-Amz-Date": ["a", "b"]}, "does not have exactly one value"),
         ({**HEADERS, "X-Amz-Date": ["a\r\nX: y"]}, "malformed"),
         ({**HEADERS, "X-Amz-\r\n": ["a"]}, "malformed"),
-        ({**HEADERS, "x-amz-date": ["a"]}, "is there twice"),
+        ({**HEADERS, "x-amz-date": ["a"]}, "appears twice"),
         ({f"X-Amz-{number}": ["x"] for number in range(100)}, "more than 64 headers"),
         ([], "is not an object"),
     ],
@@ -277,5 +277,5 @@ def test_another_roles_details_are_refused() -> None:
     for unique_id in ("AROAY", ""):
         with pytest.raises(LoginRefused, match="unique id mismatch"):
             aws_iam.to_identity(chosen, caller, aws_iam.parse_entity(role_answer(unique_id=unique_id)))
-    with pytest.raises(LoginRefused, match="IAM tells of no role or user"):
+    with pytest.raises(LoginRefused, match="IAM returned no role or user"):
         aws_iam.parse_entity(caller_answer(SESSION))

@@ -92,7 +92,7 @@ def test_an_engine_that_lost_the_key_needs_another_certificate() -> None:
 
 def test_an_answer_without_certificates_is_an_error() -> None:
     for text in ("", "nonsense"):
-        with pytest.raises(RpcError, match="holds no certificates"):
+        with pytest.raises(RpcError, match="contains no certificates"):
             carry_out(
                 pki().cross_sign(PEM), {"POST r/root/sign-self-issued": VaultResponse(200, {"certificate": text})}
             )

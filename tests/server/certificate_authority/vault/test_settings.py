@@ -42,7 +42,7 @@ def test_settings_are_read_in_any_spelling() -> None:
         (without(AuthMethod={"Type": "jwt"}), "not both"),
         (without("RootPKIPath"), "must provide a valid path to a root PKI backend"),
         (without("IntermediatePKIPath"), "must provide a valid path for the intermediate PKI backend"),
-        (without(IntermediatePKIPath="connect-root"), "must be two mounts"),
+        (without(IntermediatePKIPath="connect-root"), "must be different mounts"),
         (without(RootPKIPath="a/../sys"), "RootPKIPath is not the path of a mount"),
         (without(RootPKIPath="a?b"), "RootPKIPath is not the path of a mount"),
         (without("Address"), "Address is invalid: it is required"),
@@ -108,7 +108,7 @@ def test_only_credential_files_are_sent() -> None:
         ("jwt", ""),
     ):
         name = "jwt" if kind == "jwt" else "role_id"
-        with pytest.raises(RpcError, match="does not hold"):
+        with pytest.raises(RpcError, match=r"does not (hold a JWT|contain a single word)"):
             login.login_request(settings(kind, role="r"), {name: text})
     with pytest.raises(RpcError, match="userpass needs password"):
         login.login_request(settings("userpass", username="u"), {})
@@ -119,7 +119,7 @@ async def test_a_pipe_is_rejected_as_a_credential_without_blocking(tmp_path: Pat
     os.mkfifo(pipe)
     try:
         async with asyncio.timeout(60):
-            with pytest.raises(RpcError, match="does not hold one word"):
+            with pytest.raises(RpcError, match="does not contain a single word"):
                 await VaultSession(settings("jwt", role="r", path=str(pipe))).renew_access()
     finally:
         os.close(os.open(pipe, os.O_RDWR | os.O_NONBLOCK))  # Unblock any reader that waits for a writer.

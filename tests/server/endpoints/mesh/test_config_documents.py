@@ -151,11 +151,11 @@ async def test_unfinished_work_of_other_documents_blocks_no_submission(monkeypat
 
     async def refuse(context: Any, args: Any) -> Any:
         if args.entry.name == "web":
-            raise RpcError("not before all servers have the new version")
+            raise RpcError("not possible until all servers are upgraded")
         return await apply(context, args)
 
     monkeypatch.setitem(WRITES, "ConfigEntry.Apply", refuse)
-    assert "not before" in await refusal(submit(server, policy("a")))
+    assert "not possible until" in await refusal(submit(server, policy("a")))
     reply = await submit(server, policy("b", "db"))
     assert [one["Name"] for one in reply["Changes"]] == names(server) == ["db"]
     assert [(one["Document"], one["Refused"]) for one in reply["Problems"]] == [("AuthorizationPolicy default/a", True)]

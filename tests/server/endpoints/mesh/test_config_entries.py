@@ -180,7 +180,7 @@ def route_to(**destination: Any) -> dict[str, Any]:
             {"Kind": "service-router", "Routes": [{"Match": {"HTTP": {"Methods": ["GET", "get"]}}}]},
             'Route[0] Methods contains "GET" more than once',
         ),
-        (route_to(Service="a", Redirect={"Host": "b"}), "Route[0] cannot lead to a service and have a Redirect"),
+        (route_to(Service="a", Redirect={"Host": "b"}), "Route[0] cannot route to a service and have a Redirect"),
         (route_to(Redirect={"Status": 200}), "Route[0] Redirect, Status must be one of 301, 302"),
         (route_to(Redirect={"Path": "/b"}), "Route[0] cannot make use of Redirect.Path without Whole"),
         (route_to(DirectResponse={"Status": 99}), "Route[0] DirectResponse, Status must be from 200 to 599, not 99"),
@@ -463,7 +463,7 @@ async def test_entries_that_the_first_release_rejects_wait_for_its_upgrade(serve
     await server.call("Catalog.Register", node="old", address="10.0.0.1", service=old)
     await put(server, Kind="service-defaults", Name="api", Protocol="grpc")
     redirect = {"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "api"}}
-    assert "not before all servers have the new version" in await refused(put(server, **redirect))
+    assert "not possible until all servers are upgraded" in await refused(put(server, **redirect))
     await server.call("Catalog.Deregister", node="old")
     await put(server, **redirect)
 

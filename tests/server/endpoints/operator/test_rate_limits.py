@@ -68,8 +68,8 @@ async def test_limits_follow_their_entry_even_after_a_restore() -> None:
         (limit(Caller="somebody"), "Match.Caller must be the accessor ID of a token, or an IP address"),
         (limit(Method="KVS.Got"), 'no RPC method "KVS.Got"'),
         (limit(Method="Session.Renew"), "never limited"),
-        ({**limit(Key="a"), "ExpirationTime": "1970-01-01T00:00:05Z"}, "has passed already"),
-        ({"Kind": "rate-limit", "Name": "global", "config": {"WriteRate": 0}}, "would lock out everybody"),
+        ({**limit(Key="a"), "ExpirationTime": "1970-01-01T00:00:05Z"}, "has already passed"),
+        ({"Kind": "rate-limit", "Name": "global", "config": {"WriteRate": 0}}, "would lock out all callers"),
         (limit(Caller="10.0.0.9"), "would lock you out"),
     ],
 )
@@ -87,7 +87,7 @@ async def test_an_operator_may_limit_other_callers_fully_and_itself_partly() -> 
     await put(server, **limit("other", Caller="10.0.0.8"))
     for number in range(MAX_LIMITS - 2):
         await put(server, **limit(f"limit-{number}", Key=str(number)))
-    assert "limits already" in await refused(put(server, **limit("last", Key="x")))
+    assert "there are already" in await refused(put(server, **limit("last", Key="x")))
     await put(server, **limit("other", Caller="10.0.0.7"))
 
 

@@ -100,7 +100,7 @@ def test_an_unfinished_write_is_skipped() -> None:
 
 
 def test_the_wrong_segment_is_rejected() -> None:
-    with pytest.raises(RaftError, match="another segment"):
+    with pytest.raises(RaftError, match="not the segment that its name says"):
         list(read_entries(Segment(8, 5, 5, 0), segment_file(5, 7, [LOG]), "it"))
     with pytest.raises(RaftError, match="not a segment"):
         list(read_entries(TAIL, b"", "it"))

@@ -94,5 +94,5 @@ def test_extensions_other_than_chunks_are_rejected(extension: bytes) -> None:
 
 
 def test_unknown_suffrage_values_are_rejected() -> None:
-    with pytest.raises(UnknownEntry, match="rights to vote"):
+    with pytest.raises(UnknownEntry, match="a suffrage"):
         decode_configuration(configuration(("a", "10.0.0.1:8300", 3)))

@@ -198,7 +198,7 @@ def test_a_truncated_segment_is_rejected(tmp_path: Path, left: float) -> None:
     path = segments(tmp_path)[-1]
     size = at if left == 0.3 else int(path.stat().st_size * left)
     os.truncate(path, size)
-    with pytest.raises(CorruptLog, match=f"cut it off at {size} bytes" if left else "not a segment"):
+    with pytest.raises(CorruptLog, match=f"was truncated at {size} bytes" if left else "not a segment"):
         WriteAheadLog(tmp_path).load()
 
 

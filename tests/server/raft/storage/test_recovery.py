@@ -119,7 +119,7 @@ def test_inspecting_changes_nothing(tmp_path: Path) -> None:
     path.write_bytes(torn)
     found = inspect_directory(tmp_path)
     assert (found.server_id, found.term, found.last_index, found.configuration) == ("a", 3, 1, members)
-    assert "cut off" in found.remarks[0]
+    assert "truncated" in found.remarks[0]
     assert path.read_bytes() == torn
     with pytest.raises(CorruptLog, match="no server's state"):
         inspect_directory(tmp_path / "elsewhere")

@@ -93,6 +93,6 @@ def test_an_agent_without_servers_gives_no_verdict(tmp_path: Path) -> None:
     try:
         agent.until(lambda: agent.json("GET", "/v1/agent/self"))
         done = agent.cli("explain", "web", "db")
-        assert done.returncode == 2 and "The servers cannot be asked" in done.stdout, done.stderr
+        assert done.returncode == 2 and "The servers cannot be queried" in done.stdout, done.stderr
     finally:
         agent.stop()

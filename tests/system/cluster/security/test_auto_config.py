@@ -98,7 +98,7 @@ def test_a_token_is_all_that_a_new_node_needs(pair: Pair) -> None:
     known = {one["AccessorID"] for one in pair.tokens()}
     pair.introduce(sign(usual(aud="consul", host="another")))
     pair.client.start()
-    pair.client.until(lambda: "do not fit the request" in pair.client.log.read_text())
+    pair.client.until(lambda: "do not match the request" in pair.client.log.read_text())
     pair.client.stop()
     assert {one["AccessorID"] for one in pair.tokens()} == known
 

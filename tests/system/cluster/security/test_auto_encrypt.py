@@ -244,7 +244,7 @@ async def test_a_certificate_forged_with_the_mesh_ca_key_is_not_a_servers(pair: 
 def test_contradictory_settings_are_named_in_the_error(tmp_path: Path) -> None:
     for number, (settings, problem) in enumerate(
         (
-            ({"auto_encrypt": {"tls": True}, "server": True}, "auto_encrypt.tls: a server has certificates"),
+            ({"auto_encrypt": {"tls": True}, "server": True}, "auto_encrypt.tls: only client agents can request"),
             ({"auto_encrypt": {"allow_tls": True}}, "auto_encrypt.allow_tls: only servers"),
             ({"auto_encrypt": {"allow_tls": True}, "server": True}, "auto_encrypt.allow_tls: clients trust"),
             ({"auto_encrypt": {"tls": True, "ip_san": ["x"]}}, "auto_encrypt.ip_san: 'x' is not an IP address"),

@@ -187,6 +187,6 @@ def test_a_session_fails_over_from_a_dead_program(hosts: Hosts, services: dict[s
         until(lambda: explain(hosts, "game")[0] == "yes", logs=hosts.logs)
         services["game"].stop()
         works, reason = explain(hosts, "game")
-        assert works == "no" and "Nothing listens at the UDP port" in reason
+        assert works == "no" and "Nothing is listening on UDP port" in reason
         hosts.b.agent.json("PUT", "/v1/agent/check/fail/service:game")
         wait_for(hosts, client, "spare")

@@ -43,7 +43,7 @@ def test_credentials_come_from_flags_environment_and_files(tmp_path: Path) -> No
     assert select_credentials(given(), env) == Credentials("AKIAFILE", "f", "")
     assert select_credentials(given(), {**env, "AWS_PROFILE": "other"}) == Credentials("AKIAOTHER", "o", "s")
     file.write_text("no ini")
-    with pytest.raises(CommandError, match="not in the form"):
+    with pytest.raises(CommandError, match="not a valid AWS config"):
         select_credentials(given(), env)
     with pytest.raises(CommandError, match="together"):
         select_credentials(given("-aws-access-key-id=x"), {})

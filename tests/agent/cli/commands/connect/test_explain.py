@@ -34,7 +34,7 @@ def test_an_unavailable_cluster_is_not_reported_as_a_mesh_fault(
         assert run(["explain", "web", "db"]) == 2
         server.shutdown()
     told = capsys.readouterr()
-    assert "The servers cannot be asked: No cluster leader" in told.out and not told.err
+    assert "The servers cannot be queried: No cluster leader" in told.out and not told.err
 
 
 def write(folder: Path, name: str, **entry: Any) -> None:
@@ -52,7 +52,7 @@ def test_calls_are_explained_from_a_directory_of_entries(tmp_path: Path, capsys:
     sources = [{"Name": "web", "Permissions": permissions}]
     write(below, "db.json", Kind="service-intentions", Name="db", Sources=sources)
     assert run(["explain", f"-from={tmp_path}", "-path=/public", "web", "db"]) == 0
-    assert "nothing in these entries hinders it" in capsys.readouterr().out
+    assert "no problem found in these entries" in capsys.readouterr().out
     assert run(["explain", f"-from={tmp_path}", "-path=/admin/users", "web", "db"]) == 1
     assert "✗ The intention web → db denies GET /admin/users" in capsys.readouterr().out
     assert run(["explain", f"-from={tmp_path}", "api", "db"]) == 2

@@ -74,7 +74,7 @@ def test_other_losses_are_listed_and_do_not_prevent_the_return(check: Any) -> No
     assert check(machine.fsm.export_archive()) == (
         0,
         {
-            ("differs", "rate-limit/busy", "Consul lacks this kind of entry, so it has no effect there"),
+            ("differs", "rate-limit/busy", "Consul does not support this kind of entry, so it has no effect there"),
             ("differs", "token t", "Consul drops TemplatedPolicies"),
             ("differs", "role dns", "Consul drops TemplatedPolicies"),
             ("differs", "key brief", "Consul drops ExpirationTime"),

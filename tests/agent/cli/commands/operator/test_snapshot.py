@@ -8,7 +8,7 @@ from agent.cli.commands.operator.snapshot import KeyCounts, count_records, forma
 
 
 def test_malformed_states_are_rejected() -> None:
-    with pytest.raises(ValueError, match="cut short"):
+    with pytest.raises(ValueError, match="truncated"):
         count_records(io.BytesIO(b"\x80\x00"))
     with pytest.raises(ValueError, match="not a record"):
         count_records(io.BytesIO(b"\x80\xc1"))

@@ -83,7 +83,7 @@ def request(client: str, **headers: str) -> Any:
 
 
 async def test_a_cross_site_frame_cannot_open_a_stream() -> None:
-    with pytest.raises(HttpError, match="pages of the UI only"):
+    with pytest.raises(HttpError, match="only the UI's own pages"):
         await change_stream.follow(request("10.0.0.1", Accept_Language="en", Sec_Fetch_Mode="navigate"))
     own = request("10.0.0.1", Accept_Language="en", X_Requested_With="lictor")
     assert (await change_stream.follow(own)).stream is not None
