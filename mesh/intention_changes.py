@@ -12,7 +12,7 @@ import msgspec
 from mesh.entries.jwt_providers import check_requirements
 from mesh.entries.permissions import check_permissions
 from mesh.intentions import normalize_intentions, with_source
-from model.errors import RpcError
+from model.errors import MalformedId, RpcError
 from model.kinds import EntryKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionMutation, SourceIntention
@@ -61,7 +61,7 @@ def skip_check(op: str, by_names: bool, entry: Entry) -> None:
 def find(entries: Iterable[Entry], identifier: str, verb: str) -> tuple[Entry, SourceIntention]:
     """Return the intention with an ID and the entry that holds it; `verb` is for the message of the RpcError."""
     if len(identifier) != 36:
-        raise RpcError("Intention lookup failed: failed config entry lookup: index error: UUID must be 36 characters")
+        raise MalformedId().prefixed("Intention lookup failed: failed config entry lookup: index error: ")
     for entry in entries:
         for source in entry.sources or ():
             if source.legacy_id == identifier:

@@ -103,7 +103,7 @@ def require_mesh_write(authz: Authorizer, code: Iterable[Code]) -> None:
         authz.require("mesh", "write")
     except RpcError as error:
         names = ", ".join(sorted({piece.name[:100] for piece in code})[:10])
-        raise RpcError(f"{error.text}, which code for a proxy needs: {names}") from None
+        raise error.reworded(f"{error.text}, which code for a proxy needs: {names}") from None
 
 
 def is_marked(settings: Mapping[str, Any] | None) -> bool:

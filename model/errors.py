@@ -1,7 +1,15 @@
-"""Errors that cross the wire as text, and the well-known texts that clients look for.
+"""The errors of calls. They cross the wire as text, and are told apart by their class.
 
-Followers and clients each add a prefix to the leader's text, so texts nest: always compare with `in`.
+Clients, Consul and other releases of lictor look for the `TEXT` of each `KnownError` in what they receive, so those
+texts never change. `classify` turns a text that arrives into its class, and `RpcError.reworded` keeps the class.
 """
+
+import functools
+import re
+from typing import Any, ClassVar, Self
+
+FORWARDED = "rpc error making call: "
+"""What each agent that passes on an error puts before its text."""
 
 
 class RpcError(Exception):
@@ -11,14 +19,12 @@ class RpcError(Exception):
         super().__init__(text)
         self.text = text
 
-    def contains(self, text: str) -> bool:
-        """Return whether a well-known text is part of this error."""
-        return text in self.text
+    def reworded(self, text: str) -> "RpcError":
+        """Return an error with a text that contains this one's, and so of the class that its receivers will find."""
+        return RpcError(text)
 
-    @property
-    def is_denied(self) -> bool:
-        """Whether the token lacks a permission, or is unknown."""
-        return self.contains(PERMISSION_DENIED) or self.contains(ACL_NOT_FOUND)
+    def prefixed(self, prefix: str) -> "RpcError":
+        return self.reworded(prefix + self.text)
 
 
 class UnreadableCommand(RpcError):
@@ -29,29 +35,214 @@ class StaleCommand(RpcError):
     """A command was validated against rows that have changed since, so it had no effect."""
 
 
-HISTORY_UNAVAILABLE = "The history of keys is not available"
-NO_LEADER = "No cluster leader"
-NOT_READY_FOR_CONSISTENT_READS = "Not ready to serve consistent reads"
-NO_SERVERS = "No known Consul servers"
-UNKNOWN_METHOD = "rpc: can't find "
-"""The start of the error for a method that a server of another release does not have."""
-NO_PATH_TO_DATACENTER = "No path to datacenter"
-RATE_LIMITED = "RPC rate limit exceeded"
-RETRY_IN = "retry in "
-"""Precedes the seconds after which a rate-limited call may succeed."""
-TOO_MANY_READS = "rate limit exceeded, try again later or against a different server"
-TOO_MANY_WRITES = "rate limit exceeded for operation that can only be performed by the leader, try again later"
-ACL_NOT_FOUND = "ACL not found"
-AUDIT_UNAVAILABLE = "The request is refused, as the audit log cannot record it"
-TOKEN_NOT_FOUND = f"token does not exist: {ACL_NOT_FOUND}"
-NOT_BOOTSTRAPPED = (
-    f"ACL system must be bootstrapped before making any requests that require authorization: {ACL_NOT_FOUND}"
-)
-BOOTSTRAP_NOT_ALLOWED = "ACL bootstrap no longer allowed"
-PERMISSION_DENIED = "Permission denied"
-ACL_DISABLED = "ACL support disabled"
-QUERY_NOT_FOUND = "Query not found"
-SIGN_RATE_LIMITED = "Rate limit reached, try again later"
-CONNECT_NOT_ENABLED = "Connect must be enabled in order to use this endpoint"
-INTENTION_NOT_FOUND = "Intention not found"
-PEERING_DISABLED = "peering must be enabled to use this endpoint"
+class KnownError(RpcError):
+    """An error that callers handle in a way of its own, and recognize by `TEXT`."""
+
+    TEXT: ClassVar[str]
+
+    def __init__(self, detail: str = "") -> None:
+        super().__init__(f"{self.TEXT}: {detail}" if detail else self.TEXT)
+
+    @classmethod
+    def with_text(cls, text: str) -> Self:
+        """Return the error with a whole text, for one that does not have the form `TEXT: detail`."""
+        error = cls.__new__(cls)
+        RpcError.__init__(error, text)
+        return error
+
+    def reworded(self, text: str) -> Self:
+        return self.with_text(text)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self.with_text, (self.text,)
+
+    @property
+    def own_text(self) -> str:
+        """The text from `TEXT` on, without the prefixes of those that passed it on."""
+        return self.text[self.text.index(self.TEXT) :]
+
+
+# Access control
+
+
+class AccessDenied(KnownError):
+    """The token lacks a permission, or is unknown."""
+
+
+class PermissionDenied(AccessDenied):
+    TEXT = "Permission denied"
+
+
+class ACLNotFound(AccessDenied):
+    TEXT = "ACL not found"
+
+
+class AuthMethodNotFound(ACLNotFound):
+    TEXT = f"{ACLNotFound.TEXT}: auth method"
+
+
+class ACLDisabled(KnownError):
+    TEXT = "ACL support disabled"
+
+
+class BootstrapNotAllowed(KnownError):
+    TEXT = "ACL bootstrap no longer allowed"
+
+
+class InvalidLogin(KnownError):
+    TEXT = "Invalid Login request"
+
+
+class InvalidACLResource(KnownError):
+    TEXT = "Invalid ACL resource requested"
+
+
+class InvalidAccessLevel(KnownError):
+    TEXT = "Invalid access level for"
+
+
+class AuditUnavailable(KnownError):
+    TEXT = "The request is refused, as the audit log cannot record it"
+
+
+TOKEN_NOT_FOUND = f"token does not exist: {ACLNotFound.TEXT}"
+
+
+# Availability
+
+
+class ClusterUnavailable(KnownError):
+    """The cluster has no leader, or no server is known."""
+
+
+class NoLeader(ClusterUnavailable):
+    TEXT = "No cluster leader"
+
+
+class NoServers(ClusterUnavailable):
+    TEXT = "No known Consul servers"
+
+
+class NotReadyForConsistentReads(KnownError):
+    TEXT = "Not ready to serve consistent reads"
+
+
+class NoPathToDatacenter(KnownError):
+    TEXT = "No path to datacenter"
+
+
+class UnknownMethod(KnownError):
+    """The server's release does not have the method."""
+
+    TEXT = "rpc: can't find "
+
+
+class NotAMember(KnownError):
+    TEXT = "was not found in the Raft configuration"
+
+
+# Limits
+
+
+class RateLimited(KnownError):
+    """A limit of the agent, or one that operators have set for some callers."""
+
+    TEXT = "RPC rate limit exceeded"
+    RETRY_IN = "retry in "
+
+    @property
+    def retry_seconds(self) -> int | None:
+        """The time after which the call may succeed, if the error says."""
+        match = re.search(rf"{self.RETRY_IN}([0-9]{{1,9}})s", self.text)
+        return int(match[1]) if match else None
+
+
+class TooManyReads(KnownError):
+    TEXT = "rate limit exceeded, try again later or against a different server"
+
+
+class TooManyWrites(KnownError):
+    TEXT = "rate limit exceeded for operation that can only be performed by the leader, try again later"
+
+
+class TooManySignatures(KnownError):
+    TEXT = "Rate limit reached, try again later"
+
+
+# Single endpoints
+
+
+class ConnectDisabled(KnownError):
+    TEXT = "Connect must be enabled in order to use this endpoint"
+
+
+class IntentionNotFound(KnownError):
+    TEXT = "Intention not found"
+
+
+class MalformedId(KnownError):
+    TEXT = "UUID must be 36 characters"
+
+
+class QueryNotFound(KnownError):
+    TEXT = "Query not found"
+
+
+class HistoryUnavailable(KnownError):
+    TEXT = "The history of keys is not available"
+
+
+class InvalidHistorySetting(KnownError):
+    TEXT = "Invalid KeyHistory"
+
+
+class InvalidReapingSetting(KnownError):
+    TEXT = "Invalid Dead"
+
+
+class PeeringDisabled(KnownError):
+    TEXT = "peering must be enabled to use this endpoint"
+
+
+class WrongPeeringSecret(KnownError):
+    TEXT = "invalid peering establishment secret"
+
+
+class SecretExchangeFailed(KnownError):
+    TEXT = "failed to exchange peering secret"
+
+
+# Without a text of their own
+
+
+class ForwardingInterrupted(RpcError):
+    """The server lost its connection to the one that it had forwarded the call to."""
+
+
+class WriteFailed(RpcError):
+    """A valid write did not get into the log."""
+
+
+@functools.cache
+def _known_errors() -> tuple[re.Pattern[str], dict[str, type[KnownError]]]:
+    classes = {
+        cls.TEXT: cls
+        for cls in globals().values()
+        if isinstance(cls, type) and issubclass(cls, KnownError) and hasattr(cls, "TEXT")
+    }
+    return re.compile("|".join(map(re.escape, sorted(classes, key=len, reverse=True)))), classes
+
+
+def classify(text: str) -> RpcError:
+    """Return the error for a text from another process.
+
+    The first known text in it decides, since what follows may be a name from the request or another cluster's error.
+    """
+    pattern, classes = _known_errors()
+    if match := pattern.search(text):
+        return classes[match[0]].with_text(text)
+    if "raft apply failed" in text or "failed to encode request" in text:
+        return WriteFailed(text)
+    if text.endswith(("EOF", "stream closed", "session shutdown", "stream reset")):
+        return ForwardingInterrupted(text)
+    return RpcError(text)

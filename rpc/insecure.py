@@ -6,7 +6,7 @@ import ssl
 from typing import Any
 
 from model.codec.wire import Wire, WireError
-from model.errors import RpcError
+from model.errors import classify
 from model.methods import METHODS
 from rpc.dial import Dialer
 from rpc.messages import OutOfData, ValueReader, decode_reply, encode_request
@@ -32,7 +32,7 @@ async def call_insecure(
         if not isinstance(header, dict):
             raise ConnectionResetError(f"{address} responded with something that is not a header")
         if header.get("Error"):
-            raise RpcError(str(header["Error"]))
+            raise classify(str(header["Error"]))
         return decode_reply(METHODS[method].reply, body)
     except TimeoutError:
         raise ConnectionResetError(f"{address} did not respond to {method} in time") from None

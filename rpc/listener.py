@@ -20,7 +20,7 @@ from eventloop.cpu_time import account_for
 from eventloop.open_files import is_short
 from eventloop.watchdog import WORK
 from model.codec.wire import WireError, from_wire
-from model.errors import NO_LEADER, UNKNOWN_METHOD, RpcError
+from model.errors import NoLeader, RpcError, UnknownMethod
 from model.load import Usage
 from model.methods import METHODS
 from model.metrics import METRICS
@@ -297,7 +297,7 @@ class Listener:
                     self._buffered -= counted
                     counted = 0
                     if is_late:
-                        reply, is_open = encode_reply(sequence, method, NO_LEADER, None), True
+                        reply, is_open = encode_reply(sequence, method, NoLeader.TEXT, None), True
                     else:
                         passed = parse_forwarding(header)
                         usage = Usage(passed.client or client, bool(passed.client))
@@ -340,7 +340,7 @@ class Listener:
                 error_text = f"rpc: service/method request ill-formed: {method}"
             else:
                 exists = any(other.service == service for other in METHODS.values())
-                error_text = f"{UNKNOWN_METHOD}{'method' if exists else 'service'} {method}"
+                error_text = f"{UnknownMethod.TEXT}{'method' if exists else 'service'} {method}"
             return encode_reply(sequence, method, error_text, None), False
         try:
             args = from_wire(definition.args, body)

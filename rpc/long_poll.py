@@ -17,7 +17,7 @@ import msgspec
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.fairness import checkpoint
 from eventloop.versioned import Versioned
-from model.errors import NO_SERVERS, RpcError
+from model.errors import NoServers, RpcError
 from model.go.durations import SECOND
 from model.load import USAGE
 from model.structs.base import Query, index_of
@@ -160,7 +160,7 @@ class Follower(Generic[T]):
                 except Done:
                     return
                 # Retrying without servers puts no load on any, and a new one may appear.
-                has_no_servers = isinstance(error, RpcError) and error.contains(NO_SERVERS)
+                has_no_servers = isinstance(error, NoServers)
                 backoff = Backoff(self.pace.first_pause, self.pace.longest_pause, UP_TO_HALF_LESS)
                 index, failures, pause = 0, failures + 1, backoff.delay_after(0 if has_no_servers else failures)
             if pause > 0:

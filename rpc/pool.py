@@ -8,7 +8,7 @@ from typing import Any
 
 from eventloop.offload import Unanswered, run_or_offload
 from model.codec.wire import Wire, WireError
-from model.errors import RpcError
+from model.errors import RpcError, classify
 from model.go.durations import SECOND
 from model.load import USAGE
 from model.methods import METHODS
@@ -97,7 +97,7 @@ class Pool:
             if not isinstance(header, dict):
                 raise ConnectionResetError(f"{address} responded with something that is not a header")
             if header.get("Error"):
-                raise RpcError(str(header["Error"]))
+                raise classify(str(header["Error"]))
 
             def decode() -> Any:
                 reply = decode_reply(definition.reply, body)

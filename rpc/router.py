@@ -11,13 +11,12 @@ from typing import TypeVar
 import msgspec
 
 from model.codec.wire import Wire
-from model.errors import NO_LEADER, RpcError
+from model.errors import ForwardingInterrupted, NoLeader, RpcError
 from model.structs.base import Query
 
 W = TypeVar("W", bound=Wire)
 
 REBALANCE_AFTER = 120.0
-_CLOSED_ERRORS = ("EOF", "stream closed", "session shutdown", "stream reset")
 
 
 class Router:
@@ -60,13 +59,9 @@ class Router:
 
 def is_retryable(error: Exception, is_read: bool) -> bool:
     """Return whether to retry a failed call: yes while there is no leader, and for reads whose connection broke."""
-    if isinstance(error, RpcError):
-        if error.contains(NO_LEADER):
-            return True
-        return is_read and error.text.endswith(_CLOSED_ERRORS)
-    if isinstance(error, ConnectionRefusedError):
-        return True  # Nothing was sent.
-    return is_read and isinstance(error, ConnectionError)
+    if isinstance(error, (NoLeader, ConnectionRefusedError)):
+        return True  # Nothing was done.
+    return is_read and isinstance(error, (ConnectionError, ForwardingInterrupted))
 
 
 def reset_index(args: W, error: Exception) -> W:
@@ -75,9 +70,7 @@ def reset_index(args: W, error: Exception) -> W:
     After a lost connection the server may have a different state, for instance after losing its disk. An index
     of the old state means nothing there, and could make a read block although everything has changed.
     """
-    state_may_differ = isinstance(error, ConnectionError) or (
-        isinstance(error, RpcError) and not error.contains(NO_LEADER)
-    )
+    state_may_differ = isinstance(error, (ConnectionError, RpcError)) and not isinstance(error, NoLeader)
     if state_may_differ and isinstance(args, Query) and args.min_query_index:
         return msgspec.structs.replace(args, min_query_index=0)
     return args

@@ -16,7 +16,7 @@ from typing import IO, Any
 import msgpack
 
 from model.codec.wire import WireError, from_wire
-from model.errors import RpcError
+from model.errors import RpcError, classify
 from model.go.errors import dial_text
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.dial import SNAPSHOT, Dialer
@@ -115,7 +115,7 @@ async def send_request(
             header, remaining = await _read_header(reader, REPLY_TIMEOUT)
             response = from_wire(SnapshotResponse, header)
             if response.error:
-                raise RpcError(response.error)
+                raise classify(response.error)
             await _receive(reader, reply_archive, remaining)
         finally:
             writer.close()

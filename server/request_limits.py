@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from mesh.entries.rate_limits import EXEMPT_METHODS
-from model.errors import RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
+from model.errors import RateLimited, TooManyReads, TooManyWrites
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.metrics import METRICS
@@ -140,7 +140,7 @@ class RequestLimits:
         _EXCEEDED.add()
         log.warning("RPC exceeded allowed rate limit: %s, mode %s", method, self.mode)
         if self.mode == ENFORCING:
-            raise RpcError(TOO_MANY_WRITES if is_leader and not is_read else TOO_MANY_READS)
+            raise TooManyWrites() if is_leader and not is_read else TooManyReads()
 
     def count_request(self, method: str, args: Any, is_read: bool, accessor: Callable[[], str], address: str) -> None:
         """Count a client's request against each entry that applies. Raises RpcError if there were too many."""
@@ -155,7 +155,7 @@ class RequestLimits:
             ):
                 _EXCEEDED.add()
                 wait = max(1, math.ceil(min(seconds, _LONGEST_WAIT)))
-                raise RpcError(f'{RATE_LIMITED}: operators have set the limit "{limit.entry.name}", {RETRY_IN}{wait}s')
+                raise RateLimited(f'operators have set the limit "{limit.entry.name}", {RateLimited.RETRY_IN}{wait}s')
 
 
 def is_exempt(method: str, args: Any) -> bool:

@@ -24,7 +24,7 @@ from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
 from model.compat.log_formats import check_receiver
 from model.durable_files import sync_directory
-from model.errors import NO_LEADER, NO_PATH_TO_DATACENTER, RpcError
+from model.errors import FORWARDED, NoLeader, NoPathToDatacenter, RpcError
 from model.load import USAGE
 from model.metrics import METRICS
 from model.store.row_keys import (
@@ -417,7 +417,7 @@ class Server(GossipPools):
                 async with asyncio.timeout(self.limits.hold_timeout):
                     await self._serving.wait()
             except TimeoutError:
-                raise RpcError(NO_LEADER) from None
+                raise NoLeader() from None
 
     async def forward(self, method: str, args: Wire, address: str, passed: ForwardingInfo = NOT_FORWARDED) -> Any:
         """Call a method of another server, unless that is too old to understand all of the call."""
@@ -462,9 +462,9 @@ class Server(GossipPools):
                 try:
                     return await snapshot_stream.send_request(leader.address, forwarded, archive, self.dialer)
                 except ConnectionError as error:
-                    raise RpcError(f"rpc error making call: {error}") from None
+                    raise RpcError(f"{FORWARDED}{error}") from None
             if time.monotonic() >= deadline:
-                raise RpcError(NO_LEADER)
+                raise NoLeader()
             await asyncio.sleep(self.limits.hold_timeout / 64)
 
     async def wait_until_reconciled(self) -> None:
@@ -476,7 +476,7 @@ class Server(GossipPools):
         self, request: SnapshotRequest, archive: IO[bytes]
     ) -> tuple[SnapshotResponse, IO[bytes]]:
         if request.final or request.datacenters >= MAX_DATACENTERS:
-            raise RpcError(NO_PATH_TO_DATACENTER)
+            raise NoPathToDatacenter()
         forwarded = msgspec.structs.replace(request, datacenters=request.datacenters + 1)
         for address in self.route(request.datacenter):
             try:
@@ -484,8 +484,8 @@ class Server(GossipPools):
             except ConnectionRefusedError:
                 continue  # Nothing was sent: another server may be tried.
             except ConnectionError as error:
-                raise RpcError(f"rpc error making call: {error}") from None
-        raise RpcError(NO_PATH_TO_DATACENTER)
+                raise RpcError(f"{FORWARDED}{error}") from None
+        raise NoPathToDatacenter()
 
     async def restart_leadership(self) -> None:
         """Restart the leader's tasks on a state that was replaced."""

@@ -12,6 +12,7 @@ index, so with ACLs enabled the servers are queried again after at most `acl_ttl
 
 import asyncio
 import contextlib
+import copy
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -20,7 +21,7 @@ from typing import Any, NamedTuple
 from agent.config.settings import RateLimit
 from eventloop.versioned import Versioned
 from model.codec.wire import Wire
-from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
+from model.errors import AccessDenied, RpcError
 from model.metrics import METRICS
 from model.structs.base import Query, index_of
 from model.token_bucket import TokenBucket
@@ -193,7 +194,7 @@ class Cache:
                 _FETCH_SUCCESS.add()
             except (RpcError, OSError) as error:
                 _FETCH_ERROR.add()
-                if _is_denial(error):
+                if isinstance(error, AccessDenied):
                     self._drop(key)
                     raise
                 if entry is None or limit is None or self._clock() - entry.heard > limit + control.stale_if_error:
@@ -224,7 +225,7 @@ class Cache:
                     while entry.index == args.min_query_index and entry.refused is None:
                         await entry.changes.wait()
             if entry.refused is not None:
-                raise RpcError(entry.refused.text)
+                raise copy.copy(entry.refused)
             entry.used = self._clock()
         elif args.min_query_index:
             hit = False
@@ -341,10 +342,10 @@ class Cache:
         def on_failure(error: Exception) -> None:
             _FETCH_ERROR.add()
             entry.invalidate()  # Until the next reply, reads that must be current go to the servers.
-            if _is_denial(error):
+            if isinstance(error, AccessDenied):
                 if self._entries.get(key) is entry:
                     self._drop(key)  # Later callers get the error, as do those that wait.
-                entry.refuse(RpcError(str(error)))
+                entry.refuse(copy.copy(error))
                 raise Done
             if entry.lost is None:
                 entry.lost = self._clock()
@@ -375,8 +376,3 @@ class _RateLimitedCaller:
 def _catalog_rows(reply: Any) -> Any:
     """Return the catalog's rows in a reply, without its metadata; a false value for a name that does not exist."""
     return getattr(reply, "nodes", None) or getattr(reply, "node_services", None)
-
-
-def _is_denial(error: Exception) -> bool:
-    """Return whether the servers denied the call because of its token."""
-    return isinstance(error, RpcError) and (error.contains(ACL_NOT_FOUND) or error.contains(PERMISSION_DENIED))

@@ -19,7 +19,7 @@ from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from model.codec.wire import Wire
 from model.compat.log_formats import check_receiver
-from model.errors import NO_SERVERS, RATE_LIMITED, RpcError
+from model.errors import FORWARDED, NoServers, RateLimited, RpcError
 from model.metrics import METRICS
 from model.structs.base import Query
 from model.structs.coordinate import CoordinateVector
@@ -45,8 +45,8 @@ def _to_rpc_error(error: RpcError | ConnectionError) -> RpcError:
     """Return the error for the caller when no server answered."""
     _FAILED.add()
     if isinstance(error, RpcError):
-        return RpcError(error.text if error.contains(NO_SERVERS) else f"rpc error making call: {error.text}")
-    return RpcError(f"rpc error making call: {error}")
+        return error.prefixed("" if isinstance(error, NoServers) else FORWARDED)
+    return RpcError(f"{FORWARDED}{error}")
 
 
 @dataclass
@@ -155,7 +155,7 @@ class Client:
         _CALLS.add()
         if self._bucket is not None and not self._bucket.try_acquire(time.monotonic()):
             _EXCEEDED.add()
-            raise RpcError(RATE_LIMITED)
+            raise RateLimited()
         if isinstance(args, Query) and args.allow_stale and not args.require_consistent:
             return await self._stale_call(method, args, finish)
         loop = asyncio.get_running_loop()
@@ -168,7 +168,7 @@ class Client:
                 check_receiver(args, partial(self._find_log_format, address))
             try:
                 if address is None:
-                    raise RpcError(NO_SERVERS)
+                    raise NoServers()
                 reply = await self.pool.call(address, method, args, finish)
                 if finish is None and isinstance(args, Query):
                     self._stale.record_reply(method, args, reply)
@@ -198,12 +198,12 @@ class Client:
         """Ask a server to save or restore the whole state. Raises RpcError."""
         address = self.router.pick(asyncio.get_running_loop().time())
         if address is None:
-            raise RpcError(NO_SERVERS)
+            raise NoServers()
         try:
             return await snapshot_stream.send_request(address, request, archive, self.dialer)
         except ConnectionError as error:
             self.router.mark_failed(address)
-            raise RpcError(f"rpc error making call: {error}") from None
+            raise RpcError(f"{FORWARDED}{error}") from None
 
     def set_limits(self, connections: int, call_timeout: float, largest_write: int = 0) -> None:
         """Set the call timeout in seconds. `connections` is ignored: a client has no RPC port."""

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from eventloop.backoff import HALF_EITHER_WAY, Backoff
-from model.errors import NO_SERVERS, RpcError
+from model.errors import NoServers, RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import ClockCache
 from model.structs.base import Meta, Query, index_of
@@ -88,7 +88,7 @@ class StaleReads:
             try:
                 return await self._try_servers(method, current_args)
             except (RpcError, ConnectionError) as error:
-                if not is_retryable(error, True) and not _is_no_servers_error(error):
+                if not is_retryable(error, True) and not isinstance(error, NoServers):
                     raise
                 last = self._find_last_reply(method, args)
                 if last is not None and index_of(last, 1) > args.min_query_index:
@@ -102,7 +102,7 @@ class StaleReads:
 
     async def _try_servers(self, method: str, args: Query) -> Any:
         """Try each server once. Raises the last error; ConnectionError if none has responded."""
-        last_error: RpcError | ConnectionError = RpcError(NO_SERVERS)
+        last_error: RpcError | ConnectionError = NoServers()
         tried: set[str] = set()
         attempts: dict[asyncio.Task[Any], str] = {}
         blocks = args.min_query_index > 0
@@ -155,10 +155,6 @@ class StaleReads:
         self._detached.discard(task)
         if not task.cancelled():
             task.exception()
-
-
-def _is_no_servers_error(error: Exception) -> bool:
-    return isinstance(error, RpcError) and error.contains(NO_SERVERS)
 
 
 def _seconds_to_block(args: Query) -> float:

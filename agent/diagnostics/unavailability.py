@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from gossip.consul import ServerInfo, parse_server
 from gossip.core import Member, Status
-from model.errors import NO_LEADER, NO_SERVERS
 from model.go.errors import format_address
 
 GOSSIP_PORT = 8301
@@ -32,11 +31,6 @@ class ClusterView(NamedTuple):
     def list_servers(self, servers: Sequence[ServerInfo]) -> str:
         """Return the names of servers, or their addresses."""
         return ", ".join(info.name if self.may_name else info.address for info in servers)
-
-
-def is_unavailability(error: str) -> bool:
-    """Return whether an error means that the cluster has no leader, or that no server is known."""
-    return NO_LEADER in error or NO_SERVERS in error
 
 
 def explain_unavailability(view: ClusterView) -> str:

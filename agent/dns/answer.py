@@ -17,7 +17,7 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import Rotation, valid_ttl
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Record, Reply, labels_of, text_of
-from model.errors import NO_PATH_TO_DATACENTER, PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
+from model.errors import NoPathToDatacenter, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import ServiceKind
@@ -35,10 +35,6 @@ MAX_ALIASES = 3
 MANY = 500
 """Records built or written per batch, which takes about 5 ms: with EDNS or TCP there may be thousands."""
 _ANY_AGE = DnsConfig().max_stale
-
-
-class _CacheReadError(RpcError):
-    """A read through the agent's cache failed. The response is the same whatever the cause."""
 
 
 class _Lookup(NamedTuple):
@@ -111,7 +107,7 @@ class Resolver:
             self.lasts = False
             log.warning("cannot answer a DNS query: name=%s error=%s", question.text, error.text)
             forwarded = None
-            no_such_datacenter = error.contains(NO_PATH_TO_DATACENTER) and not isinstance(error, _CacheReadError)
+            no_such_datacenter = isinstance(error, NoPathToDatacenter)
             reply.answers, reply.additional, reply.authority = [], [], []
             reply.rcode = wire.NXDOMAIN if no_such_datacenter else wire.SERVFAIL
             if no_such_datacenter:
@@ -297,12 +293,12 @@ class Resolver:
             if not args.allow_stale or reply.value.last_contact <= max_stale * SECOND:
                 return reply
         except RpcError as error:  # An error does not report its age.
-            if not (args.allow_stale and error.contains(QUERY_NOT_FOUND) and max_stale < _ANY_AGE):
+            if not (args.allow_stale and isinstance(error, QueryNotFound) and max_stale < _ANY_AGE):
                 raise
         return await self._call(method, msgspec.structs.replace(args, allow_stale=False))
 
     async def _read_cache(self, method: str, args: ServiceSpecificRequest | PreparedQueryExecuteRequest) -> CachedReply:
-        """Read through the agent's cache. Raises _CacheReadError if it has no reply and cannot fetch one."""
+        """Read through the agent's cache. Raises RpcError if it has no reply and cannot fetch one."""
         assert self._cache is not None
         config = self.config
         try:
@@ -310,8 +306,8 @@ class Resolver:
                 result = await self._cache.fresh(method, args, config.default_query_time, config.max_query_time)
             else:
                 result = await self._cache.plain(method, args, CacheControl(config.dns.cache_max_age or None))
-        except RpcError as error:
-            raise _CacheReadError(error.text) from None
+        except NoPathToDatacenter as error:  # Through the cache, this is SERVFAIL like any other failure.
+            raise RpcError(error.text) from None
         reply = result.followed or FollowedReply(result.reply)
         self.used[reply] = None
         return reply
@@ -349,7 +345,7 @@ class Resolver:
     def _select_instances(self, service: CachedReply) -> list[CheckServiceNode]:
         """Return the healthy instances in a reply. Raises RpcError if the token may not read them."""
         if self._cache is None and service.value.refused:
-            raise RpcError(PERMISSION_DENIED)
+            raise PermissionDenied()
         return records.healthy(self._value_of(service).nodes or (), self.config.dns.only_passing)
 
     def _find_rotation(self, service: CachedReply, kind: int, port: str = "") -> Rotation:
@@ -385,9 +381,7 @@ class Resolver:
         try:
             read = self._read if self._cache is None else self._read_cache
             rpc_reply = self._value_of(await read("PreparedQuery.Execute", args))
-        except RpcError as error:
-            if not error.contains(QUERY_NOT_FOUND):
-                raise
+        except QueryNotFound:
             self._add_negative_answer(reply, ask.zone)
             return
         ttl = self._service_ttl(rpc_reply.service)

@@ -16,7 +16,7 @@ from agent.http.descriptions import Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError
 from eventloop.offload import run_or_offload
 from model.budget import charge
-from model.errors import RpcError
+from model.errors import AccessDenied, RpcError
 from model.go.durations import SECOND
 from model.structs.base import Query
 from model.structs.catalog_rpc import DatacentersRequest
@@ -83,12 +83,12 @@ async def _read_all(request: ApiRequest, method: str, args: Query, datacenters: 
         except TimeoutError:
             return RpcError(f"datacenter {datacenter}: no response within {TIMEOUT:g}s")
         except RpcError as error:
-            return RpcError(f"datacenter {datacenter}: {error.text}")
+            return error.prefixed(f"datacenter {datacenter}: ")
 
     results = dict(zip(datacenters, await asyncio.gather(*map(read, datacenters)), strict=True))
     errors = [result for result in results.values() if isinstance(result, RpcError)]
     for error in errors:
-        if error.is_denied or not request.has("partial") or len(errors) == len(results):
+        if isinstance(error, AccessDenied) or not request.has("partial") or len(errors) == len(results):
             raise error
     return {name: result for name, result in results.items() if not isinstance(result, RpcError)}
 

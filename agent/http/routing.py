@@ -19,13 +19,13 @@ from model.acl.authorizer import ANONYMOUS_SECRET, Access, Authorizer, Resource
 from model.acl.rules import NAMED_RESOURCES
 from model.codec.wire import Wire
 from model.errors import (
-    PERMISSION_DENIED,
-    QUERY_NOT_FOUND,
-    RATE_LIMITED,
-    RETRY_IN,
-    TOO_MANY_READS,
-    TOO_MANY_WRITES,
+    AccessDenied,
+    PermissionDenied,
+    QueryNotFound,
+    RateLimited,
     RpcError,
+    TooManyReads,
+    TooManyWrites,
 )
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, Style, decode_json, encode_json
@@ -43,7 +43,6 @@ LARGE_BODY = 512 << 10
 SMALL_BODY = 64 << 10
 """Size limit in bytes for bodies with only a few fields, and for any body from a token without permissions."""
 _UNKNOWN_AGE = 1 << 63
-_RETRY_IN = re.compile(rf"{RETRY_IN}([0-9]+)s")
 _DISCOVERY = ("/v1/catalog/", "/v1/health/")
 """The paths on which `discovery_max_stale` lets any server answer."""
 
@@ -79,15 +78,15 @@ class ApiResponse:
 def rpc_error(error: RpcError) -> ApiResponse:
     """Return Consul's response to a failed call."""
     status = 500
-    if error.is_denied:
+    if isinstance(error, AccessDenied):
         status = 403
-    elif error.contains(RATE_LIMITED) or error.contains(TOO_MANY_READS):
+    elif isinstance(error, (RateLimited, TooManyReads)):
         status = 429
-    elif error.contains(TOO_MANY_WRITES):
+    elif isinstance(error, TooManyWrites):
         status = 503
     response = ApiResponse(error.text.encode("utf-8", "replace"), status, TEXT)
-    if status == 429 and (match := _RETRY_IN.search(error.text)) is not None:
-        response.headers["Retry-After"] = match[1]
+    if isinstance(error, RateLimited) and error.retry_seconds is not None:
+        response.headers["Retry-After"] = str(error.retry_seconds)
     return response
 
 
@@ -196,7 +195,7 @@ class ApiRequest:
         if not any(
             authz.allowed_some(kind, "write") or authz.allowed_some(kind, "read") for kind in NAMED_RESOURCES
         ) and not (authz.allowed("acl", "write") or authz.allowed("operator", "write")):
-            raise RpcError(f"{PERMISSION_DENIED}: the token has no permissions, so a large body is not read")
+            raise PermissionDenied("the token has no permissions, so a large body is not read")
 
     async def parse_body(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
         """Parse the body with `parse`, which must have no side effects, without blocking the event loop."""
@@ -393,9 +392,8 @@ class ApiRequest:
         try:
             if age(result := await ask(args)) <= self._max_stale:
                 return result
-        except RpcError as error:  # An error does not report its age.
-            if not error.contains(QUERY_NOT_FOUND):
-                raise
+        except QueryNotFound:  # An error does not report its age.
+            pass
         self._max_stale = None
         self.params.pop("stale", None)
         return await ask(msgspec.structs.replace(args, allow_stale=False))

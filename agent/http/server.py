@@ -17,7 +17,6 @@ from typing import IO
 from urllib.parse import unquote_to_bytes
 
 from agent.config.settings import Limits
-from agent.diagnostics.unavailability import is_unavailability
 from agent.http.api import load_routes
 from agent.http.context import AgentContext
 from agent.http.middleware.audit import Auditor
@@ -48,7 +47,7 @@ from eventloop.offload import Unanswered
 from eventloop.watchdog import WORK
 from http_client.api.protocol import REASON_HEADER
 from model.durable_files import StorageError
-from model.errors import RpcError
+from model.errors import ClusterUnavailable, RpcError
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
 from rpc.replies import ReplyCache
@@ -167,7 +166,7 @@ class HttpServer:
             return ApiResponse(f"The response cannot be created: {error}".encode(), 500, TEXT)
         if isinstance(error, RpcError):
             response = rpc_error(error)
-            if is_unavailability(error.text):
+            if isinstance(error, ClusterUnavailable):
                 response.headers[REASON_HEADER] = self._explain_unavailability()
             if request.method == "GET" and request.target.startswith(_META_ON_ERRORS):
                 response.headers.update(FAILED_READ)

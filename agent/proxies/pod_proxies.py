@@ -17,7 +17,7 @@ from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
-from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
+from model.errors import AccessDenied, RpcError
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
@@ -138,7 +138,7 @@ class PodSnapshotSource:
         try:
             authorizer = await tokens.authorizer(pod.declared.token)
         except RpcError as error:
-            if not error.contains(ACL_NOT_FOUND) and not error.contains(PERMISSION_DENIED):
+            if not isinstance(error, AccessDenied):
                 return False
             if pod.authorizer is not None or not pod.is_checked:
                 log.warning("refused a proxy: proxy=%s error=%s", pod.declared.proxy_id, error.text)

@@ -8,7 +8,7 @@ from agent.proxies.snapshots import ProxyRegistry, ProxySnapshotHandle, ProxySna
 from mesh.pod_proxies import Network
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied
 from model.kinds import CONNECT_PROXY
 
 
@@ -126,9 +126,7 @@ class HostSidecarsSource:
             try:
                 authorizer.require("service", "write", snapshot.service)
                 allowed[proxy_id] = snapshot
-            except RpcError as error:
-                if not error.contains(PERMISSION_DENIED):
-                    raise
+            except PermissionDenied as error:
                 denied = error
         if denied is not None and not allowed:
             raise denied

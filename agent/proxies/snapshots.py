@@ -23,14 +23,12 @@ from mesh.snapshot.dependencies import Dependency, Identity
 from mesh.snapshot.draft import Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
-    ACL_NOT_FOUND,
-    NO_LEADER,
-    NO_SERVERS,
-    NOT_READY_FOR_CONSISTENT_READS,
-    PERMISSION_DENIED,
-    RATE_LIMITED,
-    UNKNOWN_METHOD,
+    AccessDenied,
+    ClusterUnavailable,
+    NotReadyForConsistentReads,
+    RateLimited,
     RpcError,
+    UnknownMethod,
 )
 from model.kinds import GATEWAY_KINDS, PROXY_KINDS
 from model.methods import METHODS
@@ -49,8 +47,7 @@ DEBOUNCE = 0.25
 """Seconds without a new reply after which a proxy is composed despite missing ones: it may no longer need them."""
 THREAD_THRESHOLD = 0.01
 """CPU seconds above which a proxy's next composition also runs in a thread."""
-_ACCESS_ERRORS = (PERMISSION_DENIED, ACL_NOT_FOUND)
-_AVAILABILITY_ERRORS = (NO_LEADER, NO_SERVERS, NOT_READY_FOR_CONSISTENT_READS, RATE_LIMITED)
+_AVAILABILITY_ERRORS = (ClusterUnavailable, NotReadyForConsistentReads, RateLimited)
 """Errors that are independent of the query: a running proxy must not lose anything because of them."""
 
 
@@ -334,7 +331,7 @@ class ProxySnapshots:
             self._follower_keys.setdefault(proxy, set()).add(key)
             if shared.follower.version:
                 answers[dependency] = shared.follower.answer
-            elif dependency.is_optional and is_unknown_method(shared.follower.error):
+            elif dependency.is_optional and isinstance(shared.follower.error, UnknownMethod):
                 answers[dependency] = dependency.extract(METHODS[dependency.method].reply())
             elif (reason := self._find_unavailable_reason(proxy, dependency, shared.follower)) is not None:
                 answers[dependency] = Unavailable(reason)
@@ -351,9 +348,9 @@ class ProxySnapshots:
         if error is None:
             return None
         reason = f"{follower.what}: {error}"
-        if isinstance(error, RpcError) and any(map(error.contains, _ACCESS_ERRORS)):
+        if isinstance(error, AccessDenied):
             return reason
-        servers_unavailable = not isinstance(error, RpcError) or any(map(error.contains, _AVAILABILITY_ERRORS))
+        servers_unavailable = not isinstance(error, RpcError) or isinstance(error, _AVAILABILITY_ERRORS)
         if servers_unavailable and getattr(dependency, "datacenter", "") == self._cluster.datacenter:
             return None
         remaining = REPLY_TIMEOUT - follower.seconds_failing
@@ -399,11 +396,6 @@ class ProxySnapshots:
             if not shared.users:
                 del self._followers[key]
                 defer(shared.follower.close)  # A gateway has thousands, and each close costs a loop iteration.
-
-
-def is_unknown_method(error: Exception | None) -> bool:
-    """Return whether the error means that the server's release lacks the method."""
-    return isinstance(error, RpcError) and error.contains(UNKNOWN_METHOD)
 
 
 async def _compose_or_offload(

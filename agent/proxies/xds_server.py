@@ -30,7 +30,7 @@ from mesh.envoy.resource import Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
-from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
+from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
@@ -160,7 +160,7 @@ class XdsServer:
         try:
             await self.tokens.authorizer(token)
         except RpcError as error:
-            return error.contains(ACL_NOT_FOUND)
+            return isinstance(error, ACLNotFound)
         return False
 
 
@@ -302,7 +302,7 @@ class DeltaXdsStream:
         key, host = node.id, fields["node_name"].string_value
         if host and not snapshots.is_registered(node.id):
             if not authorizer.allowed_some("service", "write"):
-                raise RpcError(f"{PERMISSION_DENIED}: the token may not write any service")
+                raise PermissionDenied("the token may not write any service")
             self._xds_server.add_remote(self)
             stack = contextlib.ExitStack()
             key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token))
@@ -432,15 +432,16 @@ class DeltaXdsStream:
             service = self._xds_server.catalogued.service_instead(self._known_as)
             if service is not None and self._authorizer.service_read(service.service):
                 self.finish(Code.INTERNAL, NOT_A_PROXY)
-        except RpcError as error:
-            if error.contains(ACL_NOT_FOUND) or error.contains(PERMISSION_DENIED):
-                self._reject(error)
+        except AccessDenied as error:
+            self._reject(error)
+        except RpcError:
+            pass
 
     def _reject(self, error: RpcError) -> None:
-        if error.contains(ACL_NOT_FOUND):
+        if isinstance(error, ACLNotFound):
             code = Code.UNAUTHENTICATED
         else:
-            code = Code.PERMISSION_DENIED if error.contains(PERMISSION_DENIED) else Code.UNAVAILABLE
+            code = Code.PERMISSION_DENIED if isinstance(error, PermissionDenied) else Code.UNAVAILABLE
         log.warning("refused an Envoy: proxy=%s address=%s error=%s", self.proxy_id, self._call.client, error.text)
         self._call.finish(code, error.text)
 

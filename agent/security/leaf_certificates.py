@@ -1,6 +1,7 @@
 """Leaf certificates for the services of this agent: created here, signed by the servers, renewed in time."""
 
 import asyncio
+import copy
 import heapq
 import logging
 import time
@@ -12,7 +13,7 @@ from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
 from mesh.naming import DEFAULT_NAMESPACE, ServiceIdentity
 from model.codec.wire import Wire
-from model.errors import SIGN_RATE_LIMITED, RpcError
+from model.errors import AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
 from model.metrics import METRICS, Metrics
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -74,7 +75,8 @@ class LeafCertificates:
             )
             self._roots.start()
         if self._roots.answer is None and not await self._roots.wait(0):
-            raise RpcError(str(self._roots.error))
+            error = self._roots.error
+            raise copy.copy(error) if isinstance(error, RpcError) else RpcError(str(error))
         assert self._roots.answer is not None
         return self._roots.answer
 
@@ -118,9 +120,9 @@ class LeafCertificates:
                 _RENEWED.add()
             return renewed
         except RpcError as error:
-            if current is None or error.is_denied:
+            if current is None or isinstance(error, AccessDenied):
                 raise
-            is_limited = error.contains(SIGN_RATE_LIMITED)
+            is_limited = isinstance(error, TooManySignatures)
             (_RATE_LIMITED if is_limited else _FAILED).add()
             self._failures[key] = "rate_limited" if is_limited else "error"
             if key not in self._retry_times:

@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 
 from agent.config.settings import AclConfig
-from agent.diagnostics.unavailability import is_unavailability
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
 from eventloop.offload import run_or_offload
@@ -23,7 +22,7 @@ from eventloop.supervisor import supervise
 from eventloop.versioned import Versioned
 from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import WireError
-from model.errors import NO_LEADER, RpcError
+from model.errors import AccessDenied, ClusterUnavailable, NoLeader, RpcError
 from model.kinds import PASSING
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
 from model.structs.catalog_rpc import (
@@ -65,13 +64,13 @@ class _SyncAttempt:
         """Make a call; returns False if it was rejected. Raises RpcError when no server is available."""
         try:
             await call()
+        except ClusterUnavailable:
+            raise
+        except AccessDenied as error:
+            # An immediate retry would not help: a token has to change. The next full sync retries it.
+            log.warning("%s is blocked by ACLs: %s", subject, error.text)
+            return False
         except RpcError as error:
-            if is_unavailability(error.text):
-                raise
-            if error.is_denied:
-                # An immediate retry would not help: a token has to change. The next full sync retries it.
-                log.warning("%s is blocked by ACLs: %s", subject, error.text)
-                return False
             log.warning("The catalog refused a registration: item=%s error=%s", subject, error.text)
             self._first_error = self._first_error or error
             return False
@@ -389,8 +388,8 @@ class LocalState:
                     self.synced.set()
                 continue
             except RpcError as error:
-                if is_unavailability(error.text):
-                    self._report_unavailability(error.text, loop.time())
+                if isinstance(error, ClusterUnavailable):
+                    self._report_unavailability(error, loop.time())
                 else:
                     log.warning("Syncing with the catalog failed: %s", error.text)
                     if nothing_held:
@@ -406,14 +405,14 @@ class LocalState:
                 async with asyncio.timeout(stagger(pause, self._count_agents())):
                     await self._urgent.wait()
 
-    def _report_unavailability(self, error: str, now: float) -> None:
+    def _report_unavailability(self, error: ClusterUnavailable, now: float) -> None:
         """Log why the cluster does not respond: when the reason changes, and once a minute."""
         if self._unavailable_since is None:
             self._unavailable_since = now
             self._last_explanation = "", 0.0
         reason, (last_reason, last_time) = self._explain_unavailability(), self._last_explanation
         is_new = reason != last_reason or now - last_time >= UNAVAILABILITY_INTERVAL
-        if is_new and (NO_LEADER in error or now - self._unavailable_since >= UNAVAILABILITY_GRACE):
+        if is_new and (isinstance(error, NoLeader) or now - self._unavailable_since >= UNAVAILABILITY_GRACE):
             self._last_explanation = reason, now
             log.warning("%s: %s", error, reason)
 

@@ -10,9 +10,9 @@ from agent.cli.client import read_bearer_token
 from agent.cli.errors import CommandError
 from agent.snapshot_agent.settings import LoginSettings
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiConfig, ApiError, Params
+from http_client.api.protocol import ApiConfig, ApiError, Params, status_error
 from http_client.blocking import Response
-from model.errors import ACL_NOT_FOUND
+from model.errors import ACLNotFound
 
 log = logging.getLogger("lictor.snapshot")
 
@@ -72,7 +72,7 @@ class LoginClient(ApiClient):
         self._login.replace("")
         token = self.token
         with self.with_token(token).open(method, path, params, body) as response:
-            if response.status != 403 or ACL_NOT_FOUND.encode() not in response.peek():
+            if response.status != 403 or not isinstance(status_error(403, response.peek()).cause, ACLNotFound):
                 yield response
                 return
         self._login.replace(token)

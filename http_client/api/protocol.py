@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from http_client.request import Request, Tls
     from http_client.response import Head
+    from model.errors import RpcError
 
 REASON_HEADER = "X-Lictor-Reason"
 """The header that explains why an agent's cluster is unavailable."""
@@ -26,6 +27,13 @@ class ApiError(Exception):
     def __init__(self, text: str, status: int = 0) -> None:
         super().__init__(text)
         self.status = status
+
+    @property
+    def cause(self) -> RpcError:
+        """The error of the call behind the request, by whose class callers tell failures apart."""
+        from model.errors import classify
+
+        return classify(str(self))
 
 
 def status_error(status: int, body: bytes) -> ApiError:

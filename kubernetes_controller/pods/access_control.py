@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
+from model.errors import ACLDisabled
 
 _DNS_POLICY = "lictor-dns"
 _ANONYMOUS_TOKEN = "00000000-0000-0000-0000-000000000002"
@@ -40,7 +41,7 @@ async def is_acl_enabled(cluster: AsyncApiClient) -> bool:
     try:
         await cluster.get("/v1/acl/token/self")
     except ApiError as error:
-        if "ACL support disabled" in str(error):
+        if isinstance(error.cause, ACLDisabled):
             return False
         raise
     return True

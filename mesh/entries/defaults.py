@@ -168,7 +168,7 @@ def normalize_mesh(entry: MeshConfigEntry) -> MeshConfigEntry:
                 check_tls(bounds.tls_min_version, bounds.tls_max_version, bounds.cipher_suites or ())
                 check_groups(bounds.tls_min_version, bounds.tls_max_version, bounds.ecdh_curves or ())
         except RpcError as error:
-            raise RpcError(f"error in {direction} TLS configuration: {error.text}") from None
+            raise error.prefixed(f"error in {direction} TLS configuration: ") from None
     _check_normalization(entry.http or MeshHTTPConfig())
     return entry
 

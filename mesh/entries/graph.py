@@ -157,7 +157,7 @@ def _check_ports(lookup: Lookup, service: str, datacenter: str) -> None:
             compile_chain(service, lookup, datacenter, port=port.name)
         except RpcError as error:
             context = f'Ports of service-defaults "{service}": port "{port.name}" has protocol "{port.protocol}"'
-            raise RpcError(f"{context}, but {error.text}") from None
+            raise error.prefixed(f"{context}, but ") from None
 
 
 def _check_routed_ports(lookup: Lookup, service: str, datacenter: str) -> None:
@@ -169,7 +169,7 @@ def _check_routed_ports(lookup: Lookup, service: str, datacenter: str) -> None:
         try:
             protocol = compile_chain(service, lookup, datacenter, port=port).protocol
         except RpcError as error:
-            raise RpcError(f"{context}, but {error.text}") from None
+            raise error.prefixed(f"{context}, but ") from None
         if protocol not in L7_PROTOCOLS:
             raise RpcError(f'{context}, but that has protocol "{protocol}"')
 

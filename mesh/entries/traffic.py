@@ -82,7 +82,7 @@ def normalize_resolver(entry: ServiceResolverConfigEntry) -> ServiceResolverConf
         try:
             _check_connection_settings(definition)
         except RpcError as error:
-            raise RpcError(f'Subset "{subset}": {error.text}') from None
+            raise error.prefixed(f'Subset "{subset}": ') from None
     if not _has_subset(entry, entry.default_subset):
         raise RpcError(f'DefaultSubset "{entry.default_subset}" is not a valid subset')
     if entry.redirect is not None:
@@ -163,7 +163,7 @@ def _check_failover(entry: ServiceResolverConfigEntry, subset: str, failover: Se
     try:
         check_localities(None, failover.policy)
     except RpcError as error:
-        raise RpcError(f"{bad}: {error.text}") from None
+        raise error.prefixed(f"{bad}: ") from None
     if failover.policy is not None and failover.policy.regions and failover.policy.mode != BY_LOCALITY:
         raise RpcError(f"{bad}: Failover-policy regions have no effect without the mode '{BY_LOCALITY}'")
     if failover.service in ("", entry.name) and not _has_subset(entry, failover.service_subset):

@@ -13,13 +13,13 @@ from mesh.explain.facts import Call, CallPath, InstanceQuery, ProxyReport, Unkno
 from mesh.explain.findings import Explanation, Findings
 from model.codec.wire import Wire
 from model.errors import (
-    CONNECT_NOT_ENABLED,
-    NO_LEADER,
-    NO_PATH_TO_DATACENTER,
-    NO_SERVERS,
-    NOT_READY_FOR_CONSISTENT_READS,
-    RATE_LIMITED,
-    TOO_MANY_READS,
+    ClusterUnavailable,
+    ConnectDisabled,
+    NoPathToDatacenter,
+    NotReadyForConsistentReads,
+    RateLimited,
+    TooManyReads,
+    classify,
 )
 from model.filter import BAD_FILTER
 from model.go.json import JsonError, from_json
@@ -30,9 +30,7 @@ from model.structs.intentions import Intention
 
 T = TypeVar("T")
 W = TypeVar("W", bound=Wire)
-_CLUSTER_ERRORS = (
-    *(NO_LEADER, NO_SERVERS, NOT_READY_FOR_CONSISTENT_READS, RATE_LIMITED, TOO_MANY_READS, CONNECT_NOT_ENABLED),
-)
+_CLUSTER_ERRORS = (ClusterUnavailable, NotReadyForConsistentReads, RateLimited, TooManyReads, ConnectDisabled)
 """Cluster-level errors, which are unrelated to the requested data."""
 _VALIDATING_PATHS = ("/v1/discovery-chain/", "/v1/peering/")
 """Paths that respond with an error where configuration is invalid."""
@@ -81,7 +79,7 @@ def explain_with(api: ApiClient, call: Call, now: float) -> Explanation:
     try:
         return explain(call, ApiCluster(api), now)
     except ApiRefusal as error:
-        if not any(item in str(error) for item in _CLUSTER_ERRORS):
+        if not isinstance(classify(str(error)), _CLUSTER_ERRORS):
             raise
         findings = Findings()
         findings.hidden("servers-unavailable", f"The servers cannot be queried: {error}")
@@ -115,13 +113,10 @@ class ApiCluster:
             return None
         if status == 403:
             return Unknown("rights", text)
-        if status == 500 and NO_PATH_TO_DATACENTER in text:
+        error = classify(text) if status == 500 else None
+        if isinstance(error, NoPathToDatacenter):
             return Unknown("unreachable", text)
-        if (
-            status == 500
-            and any(path.startswith(item) for item in _VALIDATING_PATHS)
-            and not any(item in text for item in _CLUSTER_ERRORS)
-        ):
+        if error is not None and path.startswith(_VALIDATING_PATHS) and not isinstance(error, _CLUSTER_ERRORS):
             return Unknown("broken", text)
         if status != 200 and (params or {}).get("filter") and BAD_FILTER in text:
             return Unknown("broken", text.partition(BAD_FILTER)[2])

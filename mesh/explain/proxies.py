@@ -6,7 +6,7 @@ from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Findings
 from mesh.naming import PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
-from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED
+from model.errors import AccessDenied, classify
 from model.structs.catalog import NodeService
 
 _PROXY_CONTEXT = "the proxy's configuration"
@@ -54,7 +54,7 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
         if not (service in problem or PUBLIC_LISTENER in problem or problem.startswith(_PROXY_CONTEXT)):
             continue  # It is about another upstream.
         text = f"The proxy {proxy_id} has an incomplete configuration: {problem}"
-        if service in problem and (PERMISSION_DENIED in problem or ACL_NOT_FOUND in problem):
+        if service in problem and isinstance(classify(problem), AccessDenied):
             findings.fault("proxy-lacks-rights", text)
         elif "refuses all requests" in problem or NOT_SERVED.startswith(problem):
             findings.fault("proxy-problem", text)

@@ -5,31 +5,31 @@ from typing import NamedTuple, TypeVar
 
 from model.codec.protobuf import Message, ProtobufError
 from model.errors import (
-    ACL_DISABLED,
-    ACL_NOT_FOUND,
-    CONNECT_NOT_ENABLED,
-    NO_LEADER,
-    NO_PATH_TO_DATACENTER,
-    PERMISSION_DENIED,
-    SIGN_RATE_LIMITED,
-    TOO_MANY_READS,
-    TOO_MANY_WRITES,
+    FORWARDED,
+    ACLDisabled,
+    ACLNotFound,
+    ConnectDisabled,
+    NoLeader,
+    NoPathToDatacenter,
+    PermissionDenied,
     RpcError,
+    TooManyReads,
+    TooManySignatures,
+    TooManyWrites,
 )
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
 
-_FORWARDED = "rpc error making call: "
 _CODES = (
-    (ACL_DISABLED, Code.FAILED_PRECONDITION),
-    (CONNECT_NOT_ENABLED, Code.FAILED_PRECONDITION),
-    (ACL_NOT_FOUND, Code.UNAUTHENTICATED),
-    (PERMISSION_DENIED, Code.PERMISSION_DENIED),
-    (TOO_MANY_READS, Code.RESOURCE_EXHAUSTED),  # Clients then try another server …
-    (TOO_MANY_WRITES, Code.UNAVAILABLE),  # … and wait for the leader here.
-    (SIGN_RATE_LIMITED, Code.RESOURCE_EXHAUSTED),
-    (NO_LEADER, Code.UNAVAILABLE),
-    (NO_PATH_TO_DATACENTER, Code.UNAVAILABLE),
+    (ACLDisabled, Code.FAILED_PRECONDITION),
+    (ConnectDisabled, Code.FAILED_PRECONDITION),
+    (ACLNotFound, Code.UNAUTHENTICATED),
+    (PermissionDenied, Code.PERMISSION_DENIED),
+    (TooManyReads, Code.RESOURCE_EXHAUSTED),  # Clients then try another server …
+    (TooManyWrites, Code.UNAVAILABLE),  # … and wait for the leader here.
+    (TooManySignatures, Code.RESOURCE_EXHAUSTED),
+    (NoLeader, Code.UNAVAILABLE),
+    (NoPathToDatacenter, Code.UNAVAILABLE),
 )
 
 
@@ -53,11 +53,11 @@ def decode_args(message: Message[A], data: bytes) -> A:
 
 
 def call_error(error: RpcError, otherwise: Code = Code.UNKNOWN) -> CallError:
-    """Translate an error of an endpoint. `otherwise` is the code for one that has no well-known text."""
+    """Translate an error of an endpoint. `otherwise` is the code for one that has none of its own."""
     text = error.text
-    while text.startswith(_FORWARDED):
-        text = text.removeprefix(_FORWARDED)
-    return CallError(next((code for message, code in _CODES if message in text), otherwise), text)
+    while text.startswith(FORWARDED):
+        text = text.removeprefix(FORWARDED)
+    return CallError(next((code for kind, code in _CODES if isinstance(error, kind)), otherwise), text)
 
 
 def unary(args: Message[A], reply: Message[R], answer: Callable[[A, Call], Awaitable[R]]) -> Method:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID
 from model.acl.rules import empty_rules, merge_rules
-from model.errors import ACL_NOT_FOUND, RpcError
+from model.errors import ACLNotFound, RpcError
 from model.structs.acl import ACLTokenGetRequest, ACLTokenResponse
 from server.acl.resolver import TokenAuthorizer, applicable_rules
 from server.acl.settings import AclSettings
@@ -85,7 +85,7 @@ class RemoteTokens:
             or cached.authorizer is None
             or self._clock() - cached.at > self._settings.token_ttl + CALL_GRACE
         ):
-            raise RpcError(ACL_NOT_FOUND)
+            raise ACLNotFound()
         return cached.authorizer
 
     async def _fetch(self, secret: str, cached: CachedToken | None) -> CachedToken:
@@ -100,7 +100,7 @@ class RemoteTokens:
         try:
             reply = await self._read_token(request)
         except RpcError as error:
-            if not error.contains(ACL_NOT_FOUND):
+            if not isinstance(error, ACLNotFound):
                 return self._apply_down_policy(secret, cached, error)
             reply = ACLTokenResponse()
         allow = self._settings.default_allow

@@ -11,7 +11,7 @@ from model.acl.decisions import RuleEvaluator
 from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, service_policy
 from model.acl.rules import NAMED_RESOURCES, Level, Rules, RulesError, merge_rules, parse_rules, parse_stored_rules
 from model.acl.templates import templated_policy
-from model.errors import ACL_NOT_FOUND, NOT_BOOTSTRAPPED, PERMISSION_DENIED, RpcError
+from model.errors import ACLNotFound, PermissionDenied, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
 from model.structs.acl import ACLPolicy, ACLReplicationStatus, ACLRole, ACLToken
@@ -33,6 +33,7 @@ MANAGEMENT = parse_rules(MANAGEMENT_RULES)
 _CLUSTER_RESOURCES: tuple[Resource, ...] = ("keyring", "operator", "mesh", "peering")
 """Cluster-wide resources that affect access to rows; permissions for "acl" are always checked."""
 
+_NOT_BOOTSTRAPPED = "ACL system must be bootstrapped before making any requests that require authorization: "
 _WHY_ANONYMOUS = "The anonymous token is used implicitly when a request does not specify a token."
 
 _parse = lru_cache(_MAX_CACHED_POLICIES)(parse_stored_rules)
@@ -124,8 +125,8 @@ class TokenAuthorizer:
         target = f" on {go_quote(name)}" if name else ""
         lacks = f"lacks permission '{permission}'{target}"
         if self.accessor == ANONYMOUS_ID:
-            return RpcError(f"{PERMISSION_DENIED}: anonymous token {lacks}. {_WHY_ANONYMOUS}")
-        return RpcError(f"{PERMISSION_DENIED}: token with AccessorID '{self.accessor}' {lacks}")
+            return PermissionDenied(f"anonymous token {lacks}. {_WHY_ANONYMOUS}")
+        return PermissionDenied(f"token with AccessorID '{self.accessor}' {lacks}")
 
 
 class RemoteTokenSource(Protocol):
@@ -191,7 +192,8 @@ class Resolver:
         if token is None and secret in ("", ANONYMOUS_SECRET):
             return ACLToken(accessor_id=ANONYMOUS_ID, secret_id=ANONYMOUS_SECRET)
         if token is None or is_expired(token, self._now()):
-            raise RpcError(ACL_NOT_FOUND if self.is_secondary or self._acl().bootstrap_index() else NOT_BOOTSTRAPPED)
+            is_bootstrapped = self.is_secondary or self._acl().bootstrap_index()
+            raise ACLNotFound().prefixed("" if is_bootstrapped else _NOT_BOOTSTRAPPED)
         return token
 
     def authorizer(self, secret: str) -> TokenAuthorizer:

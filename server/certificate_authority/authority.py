@@ -82,7 +82,7 @@ class CertificateAuthority:
         self._change_lock = asyncio.Lock()
         """Held while the roots change: each new one is signed by its predecessor."""
         self._limits = SigningLimits()
-        self._last_error = ""
+        self._last_error: RpcError | None = None
         """The error of the last attempt to create a root."""
         self._current_provider: tuple[tuple[str, str, dict[str, Any] | None], Provider] | None = None
         self.sign_in_primary: SignIntermediate = _primary_unreachable
@@ -147,9 +147,9 @@ class CertificateAuthority:
                 await provider.renew_access()
                 await self._ensure_root(config, provider)
             except RpcError as error:
-                self._last_error = error.text
+                self._last_error = error
                 raise
-            self._last_error = ""
+            self._last_error = None
             await self._remove_expired_roots(config)
 
     def _require_configuration(self) -> CAConfiguration:
@@ -233,7 +233,7 @@ class CertificateAuthority:
                 )
                 provider = make_provider(config, self._state, self._apply)
             except RpcError as error:
-                raise RpcError(f"error configuring provider: {error.text}") from None
+                raise error.prefixed("error configuring provider: ") from None
             previous = self._previous_provider(old)
             if self.is_secondary:
                 await self._configure_secondary(config, provider, previous)
@@ -402,7 +402,7 @@ class CertificateAuthority:
         """Have a leaf signed; return it, and its chain (PEM), which leads to the root and to the previous root."""
         provider, root = self._provider(self._require_configuration()), self._state().active_root()
         if root is None or not await provider.activate(root):
-            raise RpcError(f"{NOT_INITIALIZED}: {self._last_error}" if self._last_error else NOT_INITIALIZED)
+            raise self._last_error.prefixed(f"{NOT_INITIALIZED}: ") if self._last_error else RpcError(NOT_INITIALIZED)
         issuer = roots.find_issuer(root) or certificates.load_certificate(root.root_cert)
         ttl = min(ttl, issuer.not_valid_after_utc.timestamp() - time.time())
         issued, issuer_pem = await provider.sign_leaf(LeafRequest(request, identity, names, ttl))

@@ -5,7 +5,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator
 
-from model.errors import SIGN_RATE_LIMITED, RpcError
+from model.errors import TooManySignatures
 
 WAIT_TIMEOUT = 5.0
 """Seconds for which a request waits for a free slot."""
@@ -29,7 +29,7 @@ class SigningLimits:
         self._tokens = min(burst, self._tokens + (now - self._refilled_at) * per_second) if self._refilled_at else burst
         self._refilled_at = now
         if self._tokens < 1:
-            raise RpcError(SIGN_RATE_LIMITED)
+            raise TooManySignatures()
         self._tokens -= 1
 
     @contextlib.asynccontextmanager
@@ -40,7 +40,7 @@ class SigningLimits:
                 async with asyncio.timeout(WAIT_TIMEOUT):
                     await self._slot_released.wait_for(lambda: not max_concurrent or self._signing < max_concurrent)
             except TimeoutError:
-                raise RpcError(SIGN_RATE_LIMITED) from None
+                raise TooManySignatures() from None
             self._signing += 1
         try:
             yield

@@ -9,7 +9,7 @@ import msgspec
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from model.codec.wire import Wire
-from model.errors import CONNECT_NOT_ENABLED, NO_LEADER, NO_PATH_TO_DATACENTER, UNKNOWN_METHOD, RpcError
+from model.errors import FORWARDED, ConnectDisabled, NoLeader, NoPathToDatacenter, RpcError, UnknownMethod, WriteFailed
 from model.load import USAGE
 from model.metrics import METRICS
 from model.structs.acl import ACLTokenDeleteRequest, ACLTokenSetRequest
@@ -90,7 +90,7 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
     if datacenter and datacenter != context.datacenter and datacenter.lower() != context.datacenter.lower():
         return await _forward_to_datacenter(context, datacenter, method, args, passed)
     if method.startswith(_MESH_PREFIXES) and not context.connect_enabled:
-        raise RpcError(CONNECT_NOT_ENABLED)
+        raise ConnectDisabled()
     if method in _PRIMARY_CONFIG_METHODS and context.primary_datacenter != context.datacenter:
         primary = context.primary_datacenter
         return await _forward_to_datacenter(
@@ -130,7 +130,7 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
     if local_call is not None:
         return await local_call(context, args)
     if method not in WRITES:
-        raise RpcError(_unknown_method_error(method))
+        raise _unknown_method_error(method)
     return await _run_on_leader(context, method, args, passed)
 
 
@@ -166,29 +166,29 @@ async def _forward_to_datacenter(
 ) -> Any:
     """Forward a call to a server of another datacenter."""
     if passed.final or passed.datacenters >= MAX_DATACENTERS:
-        raise RpcError(NO_PATH_TO_DATACENTER)
+        raise NoPathToDatacenter()
     forwarding = ForwardingInfo(False, passed.datacenters + 1)
     last_error: ConnectionError | None = None
     for address in context.route(datacenter):
         try:
             return await context.forward(method, args, address, forwarding)
         except RpcError as error:
-            raise RpcError(f"rpc error making call: {error.text}") from None
+            raise error.prefixed(FORWARDED) from None
         except ConnectionRefusedError as error:
             last_error = error  # Nothing was sent: another server may be tried.
         except ConnectionError as error:
-            raise RpcError(f"rpc error making call: {error}") from None
+            raise RpcError(f"{FORWARDED}{error}") from None
     if last_error is not None:
-        raise RpcError(f"rpc error making call: {last_error}")
-    raise RpcError(NO_PATH_TO_DATACENTER)
+        raise RpcError(f"{FORWARDED}{last_error}")
+    raise NoPathToDatacenter()
 
 
-def _unknown_method_error(method: str) -> str:
+def _unknown_method_error(method: str) -> RpcError:
     service, _, name = method.partition(".")
     if not name:
-        return f"rpc: service/method request ill-formed: {method}"
+        return RpcError(f"rpc: service/method request ill-formed: {method}")
     known = any(known.startswith(f"{service}.") for known in (*LOCAL, *READS, *WRITES))
-    return f"{UNKNOWN_METHOD}{'method' if known else 'service'} {method}"
+    return UnknownMethod.with_text(f"{UnknownMethod.TEXT}{'method' if known else 'service'} {method}")
 
 
 async def _is_current(context: Context) -> bool:
@@ -212,11 +212,11 @@ async def _forward_stale_read(
         try:
             return await context.forward(method, args, address, passed._replace(final=True))
         except RpcError as error:
-            if not error.contains(NO_LEADER):
-                raise RpcError(f"rpc error making call: {error.text}") from None
+            if not isinstance(error, NoLeader):
+                raise error.prefixed(FORWARDED) from None
         except ConnectionError:
             continue
-    raise RpcError(NO_LEADER)
+    raise NoLeader()
 
 
 async def _run_on_leader(
@@ -242,20 +242,20 @@ async def _run_on_leader(
         elif raft.is_leader:
             pass  # It has not applied the entries of earlier leaders yet.
         elif passed.final:
-            raise RpcError(NO_LEADER)  # The server that forwarded it retries with the next leader.
+            raise NoLeader()  # The server that forwarded it retries with the next leader.
         elif (leader := raft.leader) is not None and leader.address:
             try:
                 return await context.forward(method, args, leader.address, passed._replace(final=True))
             except RpcError as error:
-                if not error.contains(NO_LEADER):
-                    raise RpcError(f"rpc error making call: {error.text}") from None
+                if not isinstance(error, NoLeader):
+                    raise error.prefixed(FORWARDED) from None
             except ConnectionRefusedError:
                 pass  # Nothing was sent: the next leader gets the call.
             except ConnectionError as error:
                 if method not in READS:
-                    raise RpcError(f"rpc error making call: {error}") from None
+                    raise RpcError(f"{FORWARDED}{error}") from None
         if (time_left := deadline - time.monotonic()) <= 0:
-            raise RpcError(NO_LEADER)
+            raise NoLeader()
         await pause_before_retry(context.limits.hold_timeout / 64 * (0.5 + context.random()), time_left)
 
 
@@ -272,4 +272,4 @@ async def _execute_read(context: Context, method: str, args: Wire, finish: Finis
 
 
 def _apply_error(error: RaftError) -> RpcError:
-    return RpcError(f"raft apply failed: {error}")
+    return WriteFailed(f"raft apply failed: {error}")

@@ -6,7 +6,7 @@ from typing import Any, TypeVar, cast
 
 from model.codec.wire import Wire, WireError
 from model.commands import CommandType, encode_command
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader, WriteFailed
 from server.query.context import Context
 from server.raft.errors import LeadershipLost, ProposalTimeout
 
@@ -16,7 +16,7 @@ async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
     try:
         encoded = encode_command(kind, request)
     except WireError as error:  # Such as a number of more than 64 bits.
-        raise RpcError(f"failed to encode request: {error}") from None
+        raise WriteFailed(f"failed to encode request: {error}") from None
     return await context.raft.propose(encoded)
 
 
@@ -28,7 +28,7 @@ async def confirm_leadership(context: Context) -> None:
     try:
         await context.raft.read_barrier(context.limits.hold_timeout)
     except (LeadershipLost, ProposalTimeout):
-        raise RpcError(NO_LEADER) from None
+        raise NoLeader() from None
 
 
 C = TypeVar("C", bound=Callable[..., Awaitable[Any]])

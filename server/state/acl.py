@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from model.commands import Command, CommandType, Record
-from model.errors import BOOTSTRAP_NOT_ALLOWED, RpcError
+from model.errors import BootstrapNotAllowed, MalformedId, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
 from model.names import AclName
@@ -213,7 +213,7 @@ class Acl:
         """Write the first management token, once; again only with the index of the last bootstrap. Raises RpcError."""
         last = self.bootstrap_index()
         if last and not request.reset_index:
-            raise RpcError(BOOTSTRAP_NOT_ALLOWED)
+            raise BootstrapNotAllowed()
         if last and request.reset_index != last:
             raise RpcError(WRONG_RESET_INDEX)
         self._put_token(index, request.token, False)
@@ -361,7 +361,7 @@ class Acl:
 def check_uuid(identifier: str, kind: str) -> None:
     """Raise RpcError, with the message of Consul's state store, unless a string is a valid ID."""
     if len(identifier) != UUID_LENGTH:
-        raise RpcError(f"failed acl {kind} lookup: index error: UUID must be {UUID_LENGTH} characters")
+        raise MalformedId().prefixed(f"failed acl {kind} lookup: index error: ")
     if not UUID.fullmatch(identifier):
         raise RpcError(f"failed acl {kind} lookup: index error: invalid UUID {go_quote(identifier)}")
 

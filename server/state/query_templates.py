@@ -102,7 +102,7 @@ def validate(query: PreparedQuery) -> None:
             _compile_regexp(query.template.regexp)
         _map_strings(query.service, "Service", lambda text, field: text if _parse(text, field) else "")
     except RpcError as error:
-        raise RpcError(f"failed compiling template: {error.text}") from None
+        raise error.prefixed("failed compiling template: ") from None
 
 
 def _join(pieces: tuple[Piece, ...], names: TemplateVariables, field: str) -> str:

@@ -9,7 +9,7 @@ import pytest
 
 from eventloop.supervisor import supervise
 from model.codec.wire import Wire
-from model.errors import NO_SERVERS, RpcError
+from model.errors import NoServers, PermissionDenied, RpcError
 from model.load import USAGE, Usage
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedServices
 from rpc.long_poll import Done, Follower, PollSettings
@@ -100,7 +100,7 @@ async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCap
 
 async def test_it_retries_quickly_while_no_server_is_known() -> None:
     """These retries cause no load, and new denials must take effect soon after a server is back."""
-    servers = Servers(*[RpcError(NO_SERVERS)] * 30, 8)
+    servers = Servers(*[NoServers()] * 30, 8)
     await until_held(servers, follower(servers, pace=PollSettings(least=0.0, first_pause=0.001, longest_pause=10**6)))
 
 
@@ -133,7 +133,7 @@ async def test_all_waiters_are_notified_of_a_change() -> None:
 
 
 async def test_a_first_failure_ends_the_wait() -> None:
-    servers = Servers(RpcError("Permission denied"))
+    servers = Servers(PermissionDenied())
     followed = follower(servers, pace=PollSettings(first_pause=600, longest_pause=600))
     followed.start()
     async with asyncio.timeout(60):

@@ -9,7 +9,7 @@ from typing import IO
 
 import pytest
 
-from model.errors import RpcError
+from model.errors import NoPathToDatacenter, PermissionDenied, RpcError
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc import snapshot_stream
 from rpc.listener import Listener
@@ -32,7 +32,7 @@ class Port:
 
     async def _answer(self, request: SnapshotRequest, archive: IO[bytes]) -> tuple[SnapshotResponse, IO[bytes]]:
         if request.datacenter != "dc1":
-            raise RpcError("No path to datacenter")
+            raise NoPathToDatacenter()
         self.given.append(archive.read())
         saved = spool()
         if request.op == SAVE:
@@ -69,7 +69,7 @@ async def test_a_refusal_is_reported_and_nothing_follows() -> None:
 async def test_a_denied_restore_gets_an_error_and_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(request: SnapshotRequest) -> None:
         if request.token != "mine":
-            raise RpcError("Permission denied")
+            raise PermissionDenied()
 
     async with Port(refuse) as port:
         spooled: list[int] = []

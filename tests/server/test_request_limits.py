@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from model.errors import RATE_LIMITED, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
+from model.errors import RateLimited, RpcError, TooManyReads, TooManyWrites
 from model.go.time import GoTime
 from model.structs.catalog_rpc import RegisterRequest, ServiceSpecificRequest
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
@@ -29,11 +29,11 @@ def refusal(taken: RequestLimits, is_read: bool, leading: bool = True, method: s
 
 def test_reads_and_writes_have_separate_rates() -> None:
     taken, clock = limits("enforcing", read_rate=1.0, write_rate=0.0)
-    assert [refusal(taken, is_read=True) for _ in range(11)] == [""] * 10 + [TOO_MANY_READS]
+    assert [refusal(taken, is_read=True) for _ in range(11)] == [""] * 10 + [TooManyReads.TEXT]
     clock[0] = 1.0
-    assert [refusal(taken, is_read=True) for _ in range(2)] == ["", TOO_MANY_READS]
-    assert refusal(taken, is_read=False) == TOO_MANY_WRITES
-    assert refusal(taken, is_read=False, leading=False) == TOO_MANY_READS, "another server may take it"
+    assert [refusal(taken, is_read=True) for _ in range(2)] == ["", TooManyReads.TEXT]
+    assert refusal(taken, is_read=False) == TooManyWrites.TEXT
+    assert refusal(taken, is_read=False, leading=False) == TooManyReads.TEXT, "another server may take it"
     assert not refusal(taken, is_read=True, method="Status.Leader")
 
 
@@ -65,7 +65,7 @@ def is_refused(taken: RequestLimits, method: str, args: Any, accessor: str = "id
             taken.count_request(method, args, "Get" in method or "Nodes" in method, lambda: accessor, address)
         except RpcError as error:
             answers.append(error.text)
-    assert all(RATE_LIMITED in text and text.endswith("retry in 1s") for text in answers)
+    assert all(RateLimited.TEXT in text and text.endswith("retry in 1s") for text in answers)
     return bool(answers)
 
 

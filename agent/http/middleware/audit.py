@@ -19,7 +19,7 @@ from agent.http.routing import TEXT, ApiResponse
 from agent.http.transport.fast_path import Incoming, Outgoing
 from agent.telemetry.audit_log import AuditError, AuditLog, Event
 from model.acl.authorizer import ANONYMOUS_SECRET
-from model.errors import AUDIT_UNAVAILABLE, RpcError
+from model.errors import AuditUnavailable, RpcError
 from model.go.durations import SECOND
 from model.go.errors import format_address
 from model.structs.acl import ACLToken, ACLTokenGetRequest
@@ -82,7 +82,7 @@ class Auditor:
             try:
                 await self._log.record(_create_event("OperationStart", caller, description))
             except AuditError as error:
-                refusal = ApiResponse(f"{AUDIT_UNAVAILABLE}: {error}".encode(), 503, TEXT)
+                refusal = ApiResponse(f"{AuditUnavailable.TEXT}: {error}".encode(), 503, TEXT)
                 outgoing = self._server.with_common_headers(request, refusal)
             else:
                 is_admitted = True

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 from collections.abc import AsyncIterator
 
 from model.errors import RpcError
@@ -13,7 +14,7 @@ class SingleFlight:
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
         self._failures = 0
-        self._reason = ""
+        self._error = RpcError("")
 
     @contextlib.asynccontextmanager
     async def attempt(self) -> AsyncIterator[None]:
@@ -21,9 +22,9 @@ class SingleFlight:
         failures = self._failures
         async with self._lock:
             if self._failures != failures:
-                raise RpcError(self._reason)
+                raise copy.copy(self._error)
             try:
                 yield
             except RpcError as error:
-                self._failures, self._reason = self._failures + 1, error.text
+                self._failures, self._error = self._failures + 1, error
                 raise

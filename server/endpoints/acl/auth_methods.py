@@ -83,7 +83,7 @@ async def set_method(context: Context, args: ACLAuthMethodSetRequest) -> ACLAuth
         try:
             await propose(context, CommandType.ACL_AUTH_METHOD, ACLAuthMethodBatchSetRequest(auth_methods=[method]))
         except RpcError as error:
-            raise RpcError(f"Failed to apply auth method upsert request: {error.text}") from None
+            raise error.prefixed("Failed to apply auth method upsert request: ") from None
     return context.fsm.store.acl.method(method.name)[0] or method
 
 
@@ -185,7 +185,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
     try:
         await propose(context, CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[rule]))
     except RpcError as error:
-        raise RpcError(f"Failed to apply binding rule upsert request: {error.text}") from None
+        raise error.prefixed("Failed to apply binding rule upsert request: ") from None
     return acl.binding_rule(rule.id)[0] or rule
 
 

@@ -5,7 +5,7 @@ import logging
 import msgspec
 
 from mesh.naming import DEFAULT_PARTITION, AgentIdentity
-from model.errors import CONNECT_NOT_ENABLED, RpcError
+from model.errors import ConnectDisabled, PermissionDenied, RpcError
 from model.go.text import go_quote
 from model.names import NodeName
 from model.structs.acl import ACLNodeIdentity, ACLToken
@@ -33,7 +33,7 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
     if offer is None:
         raise RpcError(DISABLED)
     if not context.connect_enabled:
-        raise RpcError(CONNECT_NOT_ENABLED)
+        raise ConnectDisabled()
     if not args.node:
         raise RpcError("rpc: the request names no node")
     if args.segment or args.partition not in ("", DEFAULT_PARTITION):
@@ -44,7 +44,7 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         require_assertions(offer.assertions, identity, request)
     except (LoginRefused, InvalidSettings) as error:
         log.warning("refused to configure an agent through auto_config: node=%s error=%s", args.node[:256], error)
-        raise RpcError(f"Permission denied: Failed JWT authorization: {error}") from None
+        raise PermissionDenied(f"Failed JWT authorization: {error}") from None
 
     def check(agent_identity: LeafIdentity) -> None:
         if not isinstance(agent_identity, AgentIdentity) or NodeName(agent_identity.node) != NodeName(args.node):

@@ -1,7 +1,7 @@
 """AutoEncrypt: issues the first certificate of a client agent."""
 
 from mesh.naming import AgentIdentity
-from model.errors import CONNECT_NOT_ENABLED, RpcError
+from model.errors import ConnectDisabled, RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, SignedResponse
 from server.certificate_authority.authority import LeafIdentity
@@ -20,7 +20,7 @@ async def sign(context: Context, args: CASignRequest) -> SignedResponse:
     if offer is None:
         raise RpcError(NOT_ALLOWED)
     if not context.connect_enabled:
-        raise RpcError(CONNECT_NOT_ENABLED)
+        raise ConnectDisabled()
     authz = authorizer(context, args)
 
     def check(identity: LeafIdentity) -> None:

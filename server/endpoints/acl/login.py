@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from model.commands import CommandType
-from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
+from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, PermissionDenied, RpcError
 from model.go.json import encode_json
 from model.go.text import go_quote
 from model.store.watches import Watch
@@ -56,7 +56,7 @@ async def login(context: Context, args: ACLLoginRequest) -> ACLToken:
     check_logins_enabled(context)
     auth = args.auth
     if auth is None:
-        raise RpcError("Invalid Login request: Missing auth parameters")
+        raise InvalidLogin("Missing auth parameters")
     if args.token:
         raise RpcError("do not provide a token when logging in")
     method = _find_method(context, auth.auth_method)
@@ -83,7 +83,7 @@ async def _create_login_token(
     except (LoginRefused, InvalidSettings) as error:
         raise RpcError(str(error)) from None
     if not granted_bindings:
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
     token = ACLToken(
         description=description,
         local=method.token_locality != "global",
@@ -118,7 +118,7 @@ async def _create_login_token(
 def _find_method(context: Context, name: str) -> ACLAuthMethod:
     method, _ = context.fsm.store.acl.method(name)
     if method is None:
-        raise RpcError(f"{ACL_NOT_FOUND}: auth method {go_quote(name)} not found")
+        raise AuthMethodNotFound.with_text(f"{AuthMethodNotFound.TEXT} {go_quote(name)} not found")
     return method
 
 
@@ -145,7 +145,7 @@ def _token_description(meta: dict[str, str] | None, prefix: str = _LOGIN_DESCRIP
         return prefix
     text = encode_json(dict(sorted(meta.items()))).decode()
     if len(text) > MAX_META:
-        raise RpcError(f"Invalid Login request: Meta is longer than {MAX_META} bytes")
+        raise InvalidLogin(f"Meta is longer than {MAX_META} bytes")
     return f"{prefix}: {text}"
 
 
@@ -206,11 +206,11 @@ async def logout(context: Context, args: ACLLogoutRequest) -> bool:
     """Delete the token of this request, which a login has created."""
     check_logins_enabled(context)
     if not args.token:
-        raise RpcError(ACL_NOT_FOUND)
+        raise ACLNotFound()
     if args.token in context.acl.configured_tokens:
-        raise RpcError(f"{PERMISSION_DENIED}: token wasn't created via login")
+        raise PermissionDenied("token wasn't created via login")
     token = context.acl.token(args.token)
     if not token.auth_method:
-        raise RpcError(f"{PERMISSION_DENIED}: token wasn't created via login")
+        raise PermissionDenied("token wasn't created via login")
     await propose(context, CommandType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(token_ids=[token.accessor_id]))
     return True

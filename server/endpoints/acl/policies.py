@@ -12,7 +12,7 @@ from model.acl.hashes import policy_hash
 from model.acl.identities import BUILTIN_POLICIES
 from model.acl.rules import RulesError, parse_rules
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import InvalidAccessLevel, InvalidACLResource, RpcError
 from model.go.text import go_quote
 from model.store.watches import Watch
 from model.structs.acl import (
@@ -137,9 +137,9 @@ async def authorize(context: Context, args: RemoteACLAuthorizationRequest) -> li
     for request in args.requests or ():
         resource, access = cast(Resource, request.resource), cast(Access, request.access)
         if resource not in ACCESSES:
-            raise RpcError(f"Invalid ACL resource requested: {go_quote(resource)}")
+            raise InvalidACLResource(go_quote(resource))
         if access not in ACCESSES[resource]:
-            raise RpcError(f"Invalid access level for {resource} resource: {access}")
+            raise InvalidAccessLevel.with_text(f"{InvalidAccessLevel.TEXT} {resource} resource: {access}")
         allow = authz.allowed(resource, access, request.segment)
         decisions.append(
             ACLAuthorizationResponse(resource=resource, access=access, segment=request.segment, allow=allow)

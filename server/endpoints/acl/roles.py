@@ -108,7 +108,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
     try:
         await propose(context, CommandType.ACL_ROLE, ACLRoleBatchSetRequest(roles=[role]))
     except RpcError as error:
-        raise RpcError(f"Failed to apply role upsert request: {error.text}") from None
+        raise error.prefixed("Failed to apply role upsert request: ") from None
     stored, _ = context.fsm.store.acl.role(role.id)
     return stored or role
 

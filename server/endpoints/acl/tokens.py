@@ -10,7 +10,7 @@ from model.acl.hashes import token_hash
 from model.acl.identities import ANONYMOUS_ID, RESERVED_PREFIX, management_token
 from model.acl.templates import templated_policies
 from model.commands import CommandType
-from model.errors import BOOTSTRAP_NOT_ALLOWED, TOKEN_NOT_FOUND, RpcError
+from model.errors import TOKEN_NOT_FOUND, ACLNotFound, BootstrapNotAllowed, RpcError
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
 from model.names import AclName
@@ -282,7 +282,7 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
     try:
         written = await propose(context, CommandType.ACL_TOKEN, ACLTokenBatchSetRequest(tokens=[token], cas=True))
     except RpcError as error:
-        raise RpcError(f"Failed to apply token write request: {error.text}") from None
+        raise error.prefixed("Failed to apply token write request: ") from None
     if not written:
         return None
     stored, _ = context.fsm.store.acl.token(token.accessor_id)
@@ -295,7 +295,7 @@ async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
     require_acl(context, args, "write")
     original, _ = context.fsm.store.acl.token(args.acl_token.accessor_id)
     if original is None or is_expired(original, context.now_nanoseconds()):
-        raise RpcError(TOKEN_NOT_FOUND)
+        raise ACLNotFound.with_text(TOKEN_NOT_FOUND)
     if original.accessor_id == ANONYMOUS_ID:
         raise RpcError("The anonymous token may not be cloned")
     if original.auth_method:
@@ -346,7 +346,7 @@ async def bootstrap(context: Context, args: ACLInitialTokenBootstrapRequest) -> 
     last_index = acl.bootstrap_index()
     reset_index = _consume_reset_index(context) if last_index else 0
     if last_index and not reset_index:
-        raise RpcError(f"{BOOTSTRAP_NOT_ALLOWED} (reset index: {last_index})")
+        raise BootstrapNotAllowed.with_text(f"{BootstrapNotAllowed.TEXT} (reset index: {last_index})")
     secret = custom_secret or generate_id(context, acl.tokens_by_secret)
     token = management_token(context.uuid(), secret, _BOOTSTRAP_TOKEN, context.now_nanoseconds())
     created = await propose(

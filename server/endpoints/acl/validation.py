@@ -8,7 +8,7 @@ import msgspec
 
 from model.acl.authorizer import Access
 from model.acl.identities import RESERVED_PREFIX
-from model.errors import ACL_DISABLED, RpcError
+from model.errors import ACLDisabled, RpcError
 from model.go.text import go_quote
 from model.store.tables import SecondaryIndex, Table
 from model.structs.acl import (
@@ -32,7 +32,7 @@ MAX_IDENTITY_NAME = 256
 def check_enabled(context: Context) -> None:
     """Raise RpcError while access control is disabled."""
     if not context.acl.enabled:
-        raise RpcError(ACL_DISABLED)
+        raise ACLDisabled()
 
 
 def require_acl(context: Context, args: CallArgs, access: Access) -> Authorizer:
@@ -160,7 +160,7 @@ def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str) -> None:
         try:
             check_uuid(link.id, kind)
         except RpcError as error:
-            raise RpcError(f"Error looking up {kind} for ID: {go_quote(link.id)}: {error.text}") from None
+            raise error.prefixed(f"Error looking up {kind} for ID: {go_quote(link.id)}: ") from None
         if (acl.policy(link.id) if kind == "policy" else acl.role(link.id))[0] is None:
             raise RpcError(f"No such ACL {kind} with ID {go_quote(link.id)}")
 

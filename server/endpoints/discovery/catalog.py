@@ -69,7 +69,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
         try:
             check_metadata(request.node, request.service)
         except RpcError as error:
-            raise RpcError(f"failed inserting service: {error.text}") from None
+            raise error.prefixed("failed inserting service: ") from None
     await (
         context.wait_until_reconciled()
     )  # Otherwise an early agent would create a node without serfHealth, which sessions need.

@@ -5,7 +5,7 @@ needs permission for each stored row that it replaces or removes.
 """
 
 from model.acl.check_rights import require_check_owner, require_reserved_id
-from model.errors import RpcError
+from model.errors import PermissionDenied
 from model.kinds import CRITICAL
 from model.structs.catalog import HealthCheck, Node, NodeService, service_names
 from server.endpoints.mesh.code_rights import require_service_code
@@ -36,7 +36,7 @@ def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str,
             continue
         if authz.node_read(stored.node):
             authz.require("node", "write", stored.node)
-        raise RpcError("Permission denied: the token lacks 'node:write' on the node that has this ID or name")
+        raise PermissionDenied("the token lacks 'node:write' on the node that has this ID or name")
 
 
 def _has_failed(store: Store, node: Node) -> bool:

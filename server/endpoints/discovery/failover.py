@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from model.errors import RpcError
+from model.errors import NoPathToDatacenter, RpcError
 from model.structs.catalog import CheckServiceNode
 from model.structs.queries import (
     PreparedQuery,
@@ -84,11 +84,11 @@ async def execute_failover(
 
 
 async def _execute_remote(context: Context, request: PreparedQueryExecuteRemoteRequest) -> PreparedQueryExecuteResponse:
-    reason = "No path to datacenter"
+    failure: RpcError = NoPathToDatacenter()
     for address in context.route(request.datacenter):
         try:
             reply: PreparedQueryExecuteResponse = await context.forward("PreparedQuery.ExecuteRemote", request, address)
             return reply
         except ConnectionError as error:
-            reason = str(error)
-    raise RpcError(reason)
+            failure = RpcError(str(error))
+    raise failure

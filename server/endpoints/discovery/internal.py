@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from gossip.wire import GossipError
 from mesh.explain.facts import MAX_AGENTS, PROXY_QUERY, ProxyQuery
 from model.codec.wire import pack
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied, RpcError
 from model.kinds import CRITICAL, LINKING_KINDS, PASSING, WARNING
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo
@@ -128,7 +128,7 @@ def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None
 def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CatalogSummary:
     """Return counts of nodes, services and checks by health."""
     if not authorizer(context, args).allowed("operator", "read"):
-        raise RpcError(f"{PERMISSION_DENIED}: token with AccessorID '' lacks permission 'operator:read'")
+        raise PermissionDenied("token with AccessorID '' lacks permission 'operator:read'")
     catalog = context.fsm.store.catalog
     nodes = [_worst_status(check.status for check in catalog.instance_checks(node.node, "")) for node in catalog.nodes]
     services: dict[str, list[str]] = {}

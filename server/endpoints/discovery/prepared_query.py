@@ -6,7 +6,7 @@ import msgspec
 
 from mesh.services.metadata import pairs_problem
 from model.commands import CommandType
-from model.errors import PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
+from model.errors import MalformedId, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import CRITICAL, PASSING
@@ -58,7 +58,7 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
         try:
             _check_id(query.id)
         except RpcError as error:
-            raise RpcError(f"Prepared Query lookup failed: {error.text}") from None
+            raise error.prefixed("Prepared Query lookup failed: ") from None
         old = rows.get(query.id)
         if old is None:
             raise RpcError(f"Cannot modify non-existent prepared query: '{query.id}'")
@@ -70,20 +70,20 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
         try:
             _check_definition(query)
         except RpcError as error:
-            raise RpcError(f"Invalid prepared query: {error.text}") from None
+            raise error.prefixed("Invalid prepared query: ") from None
     elif args.op != "delete":
         raise RpcError(f"Unknown prepared query operation: {args.op}")
     try:
         request = msgspec.structs.replace(args, query=query, token="")
         await propose(context, CommandType.PREPARED_QUERY, request)
     except RpcError as error:
-        raise RpcError(f"raft apply failed: {error.text}") from None
+        raise error.prefixed("raft apply failed: ") from None
     return query.id
 
 
 def _check_id(query_id: str) -> None:
     if len(query_id) != 36:
-        raise RpcError("failed prepared query lookup: index error: UUID must be 36 characters")
+        raise MalformedId().prefixed("failed prepared query lookup: index error: ")
 
 
 def _check_definition(query: PreparedQuery) -> None:
@@ -134,10 +134,10 @@ def get(context: Context, args: PreparedQuerySpecificRequest, watch: Watch | Non
     authz = authorizer(context, args)
     query, index = context.fsm.store.queries.get(args.query_id, watch)
     if query is None:
-        raise RpcError(QUERY_NOT_FOUND)
+        raise QueryNotFound()
     # The ID is enough to read a query without a name.
     if (query.name or query.template.type) and not _can_read(query, authz):
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
     return IndexedPreparedQueries(queries=[_redact_token(query, authz)], index=index)
 
 
@@ -153,7 +153,7 @@ def list_queries(context: Context, args: DCSpecificRequest, watch: Watch | None)
 def _resolve(context: Context, args: PreparedQueryExecuteRequest) -> PreparedQuery:
     query = context.fsm.store.queries.resolve(args.query_id_or_name, args.agent.segment)
     if query is None:
-        raise RpcError(QUERY_NOT_FOUND)
+        raise QueryNotFound()
     return query
 
 
@@ -163,7 +163,7 @@ def explain(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
     authz = authorizer(context, args)
     query = _resolve(context, args)
     if not _can_read(query, authz):
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
     return PreparedQueryExplainResponse(query=_redact_token(query, authz))
 
 

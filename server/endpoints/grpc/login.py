@@ -5,7 +5,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from model.codec.protobuf import Inline, Message
-from model.errors import ACL_NOT_FOUND, RpcError
+from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, RpcError, WriteFailed
 from model.structs.acl import ACLLoginParams, ACLLoginRequest, ACLLogoutRequest, ACLToken
 from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
@@ -18,9 +18,6 @@ MAX_LOGINS = 200
 """Maximum concurrent logins per address, the same as for HTTP connections: any client can request one."""
 MAX_CREDENTIAL = 64 << 10
 """Maximum size of a bearer token, in bytes."""
-_UNKNOWN_METHOD = f"{ACL_NOT_FOUND}: auth method"
-_INVALID = "Invalid Login request"
-_FAILED_WRITE = ("raft apply failed", "failed to encode request")
 
 
 class _Login(NamedTuple):
@@ -73,14 +70,12 @@ async def _login(context: Context, args: _Login) -> ACLToken:
 
 
 def _login_error(error: RpcError) -> CallError:
-    if error.contains(_UNKNOWN_METHOD):
-        return CallError(
-            Code.INVALID_ARGUMENT, error.text[error.text.index(_UNKNOWN_METHOD) + len(ACL_NOT_FOUND) + 2 :]
-        )
-    if error.contains(_INVALID):
+    if isinstance(error, AuthMethodNotFound):
+        return CallError(Code.INVALID_ARGUMENT, error.own_text.removeprefix(f"{ACLNotFound.TEXT}: "))
+    if isinstance(error, InvalidLogin):
         return call_error(error, Code.INVALID_ARGUMENT)
     # All other errors are reasons for refusing the credential.
-    return call_error(error, Code.UNAVAILABLE if any(map(error.contains, _FAILED_WRITE)) else Code.UNAUTHENTICATED)
+    return call_error(error, Code.UNAVAILABLE if isinstance(error, WriteFailed) else Code.UNAUTHENTICATED)
 
 
 async def _wait_for_token(context: Context, secret: str) -> None:
@@ -96,6 +91,5 @@ async def _logout(context: Context, args: ACLLogoutRequest) -> None:
         raise CallError(Code.INVALID_ARGUMENT, "token is required")
     try:
         await context.call("ACL.Logout", args)
-    except RpcError as error:
-        if not error.contains(ACL_NOT_FOUND):
-            raise
+    except ACLNotFound:
+        pass

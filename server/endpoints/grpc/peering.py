@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
 from model.codec.protobuf import Message
-from model.errors import PEERING_DISABLED, RpcError
+from model.errors import AccessDenied, PeeringDisabled, RpcError
 from model.go.durations import parse_duration
 from model.kinds import ServiceKind
 from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
@@ -73,9 +73,11 @@ def peering_calls(context: Context) -> dict[str, Method]:
             try:
                 return await read(context, subject, _query_options(call))
             except RpcError as error:
-                if error.contains(PEERING_DISABLED):  # Client agents treat this code as an empty result.
+                if isinstance(error, PeeringDisabled):  # Client agents treat this code as an empty result.
                     raise CallError(Code.FAILED_PRECONDITION, error.text) from None
-                raise CallError(Code.UNKNOWN if error.is_denied else Code.UNAVAILABLE, error.text) from None
+                raise CallError(
+                    Code.UNKNOWN if isinstance(error, AccessDenied) else Code.UNAVAILABLE, error.text
+                ) from None
 
         return unary(_SUBJECT, reply, answer)
 

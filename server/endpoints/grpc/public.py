@@ -10,11 +10,7 @@ from typing import TypeVar
 
 from eventloop.backoff import pause_before_retry
 from model.codec.protobuf import Message
-from model.errors import (
-    ACL_NOT_FOUND,
-    NO_LEADER,
-    RpcError,
-)
+from model.errors import ACLNotFound, NoLeader, RpcError
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.base import Query
@@ -71,7 +67,7 @@ async def require_current(context: Context, name: str) -> None:
             while not (context.raft.has_caught_up and context.acl.ready):
                 await pause_before_retry(0.05)
     except TimeoutError:
-        raise RpcError(NO_LEADER) from None
+        raise NoLeader() from None
 
 
 def require_token(context: Context, token: str) -> Callable[[Authorizer], None]:
@@ -96,8 +92,8 @@ async def read_settled(context: Context, token: str, read: Callable[[Authorizer]
         try:
             await context.acl.prepare(token)
             return read(authorizer(context, Query(token=token)))
-        except (RpcError, CallError) as error:
-            missing = error.contains(ACL_NOT_FOUND) if isinstance(error, RpcError) else error.code is Code.NOT_FOUND
+        except (ACLNotFound, CallError) as error:
+            missing = isinstance(error, ACLNotFound) or error.code is Code.NOT_FOUND
             if not missing or context.raft.is_leader or loop.time() >= deadline:
                 raise
         await pause_before_retry(0.05, deadline - loop.time())

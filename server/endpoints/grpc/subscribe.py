@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from model.codec.protobuf import OMIT_EMPTY, REJECT_UNKNOWN, UINT64, Inline, Message, ProtobufError, UnknownFieldError
-from model.errors import RpcError
+from model.errors import AccessDenied, RpcError
 from model.go.durations import SECOND
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_messages import INSTANCE, NODE, SERVICE
@@ -126,7 +126,7 @@ def subscription_methods(context: Context) -> dict[str, Method]:
         try:
             await _Subscription(context, _parse_request(message), call).run()
         except RpcError as error:
-            raise CallError(Code.UNKNOWN if error.is_denied else Code.UNAVAILABLE, error.text) from None
+            raise CallError(Code.UNKNOWN if isinstance(error, AccessDenied) else Code.UNAVAILABLE, error.text) from None
 
     return {METHOD: coroutine(subscribe)}
 

@@ -4,7 +4,7 @@ from itertools import islice
 
 from kv.history import KvHistory
 from kv.keys import KEYS, TOMBSTONES
-from model.errors import HISTORY_UNAVAILABLE, RpcError
+from model.errors import HistoryUnavailable
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyChanges, KeyChange, KeyHistoryRequest
@@ -24,13 +24,13 @@ def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None
     if watch is not None:
         watch.track(topics.KEY_HISTORY)
     if not history.max_bytes:
-        raise RpcError(f"{HISTORY_UNAVAILABLE}: enable it with `lictor operator retention set -key-history=16MB`")
+        raise HistoryUnavailable("enable it with `lictor operator retention set -key-history=16MB`")
     return history, authz
 
 
 def _require_coverage(history: KvHistory, key: str) -> None:
     if not history.covers(key):
-        raise RpcError(f'{HISTORY_UNAVAILABLE}: "{key}" is not below one of KeyHistoryPrefixes')
+        raise HistoryUnavailable(f'"{key}" is not below one of KeyHistoryPrefixes')
 
 
 @read("KVS.History")
@@ -82,10 +82,10 @@ def list_at(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> I
     history, authz = _open_history(context, args, watch)
     _require_coverage(history, args.key)
     if args.since < history.oldest_index:
-        raise RpcError(f"{HISTORY_UNAVAILABLE}: index {args.since} is before {history.oldest_index}, where it begins")
+        raise HistoryUnavailable(f"index {args.since} is before {history.oldest_index}, where it begins")
     latest = max(context.raft.applied_index + context.fsm.index_offset, store.indexes.highest())
     if args.since > latest:
-        raise RpcError(f"{HISTORY_UNAVAILABLE}: index {args.since} is in the future")
+        raise HistoryUnavailable(f"index {args.since} is in the future")
     present = store.kv.with_prefix(args.key)[0] if args.recurse else [store.kv.get(args.key)[0] or DirEntry()]
     entries = {entry.key: entry for entry in present}
     for _, before, _ in history.changes(args.key, args.recurse, args.since, store.kv.entries.get):

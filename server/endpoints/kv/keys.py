@@ -42,7 +42,7 @@ async def apply(context: Context, args: KVSRequest) -> bool:
             return await _lock(context, args)
         return bool(await propose(context, CommandType.KVS, args))
     except RpcError as error:
-        raise RpcError(f"raft apply failed: {error.text}") from None
+        raise error.prefixed("raft apply failed: ") from None
 
 
 async def _lock(context: Context, args: KVSRequest) -> bool:

@@ -48,7 +48,7 @@ async def apply(context: Context, args: SessionRequest) -> str:
     except RpcError as error:
         if args.op == "create":
             await restore_checks(context, session)
-        raise RpcError(f"apply failed: {error.text}") from None
+        raise error.prefixed("apply failed: ") from None
     if args.op == "destroy":
         context.session_timers.remove(session.id)
     elif args.op == "create":

@@ -30,7 +30,7 @@ from mesh.documents.submissions import (
 from mesh.entries.plan import Change, Key, format_entry, key_of
 from model.acl.authorizer import Access
 from model.commands import CommandType
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
 from model.store.watches import Watch
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -196,7 +196,7 @@ def _redact_entry_name(authz: Authorizer, key: Key, is_submitted: bool = False) 
     except RpcError:
         if is_submitted or can_read(authz, *key):
             raise
-        raise RpcError(f"{PERMISSION_DENIED}: this concerns a {key[0]} entry that the token may not read") from None
+        raise PermissionDenied(f"this concerns a {key[0]} entry that the token may not read") from None
 
 
 def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, outcome: Outcome) -> None:

@@ -3,7 +3,7 @@
 import msgspec
 
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
-from model.errors import CONNECT_NOT_ENABLED, RpcError
+from model.errors import ConnectDisabled, RpcError
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
@@ -34,7 +34,7 @@ def configuration(context: Context, args: DCSpecificRequest, watch: Watch | None
     authorizer(context, args).require("operator", "write")
     config = context.fsm.store.connect_ca.config
     if config is None:
-        raise RpcError(CONNECT_NOT_ENABLED)
+        raise ConnectDisabled()
     return redact_config(config)
 
 

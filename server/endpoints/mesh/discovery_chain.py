@@ -3,7 +3,7 @@
 import msgspec
 
 from mesh.chains import Overrides, compile_chain
-from model.errors import CONNECT_NOT_ENABLED, RpcError
+from model.errors import ConnectDisabled, RpcError
 from model.store.watches import Watch
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
 from server.query.authorizer import authorizer
@@ -20,7 +20,7 @@ def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> D
         raise RpcError("Must provide service name")
     trust_domain = context.ca.trust_domain
     if not trust_domain:
-        raise RpcError(CONNECT_NOT_ENABLED)
+        raise ConnectDisabled()
     entries = store.config_entries
     lookup = entries.lookup(watch)
     overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)

@@ -113,4 +113,4 @@ def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) ->
         try:
             earlier_rules.check_change(Release.FIRST, entries.lookup, entries, kind, name, entry, change.datacenter)
         except RpcError as error:
-            raise RpcError(f"not possible until all servers are upgraded: {error.text}") from None
+            raise error.prefixed("not possible until all servers are upgraded: ") from None

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
@@ -58,7 +58,7 @@ _MESH_READ_KINDS = frozenset(
 def require_write(authz: Authorizer, entry: Any) -> None:
     """Raise RpcError unless an entry may be written or deleted."""
     if isinstance(entry, BoundAPIGatewayConfigEntry):
-        raise RpcError(f"{PERMISSION_DENIED}: only writeable by controller")
+        raise PermissionDenied("only writeable by controller")
     if isinstance(entry, _MESH_ENTRIES):
         authz.require("mesh", "write")
     elif isinstance(entry, GlobalRateLimitConfigEntry):

@@ -5,7 +5,7 @@ from typing import Any
 
 from mesh import intentions as logic
 from mesh.intention_changes import find
-from model.errors import INTENTION_NOT_FOUND, PERMISSION_DENIED, RpcError
+from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
 from model.store import topics
@@ -71,7 +71,7 @@ def _can_read(authz: Authorizer, intention: Intention | IntentionQueryExact) -> 
 def _require_write(context: Context, args: IntentionRequest, destination: str) -> None:
     """Raise RpcError unless a token may write the intentions to a service."""
     if not authorizer(context, args).allowed("intention", "write", destination):
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
 
 
 @read("Intention.Get")
@@ -82,7 +82,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         exact = args.exact
         intentions, index = _intentions_to(context.fsm.store, (exact.destination_name,), watch)
         if not _can_read(authz, exact):
-            raise RpcError(PERMISSION_DENIED)
+            raise PermissionDenied()
         matches = [
             intention
             for intention in intentions
@@ -97,15 +97,15 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         intentions, index = logic.intentions_of(entries.intentions_with_id(args.intention_id)), entries.index
         matches = [intention for intention in intentions if intention.id == args.intention_id]
     if not matches:
-        raise RpcError(INTENTION_NOT_FOUND)
+        raise IntentionNotFound()
     if not _can_read(authz, matches[0]):
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
     return IndexedIntentions(intentions=matches[:1], index=index)
 
 
 def _check_id(intention_id: str) -> None:
     if len(intention_id) != 36:
-        raise RpcError("failed config entry lookup: index error: UUID must be 36 characters")
+        raise MalformedId().prefixed("failed config entry lookup: index error: ")
 
 
 @read("Intention.Match")
@@ -174,7 +174,7 @@ def _create(context: Context, intention: Intention) -> IntentionMutation:
     if intention.id:
         raise RpcError("ID must be empty when creating a new intention")
     if not intention.destination_name:
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
     _check_legacy(intention)
     now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
     source = _to_source(intention, legacy_id=context.uuid(), legacy_create_time=now, legacy_update_time=now)

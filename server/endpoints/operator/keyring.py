@@ -9,7 +9,7 @@ from gossip.serf import key_queries
 from gossip.serf.key_queries import KeyReport, decode_key
 from gossip.wire import GossipError
 from model.acl.authorizer import Access
-from model.errors import RpcError
+from model.errors import NoPathToDatacenter, RpcError
 from model.structs.operator import KeyringRequest, KeyringResponse, KeyringResponses
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -53,7 +53,7 @@ async def keyring(context: Context, args: KeyringRequest) -> KeyringResponses:
 async def _query_datacenter(context: Context, args: KeyringRequest, datacenter: str) -> list[KeyringResponse]:
     """Return the responses of another datacenter, or an error if it is unreachable."""
     request = msgspec.structs.replace(args, datacenter=datacenter, forwarded=True)
-    reason = "No path to datacenter"
+    reason = NoPathToDatacenter.TEXT
     for address in context.route(datacenter):
         try:
             reply: KeyringResponses = await context.forward("Internal.KeyringOperation", request, address)

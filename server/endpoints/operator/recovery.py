@@ -5,7 +5,7 @@ import logging
 
 import msgspec
 
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader, RpcError
 from model.structs.operator import RaftRecoverRequest, RaftRecoverResponse, RaftVoter
 from server.autopilot.health import collect_stats
 from server.endpoints.operator.status import local_raft_stats
@@ -51,7 +51,7 @@ async def recover(context: Context, args: RaftRecoverRequest) -> RaftRecoverResp
         raise RpcError(f"nothing needs to be recovered: {summarize(voters)}; they are about to elect a leader")
     survivor = find_most_recent(voters)
     if survivor is None:
-        raise RpcError(f"{NO_LEADER}, and no voting server with data is known to this one")
+        raise NoLeader.with_text(f"{NoLeader.TEXT}, and no voting server with data is known to this one")
     if args.confirm and survivor.name != context.node_name:
         if args.passed_on:
             raise RpcError("the servers do not agree on whose log is the most complete: try again")

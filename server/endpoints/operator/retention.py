@@ -3,7 +3,7 @@
 import msgspec
 
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import InvalidHistorySetting, InvalidReapingSetting
 from model.go.durations import SECOND, format_duration
 from model.go.json import encode_json
 from model.store.watches import Watch
@@ -56,11 +56,15 @@ async def set_retention(context: Context, args: RetentionSetRequest) -> bool:
 
 def _validate(settings: Retention) -> None:
     if not 0 <= settings.key_history_bytes <= MAX_HISTORY_BYTES:
-        raise RpcError(f"Invalid KeyHistoryBytes: it must be between 0 and {MAX_HISTORY_BYTES}")
+        raise InvalidHistorySetting.with_text(f"Invalid KeyHistoryBytes: it must be between 0 and {MAX_HISTORY_BYTES}")
     prefixes = settings.key_history_prefixes or []
     if len(prefixes) > MAX_PREFIXES or any(len(prefix) > MAX_PREFIX_LENGTH for prefix in prefixes):
-        raise RpcError(f"Invalid KeyHistoryPrefixes: at most {MAX_PREFIXES}, of {MAX_PREFIX_LENGTH} characters each")
+        raise InvalidHistorySetting.with_text(
+            f"Invalid KeyHistoryPrefixes: at most {MAX_PREFIXES}, of {MAX_PREFIX_LENGTH} characters each"
+        )
     timeouts = {"DeadNodeTimeout": settings.dead_node_timeout, "DeadServiceTimeout": settings.dead_service_timeout}
     for name, timeout in timeouts.items():
         if timeout and timeout < MIN_TIMEOUT:
-            raise RpcError(f"Invalid {name}: it must be 0 or at least {format_duration(MIN_TIMEOUT)}")
+            raise InvalidReapingSetting.with_text(
+                f"Invalid {name}: it must be 0 or at least {format_duration(MIN_TIMEOUT)}"
+            )

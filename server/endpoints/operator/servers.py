@@ -3,7 +3,7 @@
 import msgspec
 
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import NotAMember, RpcError
 from model.kinds import CONNECT_PROXY, GATEWAY_KINDS
 from model.store.watches import Watch
 from model.structs.base import Empty
@@ -56,13 +56,10 @@ def raft_configuration(context: Context, args: DCSpecificRequest, watch: Watch |
     return RaftConfigurationResponse(servers=servers)
 
 
-NOT_A_MEMBER = "was not found in the Raft configuration"
-
-
 async def _remove_server(context: Context, args: RaftRemovePeerRequest, server_id: str, label: str) -> Empty:
     authorizer(context, args).require("operator", "write")
     if server_id not in {server.id for server in context.raft.servers}:
-        raise RpcError(f"{label} {NOT_A_MEMBER}")
+        raise NotAMember.with_text(f"{label} {NotAMember.TEXT}")
     await context.raft.remove_server(server_id)
     return Empty()
 

@@ -4,7 +4,7 @@ import contextlib
 
 import msgspec
 
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader
 from model.go.durations import SECOND
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -63,5 +63,5 @@ async def applied_index(context: Context, args: AppliedIndex) -> AppliedIndex:
         with contextlib.suppress(RaftError):
             await confirm_leadership(context)
     if not can_serve_reads(context) or args.index > context.raft.applied_index:
-        raise RpcError(NO_LEADER)
+        raise NoLeader()
     return AppliedIndex(index=context.raft.applied_index)

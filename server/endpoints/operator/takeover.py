@@ -5,7 +5,7 @@ one of their own.
 import asyncio
 import logging
 
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader, NotAMember, RpcError
 from model.structs.operator import (
     RaftRemovePeerRequest,
     TakeOverRequest,
@@ -13,7 +13,6 @@ from model.structs.operator import (
     TakeOverServer,
 )
 from server.autopilot.health import collect_stats
-from server.endpoints.operator.servers import NOT_A_MEMBER
 from server.endpoints.operator.status import local_raft_stats
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -115,7 +114,7 @@ async def _wait_for_leader(context: Context) -> str:
             names = {member.id: member.name for member in context.server_members()}
             return names.get(leader.id, leader.address)
         await asyncio.sleep(PAUSE)
-    raise RpcError(NO_LEADER)
+    raise NoLeader()
 
 
 async def _remove_consul_servers(context: Context, args: TakeOverRequest, raft_members: list[Member]) -> None:
@@ -133,6 +132,5 @@ async def _remove_consul_servers(context: Context, args: TakeOverRequest, raft_m
             await context.call(
                 "Operator.RaftRemovePeerByID", RaftRemovePeerRequest(id=member.server.id, token=args.token)
             )
-        except RpcError as error:
-            if not error.contains(NOT_A_MEMBER):  # The leader was quicker.
-                raise
+        except NotAMember:  # The leader was quicker.
+            pass

@@ -13,7 +13,7 @@ from mesh import naming
 from mesh.identity import certificates
 from mesh.naming import ServerIdentity
 from model.codec.protobuf import ProtobufError
-from model.errors import RpcError
+from model.errors import RpcError, WrongPeeringSecret
 from model.store.watches import Watch
 from model.structs.connect import CASignRequest, IssuedCert
 from model.structs.peer_stream import decode, encode
@@ -22,7 +22,6 @@ from rpc.contexts import server_context
 from rpc.grpc.server import Call, coroutine
 from rpc.grpc.status import CallError, Code
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
-from server.endpoints.peering.peers import WRONG_SECRET
 from server.peering_port import EXCHANGE
 from server.query.context import Context
 
@@ -65,7 +64,7 @@ def error_code(error: RpcError | ProtobufError) -> Code:
     """Return the code that shows a peer whether its token is invalid, or can be retried shortly."""
     if isinstance(error, ProtobufError):
         return Code.INVALID_ARGUMENT
-    return Code.PERMISSION_DENIED if error.contains(WRONG_SECRET) else Code.UNAVAILABLE
+    return Code.PERMISSION_DENIED if isinstance(error, WrongPeeringSecret) else Code.UNAVAILABLE
 
 
 async def _renew_certificate(context: Context) -> float:

@@ -17,7 +17,7 @@ from mesh.naming import DEFAULT_PARTITION
 from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType
-from model.errors import PEERING_DISABLED, RpcError
+from model.errors import PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
 from model.kinds import EntryKind, ServiceKind
@@ -62,7 +62,6 @@ MAX_ATTEMPTS = 3
 MAX_GATEWAY_ATTEMPTS = 12
 """Attempts while an address leads to a follower: a gateway may choose the leader the next time."""
 PAUSE = 0.5
-WRONG_SECRET = "invalid peering establishment secret"
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 
@@ -94,7 +93,7 @@ def server_addresses(context: Context) -> list[str]:
 def require_peering(context: Context) -> None:
     """Raise RpcError while peering is disabled."""
     if not context.peering_enabled:
-        raise RpcError(PEERING_DISABLED)
+        raise PeeringDisabled()
 
 
 def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) -> None:
@@ -310,12 +309,14 @@ async def _exchange_secret(context: Context, token: PeeringToken) -> str:
                 secret = decode(ExchangeSecretResponse, response).stream_secret
                 if secret:
                     return secret
-                problems.append(f'failed to exchange peering secret through address "{address}": no secret came back')
+                problems.append(f'{SecretExchangeFailed.TEXT} through address "{address}": no secret came back')
             except (CallError, ValueError) as error:
                 is_misrouted = is_misrouted or isinstance(error, client.WrongServer)
-                problems.append(f'failed to exchange peering secret through address "{address}": {error}')
+                problems.append(f'{SecretExchangeFailed.TEXT} through address "{address}": {error}')
     noun = "error" if len(problems) == 1 else "errors"
-    raise RpcError(f"{len(problems)} {noun} occurred:\n" + "".join(f"\t* {problem}\n" for problem in problems) + "\n")
+    raise SecretExchangeFailed.with_text(
+        f"{len(problems)} {noun} occurred:\n" + "".join(f"\t* {problem}\n" for problem in problems) + "\n"
+    )
 
 
 @write("Peering.ExchangeSecret")
@@ -328,7 +329,7 @@ async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> Exch
     expected = secrets.establishment if secrets is not None else ""
     is_valid = hmac.compare_digest(expected.encode(), args.establishment_secret.encode("utf-8", "replace"))
     if row is None or secrets is None or not expected or not is_valid:
-        raise RpcError(WRONG_SECRET)
+        raise WrongPeeringSecret()
     pending = context.uuid()
     state = ESTABLISHING if row.state == PENDING else row.state
     change = PeeringWrite(

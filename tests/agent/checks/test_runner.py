@@ -13,7 +13,7 @@ from agent.checks.probe import ProbeContext, Result
 from agent.checks.runner import CheckRunner
 from agent.config.definitions.checks import check_kind, validate_definition
 from model.codec.wire import Wire
-from model.errors import RpcError
+from model.errors import NoLeader, RpcError
 from model.go.durations import SECOND
 from model.go.json import from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, NodeServiceList
@@ -215,7 +215,7 @@ async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> Non
     around.remote_changed.set()
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Service db could not be found on node far")
-    around.remote = RpcError("No cluster leader")
+    around.remote = NoLeader()
     around.remote_changed.set()
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Failed to watch the aliased service: No cluster leader")

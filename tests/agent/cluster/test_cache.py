@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from agent.cluster.cache import KEEP_PLAIN, Cache, CacheControl
-from model.errors import RpcError
+from model.errors import NoLeader, RpcError
 from model.structs.base import Meta, Query
 
 
@@ -35,7 +35,7 @@ class Servers:
         while args.min_query_index == self.index and not self.down:
             await self._changed.wait()
         if self.down:
-            raise RpcError("No cluster leader")
+            raise NoLeader()
         return Reply(index=self.index, value=len(self.calls))
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from agent.cluster import cache as module
 from agent.cluster.cache import KEEP_FOLLOWED, MIN_READS, WAIT, WRITE_SETTLE_TIME, Cache, FollowedReply
-from model.errors import RpcError
+from model.errors import NoLeader, RpcError
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from server.query.dispatch import dispatch
@@ -108,7 +108,7 @@ async def test_reads_that_allow_too_little_staleness_bypass_the_cache(world: Wor
 
 async def test_nothing_counts_as_fresh_while_servers_are_unreachable(world: World) -> None:
     reply = await world.follow()
-    world.problem = RpcError("No cluster leader")
+    world.problem = NoLeader()
     world.cache.refresh_now()
     assert not reply.is_valid and await world.read() is None
     world.problem = None

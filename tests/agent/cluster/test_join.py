@@ -14,7 +14,7 @@ from agent.cluster.join import Plan, has_servers, join_pool, retry_delays, stay_
 from gossip.consul import client_tags, server_tags
 from gossip.core import Member, Status
 from gossip.driver import JoinError
-from model.errors import RpcError
+from model.errors import NoLeader
 from model.structs.coordinate import CoordinateVector
 from tests.support.process import Agent
 
@@ -81,7 +81,7 @@ class Caller:
     async def call(self, method: str, args: Any) -> Any:
         self.calls.append((method, args))
         if len(self.calls) == 1:
-            raise RpcError("No cluster leader")
+            raise NoLeader()
 
 
 async def test_the_coordinate_is_reported_periodically(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from agent.cluster import stale_reads
 from agent.cluster.client import Client, ClientConfig
 from agent.cluster.stale_reads import StaleReads
 from model.codec.wire import Wire
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader, PermissionDenied, RpcError
 from model.go.durations import SECOND
 from model.structs.catalog_rpc import DatacentersRequest
 from model.structs.kv import DirEntry, IndexedDirEntries, KeyRequest
@@ -54,7 +54,7 @@ async def read(reads: StaleReads, args: KeyRequest = KEY) -> Any:
 
 
 async def test_hung_dead_and_leaderless_servers_do_not_block_a_live_one() -> None:
-    servers = Servers(a=None, b=ConnectionRefusedError(), c=RpcError(NO_LEADER), d=holding(b"1"))
+    servers = Servers(a=None, b=ConnectionRefusedError(), c=NoLeader(), d=holding(b"1"))
     reads = StaleReads(servers.router, servers.ask, 1.0)
     assert (await read(reads)).entries[0].value == b"1"
     servers.asked.clear()
@@ -62,7 +62,7 @@ async def test_hung_dead_and_leaderless_servers_do_not_block_a_live_one() -> Non
     assert servers.asked == ["d"]
 
 
-@pytest.mark.parametrize("gone", [None, ConnectionRefusedError("refused"), RpcError(NO_LEADER)])
+@pytest.mark.parametrize("gone", [None, ConnectionRefusedError("refused"), NoLeader()])
 async def test_without_servers_the_last_answer_is_given_with_its_age(gone: Exception | None) -> None:
     servers = Servers(a=holding(b"1"), b=holding(b"1"))
     reads = StaleReads(servers.router, servers.ask, 60.0)
@@ -90,7 +90,7 @@ async def test_a_refusal_counts_as_a_response() -> None:
     servers = Servers(a=holding(b"1"))
     reads = StaleReads(servers.router, servers.ask, 60.0)
     await read(reads)
-    servers.answers["a"] = RpcError("Permission denied")
+    servers.answers["a"] = PermissionDenied()
     with pytest.raises(RpcError, match="Permission denied"):
         await read(reads)
 
@@ -115,7 +115,7 @@ async def test_the_index_is_reset_after_a_lost_connection(stale: bool) -> None:
     """A server that restarted without its disk would block the query until its new index caught up."""
     client = Client(ClientConfig("c", "c0000000-0000-0000-0000-000000000000"))
     client.router.update(["a"])
-    outcomes: list[Any] = [RpcError(NO_LEADER), ConnectionResetError("reset"), holding(b"new", index=3)]
+    outcomes: list[Any] = [NoLeader(), ConnectionResetError("reset"), holding(b"new", index=3)]
     indexes = []
 
     async def ask(address: str, method: str, args: KeyRequest, finish: Any = None) -> Any:
@@ -156,6 +156,6 @@ async def test_a_reply_without_an_index_is_cached_like_any_other() -> None:
     servers = Servers(a=["dc1", "dc2"])
     reads = StaleReads(servers.router, servers.ask, 60.0)
     args = DatacentersRequest(allow_stale=True)
-    for gone in (None, RpcError(NO_LEADER)):
+    for gone in (None, NoLeader()):
         assert await reads.read("Catalog.ListDatacenters", args) == ["dc1", "dc2"]
         servers.answers["a"] = gone

@@ -7,12 +7,12 @@ import pytest
 
 from agent.config.settings import Config
 from agent.http.routing import ApiRequest
-from model.errors import QUERY_NOT_FOUND, RpcError
+from model.errors import QueryNotFound, RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import AutopilotConfig
 
 
-@pytest.mark.parametrize("stale_reply", [AutopilotConfig(), RpcError(QUERY_NOT_FOUND)])
+@pytest.mark.parametrize("stale_reply", [AutopilotConfig(), QueryNotFound()])
 async def test_a_reply_without_an_age_comes_from_the_leader(stale_reply: Any) -> None:
     async def call(method: str, args: DCSpecificRequest) -> Any:
         if args.allow_stale and isinstance(stale_reply, RpcError):

@@ -15,7 +15,7 @@ from agent.proxies.pod_proxies import PodProxiesStream, PodSnapshotSource
 from agent.proxies.snapshots import ProxySnapshotHandle
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
-from model.errors import ACL_NOT_FOUND, NO_LEADER, RpcError
+from model.errors import ACLNotFound, NoLeader, RpcError
 from tests.mesh.snapshot.world import World
 
 
@@ -30,7 +30,7 @@ class Tokens:
         if self.error is not None:
             raise self.error
         if secret in self.deleted:
-            raise RpcError(ACL_NOT_FOUND)
+            raise ACLNotFound()
         return SimpleNamespace(allowed_some=lambda *_: True, allowed=lambda kind, access, name: name == secret)
 
 
@@ -101,7 +101,7 @@ async def test_an_envoy_loses_nothing_when_a_server_has_not_caught_up(monkeypatc
     monkeypatch.setattr(module, "START_TIMEOUT", -1.0)
     node, tokens, world = Node(), Tokens(), World()
     node.proxies.declare([pod("web"), pod("shop")])
-    tokens.error = RpcError(NO_LEADER)
+    tokens.error = NoLeader()
     await node.proxies.recheck_tokens(tokens)
     assert node.shown() is None, "one that begins would take the place of one that serves"
     tokens.error = None

@@ -18,7 +18,7 @@ from mesh.snapshot.dependencies import ImportedServices
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader, RpcError, classify
 from model.go.time import GoTime
 from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.catalog_rpc import RegisterRequest
@@ -181,7 +181,7 @@ async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest
     monkeypatch.setattr(module, "REPLY_TIMEOUT", 0.05)
     agent = Agent()
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    agent.broken["DiscoveryChain.Get"] = RpcError(NO_LEADER)
+    agent.broken["DiscoveryChain.Get"] = NoLeader()
     with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert not await kept.wait(0, 0.5), "a proxy that runs already would lose its upstream"
         agent.broken["DiscoveryChain.Get"] = RpcError('discovery chain "web" uses inconsistent protocols')
@@ -255,7 +255,7 @@ async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> 
 async def test_servers_of_the_first_release_have_no_peers_and_keep_no_proxy_waiting() -> None:
     agent = Agent()
     for method in ("Peering.TrustBundles", "Peering.List", "Internal.PeeredUpstreams"):
-        agent.broken[method] = RpcError(f"rpc error making call: rpc: can't find service {method}")
+        agent.broken[method] = classify(f"rpc error making call: rpc: can't find service {method}")
     await agent.put("web", "10.0.0.2")
     with agent.snapshots.track("web-sidecar-proxy", reads_http=False) as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None

@@ -5,7 +5,7 @@ import time
 from typing import Any
 
 from model.codec.wire import Wire
-from model.errors import RpcError
+from model.errors import classify
 from model.go.time import GoTime
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
 
@@ -33,7 +33,7 @@ class Servers:
             if self.silent:
                 await asyncio.Event().wait()
             if self.refuses:
-                raise RpcError(self.refuses)
+                raise classify(self.refuses)
             now = time.time_ns()
             return IssuedCert(
                 cert_pem="certificate",

@@ -11,7 +11,7 @@ from agent.security import leaf_certificates
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.server_clock import RECHECK_INTERVAL, RENEW_AT, ServerClock
 from mesh.identity import certificates
-from model.errors import PERMISSION_DENIED, SIGN_RATE_LIMITED, RpcError
+from model.errors import PermissionDenied, RpcError, TooManySignatures
 from model.go.time import GoTime
 from model.metrics import Metrics
 from model.structs.connect import IssuedCert
@@ -90,8 +90,8 @@ async def test_the_old_certificate_is_served_while_signing_fails(monkeypatch: py
         while servers.calls.count("ConnectCA.Sign") < 5:
             await asyncio.sleep(0.01)
     assert await leafs.get("web") is first and not following.done()
-    servers.refuses = PERMISSION_DENIED
-    with pytest.raises(RpcError, match=PERMISSION_DENIED):
+    servers.refuses = PermissionDenied.TEXT
+    with pytest.raises(RpcError, match=PermissionDenied.TEXT):
         await following
     servers.refuses = "Vault is not responding"
     now[0] += 3700
@@ -106,7 +106,7 @@ async def test_expiry_and_failed_renewals_are_exported_as_metrics() -> None:
     leafs = LeafCertificates(servers, "dc1", lambda: now[0])
     await leafs.get("web")
     now[0] += 3600 * RENEW_AT + 1
-    servers.refuses = SIGN_RATE_LIMITED
+    servers.refuses = TooManySignatures.TEXT
     await leafs.get("web")
     leafs.update_gauges(metrics)
     gauges = {gauge.name: gauge for gauge in metrics.poll_gauges()}

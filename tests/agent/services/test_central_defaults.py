@@ -8,7 +8,7 @@ import pytest
 
 from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
-from model.errors import RpcError
+from model.errors import NoLeader
 from model.structs.catalog import ConnectProxyConfig, MeshGatewayConfig, Node, NodeService
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from tests.support.waiting import until_async
@@ -27,7 +27,7 @@ class Cluster:
         self.asked.append(args)
         if self.failing:
             self.failing -= 1
-            raise RpcError("No cluster leader")
+            raise NoLeader()
         while args.min_query_index == self.index:
             self.changed.clear()
             await self.changed.wait()

@@ -10,7 +10,7 @@ import pytest
 from agent.services import local_state as local_module
 from agent.services.local_state import LocalState
 from model.codec.wire import Wire
-from model.errors import RpcError
+from model.errors import RpcError, classify
 from model.structs.catalog import HealthCheck, Node, NodeService, NodeServiceList
 from model.structs.catalog_rpc import DeregisterRequest, IndexedHealthChecks, IndexedNodeServiceList, RegisterRequest
 from rpc.caller import Caller
@@ -39,7 +39,7 @@ class Catalog(Caller):
 
     def _take(self, what: str) -> None:
         if what in self.refused:
-            raise RpcError(self.refused[what])
+            raise classify(self.refused[what])
         self.taken.append(what)
 
 

@@ -25,7 +25,7 @@ from agent.services.registration_store import RegistrationStore
 from agent.services.registrations import Registrations
 from model.codec.wire import Wire
 from model.durable_files import StorageError
-from model.errors import RpcError
+from model.errors import NoLeader
 from model.go.json import JsonError, from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, ServiceDefinition
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
@@ -309,7 +309,7 @@ async def test_the_datacenter_timeout_reaps_only_unprotected_services() -> None:
 
         async def call(self, method: str, args: Wire) -> Any:
             if self.timeout is None:
-                raise RpcError("No cluster leader")
+                raise NoLeader()
             return IndexedRetention(retention=Retention(dead_service_timeout=self.timeout * 10**9))
 
     servers = Servers()

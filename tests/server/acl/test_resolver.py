@@ -7,7 +7,7 @@ from agent.config.settings import AclConfig, AclTokens
 from agent.security.access import TokenAccess, recovery_identities
 from agent.security.tokens import AgentTokens
 from model.acl.authorizer import Access, Resource
-from model.errors import NO_SERVERS, RpcError
+from model.errors import NoServers, RpcError
 from model.structs.acl import (
     ACLLink,
     ACLNodeIdentity,
@@ -179,7 +179,7 @@ class Asking:
     async def token(self, args: ACLTokenGetRequest) -> ACLTokenResponse:
         self.calls += 1
         if self.down:
-            raise RpcError(NO_SERVERS)
+            raise NoServers()
         reply = await dispatch(self.server, "ACL.TokenRead", args)
         assert isinstance(reply, ACLTokenResponse)
         return reply

@@ -9,7 +9,7 @@ from cryptography import x509
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity
 from model.commands import CommandType, encode_command
-from model.errors import RpcError
+from model.errors import classify
 from model.structs.connect import IssuedCert
 from server.certificate_authority.authority import CertificateAuthority
 from server.leader.secondary_ca import SecondaryCa
@@ -51,7 +51,7 @@ class MeshServer(FakeServer):
         heard = await follower.wait(0, 60)
         follower.close()
         if not heard:
-            raise RpcError(str(follower.error))
+            raise classify(str(follower.error))
 
     async def leaf(self) -> IssuedCert:
         identity = ServiceIdentity(self.ca.trust_domain, "default", self.datacenter, "web")

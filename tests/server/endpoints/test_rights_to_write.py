@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from model.errors import RpcError
+from model.errors import classify
 from model.structs.catalog import ConnectProxyConfig, HealthCheck, Locality, Node, NodeService
 from model.structs.config_entries import ServiceConfigEntry, ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, SourceIntention
@@ -83,7 +83,7 @@ async def transact(server: AclServer, token: str, **op: Any) -> None:
     """Apply one operation. Raises RpcError with its error."""
     reply = await server.call("Txn.Apply", ops=[TxnOp(**op)], token=token)
     if reply.errors:
-        raise RpcError(reply.errors[0].what)
+        raise classify(reply.errors[0].what)
 
 
 async def write_node(server: AclServer, token: str, verb: str, name: str, node_id: str) -> None:

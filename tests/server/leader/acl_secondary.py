@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from model.errors import RpcError
+from model.errors import classify
 from server.acl.settings import AclSettings
 from server.leader.acl_replication import POLICIES, ROLES, TOKENS, AclReplication, ReplicatedKind
 from server.query.dispatch import dispatch
@@ -33,4 +33,4 @@ class Secondary(FakeServer):
             copied = await follower.wait(0, 60)
             follower.close()
             if not copied:
-                raise RpcError(str(follower.error))
+                raise classify(str(follower.error))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from model.errors import RpcError
+from model.errors import classify
 from server.leader.configuration_replication import ConfigurationReplication
 from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
@@ -28,7 +28,7 @@ class Secondary(FakeServer):
         copied = await follower.wait(0, 60)
         follower.close()
         if not copied:
-            raise RpcError(str(follower.error))
+            raise classify(str(follower.error))
 
     def said(self) -> list[Any]:
         return [(row.hash, type(row)) for row in self.store.config_entries.rows]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from model.errors import NO_LEADER, NO_PATH_TO_DATACENTER, RpcError
+from model.errors import NoLeader, NoPathToDatacenter, RpcError
 from model.structs.base import Empty
 from rpc.messages import ForwardingInfo, ValueReader, encode_request, parse_forwarding
 from server.raft.node_config import Server
@@ -23,7 +23,7 @@ def follower(leader: str = "10.0.0.9:8300") -> FakeServer:
 async def test_servers_that_each_think_the_other_leads_do_not_forward_in_a_loop(method: str) -> None:
     one, other = follower(), follower()
     one.forward_to, other.forward_to = other, one
-    with pytest.raises(RpcError, match=NO_LEADER):
+    with pytest.raises(RpcError, match=NoLeader.TEXT):
         await one.call(method)
     assert one.forwarded, "it did ask"
     assert not other.forwarded
@@ -34,7 +34,7 @@ async def test_a_datacenter_routed_to_itself_fails_after_two_hops() -> None:
     one = FakeServer()
     one.elsewhere = {"dc2": ["10.0.0.1:8300"]}
     one.forward_to = one
-    with pytest.raises(RpcError, match=NO_PATH_TO_DATACENTER):
+    with pytest.raises(RpcError, match=NoPathToDatacenter.TEXT):
         await one.call("Catalog.ListNodes", datacenter="dc2")
     assert len(one.forwarded) == 2
 

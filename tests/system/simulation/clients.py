@@ -7,7 +7,7 @@ from typing import Any
 
 from agent.cluster.cache import WAIT
 from kv.client import Lock, LockError, Semaphore, Timing
-from model.errors import QUERY_NOT_FOUND
+from model.errors import QueryNotFound
 from model.structs.kv import DirEntry
 from tests.system.simulation import reads, writes
 from tests.system.simulation.datacenter import Datacenter
@@ -82,7 +82,7 @@ class Clients:
             response = await self.datacenter.request(agent, request)
         except ConnectionError:
             return None
-        if response.body == QUERY_NOT_FOUND.encode():  # With `?cached` the status is 500; its headers mean nothing.
+        if response.body == QueryNotFound.TEXT.encode():  # With `?cached` the status is 500; its headers mean nothing.
             response = Response(404, response.body)
         if response.status in (410, 500):
             return None

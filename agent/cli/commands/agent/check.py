@@ -13,7 +13,7 @@ from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
 from http_client.api.protocol import ApiError
-from model.errors import AUDIT_UNAVAILABLE
+from model.errors import AuditUnavailable
 
 if TYPE_CHECKING:
     from agent.diagnostics.preinstall import KubernetesFacts
@@ -64,11 +64,11 @@ def _check_agent(flags: Flags) -> list[dict[str, str]]:
     try:
         findings: list[dict[str, str]] = api.call("GET", "/v1/internal/ui/check", params)["Findings"]
     except ApiError as error:
-        _, is_audit_failure, reason = str(error).partition(AUDIT_UNAVAILABLE)
-        if is_audit_failure:  # An audit failure blocks this request, too.
+        if isinstance(cause := error.cause, AuditUnavailable):  # An audit failure blocks this request, too.
             from agent.diagnostics.checkup import diagnose_audit_failure
 
-            return [diagnose_audit_failure(f"all requests are refused{reason.removesuffix(')')}").document()]
+            reason = cause.own_text.removeprefix(cause.TEXT).removesuffix(")")
+            return [diagnose_audit_failure(f"all requests are refused{reason}").document()]
         if error.status:
             raise
         reason, _, advice = str(error).partition("\n")

@@ -14,6 +14,7 @@ from http_client.api.protocol import ApiError
 from mesh.documents.names import Names
 from mesh.documents.translation import Translation, translate
 from mesh.entries.plan import format_entry
+from model.errors import UnknownMethod
 
 SECRET_FIELDS = ("PrivateKey",)
 """Fields that are never printed."""
@@ -54,7 +55,7 @@ def _submit(flags: Flags, documents: Sequence[SourceDocument], **body: Any) -> d
     try:
         reply: dict[str, Any] = create_client(flags).call("PUT", _PATH, None, body)
     except ApiError as error:
-        if "Invalid URL path" in str(error) or "can't find method" in str(error):
+        if "Invalid URL path" in str(error) or isinstance(error.cause, UnknownMethod):
             raise CommandError(
                 "Error: the servers of this cluster do not support documents yet: upgrade all of them"
             ) from None

@@ -11,7 +11,7 @@ from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from mesh import naming
-from model.errors import ACL_DISABLED, ACL_NOT_FOUND
+from model.errors import ACLDisabled, ACLNotFound
 
 
 class PodIdentity(NamedTuple):
@@ -77,7 +77,7 @@ class PodLogin:
             try:
                 self.token = self._log_in()
             except ApiError as error:
-                if ACL_DISABLED not in str(error):
+                if not isinstance(error.cause, ACLDisabled):
                     raise
                 self._auth_method = ""  # Manifests cannot know whether external servers use ACLs.
         pod = self._pod
@@ -91,7 +91,7 @@ class PodLogin:
                 or {}
             )
         except ApiError as error:
-            if self.token and ACL_NOT_FOUND in str(error):
+            if self.token and isinstance(error.cause, ACLNotFound):
                 # The token was deleted, by an operator or by a controller that knows only the Pod's predecessor.
                 self.token = ""
             raise

@@ -4,7 +4,6 @@ import base64
 import json
 import math
 import os
-import re
 import sys
 import time
 from collections.abc import Callable
@@ -19,7 +18,7 @@ from agent.cli.output import fail, write_bytes
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, status_error
-from model.errors import RETRY_IN, TOO_MANY_WRITES
+from model.errors import RateLimited, TooManyWrites
 from model.go.errors import go_text
 
 T = TypeVar("T")
@@ -84,9 +83,9 @@ def retry_while_limited(send: Callable[[], T]) -> T:
         try:
             return send()
         except ApiError as error:
-            advice = re.search(rf"{RETRY_IN}([0-9]{{1,9}})s", str(error))
-            pause = max(1, int(advice[1])) if advice else 1
-            if (error.status != 429 and TOO_MANY_WRITES not in str(error)) or waited + pause > MAX_LIMIT_WAIT:
+            cause = error.cause
+            pause = (cause.retry_seconds if isinstance(cause, RateLimited) else None) or 1
+            if (error.status != 429 and not isinstance(cause, TooManyWrites)) or waited + pause > MAX_LIMIT_WAIT:
                 raise
             if not waited:
                 print(f"Waiting for a rate limit: {error}", file=sys.stderr)

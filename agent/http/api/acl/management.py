@@ -10,7 +10,14 @@ from agent.http.descriptions import READ, WRITE, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
 from model.acl.rule_report import report_rules
 from model.codec.wire import Wire
-from model.errors import BOOTSTRAP_NOT_ALLOWED, PERMISSION_DENIED, TOKEN_NOT_FOUND, RpcError
+from model.errors import (
+    TOKEN_NOT_FOUND,
+    ACLNotFound,
+    BootstrapNotAllowed,
+    InvalidAccessLevel,
+    InvalidACLResource,
+    PermissionDenied,
+)
 from model.go.json import JsonError, from_json, json_type_name, parse_json, to_json
 from model.structs.acl import (
     ACLAuthorizationRequest,
@@ -41,7 +48,6 @@ from model.structs.catalog_rpc import DCSpecificRequest
 
 MAX_AUTHORIZATIONS = 64
 EXPANDED = Param("expanded", "Also return the policies and roles in full.", "flag")
-_INVALID_REQUEST_ERRORS = ("Invalid ACL resource requested", "Invalid access level for")
 
 
 class BootstrapRequest(Wire, frozen=True):
@@ -69,10 +75,8 @@ async def bootstrap(request: ApiRequest) -> Any:
     )
     try:
         token = await request.call("ACL.BootstrapTokens", args)
-    except RpcError as error:
-        if error.contains(BOOTSTRAP_NOT_ALLOWED):
-            raise HttpError(403, f"{PERMISSION_DENIED}: {error.text}") from None
-        raise
+    except BootstrapNotAllowed as error:
+        raise HttpError(403, f"{PermissionDenied.TEXT}: {error.text}") from None
     return FirstToken(**msgspec.structs.asdict(token), id=token.secret_id)
 
 
@@ -274,7 +278,7 @@ async def _read_token(request: ApiRequest, identifier: str, kind: str) -> Any:
     args = ACLTokenGetRequest(token_id=identifier, token_id_type=kind, expanded=expanded, **read_options(request))
     reply = await request.call("ACL.TokenRead", args)
     if reply.token is None:
-        raise RpcError(TOKEN_NOT_FOUND)
+        raise ACLNotFound.with_text(TOKEN_NOT_FOUND)
     return read_response(request, _expand_token(reply) if args.expanded else reply.token, reply)
 
 
@@ -339,10 +343,8 @@ async def authorize(request: ApiRequest) -> Any:
     args = RemoteACLAuthorizationRequest(requests=authorizations, **read_options(request))
     try:
         return await request.call("ACL.Authorize", args)
-    except RpcError as error:
-        if any(error.contains(text) for text in _INVALID_REQUEST_ERRORS):
-            raise HttpError(400, error.text) from None
-        raise
+    except (InvalidACLResource, InvalidAccessLevel) as error:
+        raise HttpError(400, error.text) from None
 
 
 def _decode_authorizations(raw: bytes) -> list[ACLAuthorizationRequest]:

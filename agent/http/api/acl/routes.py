@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 from agent.http.descriptions import Operation
 from agent.http.routing import ApiRequest, Handler, HttpError, route
 from model.codec.wire import Wire
-from model.errors import ACL_DISABLED, ACL_NOT_FOUND
+from model.errors import ACLDisabled, ACLNotFound
 from model.structs.base import Meta
 
 W = TypeVar("W", bound=Wire)
@@ -21,7 +21,7 @@ def acl_route(methods: str, path: str, operation: Operation, prefix: bool = Fals
         @functools.wraps(handler)
         async def wrapper(request: ApiRequest) -> Any:
             if not request.agent.access.is_enabled:
-                raise HttpError(401, ACL_DISABLED)
+                raise HttpError(401, ACLDisabled.TEXT)
             return await handler(request)
 
         full_operation = Operation(
@@ -47,7 +47,7 @@ def read_options(request: ApiRequest) -> dict[str, Any]:
 
 def not_found(what: str) -> HttpError:
     """Return the error for reading a "policy", "role" … that does not exist."""
-    return HttpError(404, f"Requested {what} does not exist: {ACL_NOT_FOUND}")
+    return HttpError(404, f"Requested {what} does not exist: {ACLNotFound.TEXT}")
 
 
 def deletion_result(what: str, known: object) -> bool:

@@ -8,7 +8,7 @@ from agent.http.routing import ApiRequest
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_proxy, is_marked, mark_service, require_mesh_write
 from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner, require_reserved_id
-from model.errors import UNKNOWN_METHOD, RpcError
+from model.errors import UnknownMethod
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.structs.catalog import HealthCheck, service_names
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -21,10 +21,8 @@ async def is_code_restricted(request: ApiRequest, authz: Authorizer, parts: Sequ
     args = DCSpecificRequest(datacenter=request.agent.config.datacenter)
     try:
         reply = await request.call("Operator.EnabledFeatures", args)
-    except RpcError as error:
-        if error.contains(UNKNOWN_METHOD):  # Servers that predate feature gates.
-            return False
-        raise
+    except UnknownMethod:  # Servers that predate feature gates.
+        return False
     return RESTRICT_PROXY_CODE in (reply.names or ())
 
 

@@ -8,7 +8,7 @@ from agent.http.descriptions import ASK, CACHED, MERGE, NEAR, NODE_META, PEER, R
 from agent.http.merged_reads import PARTIAL
 from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
 from model.kinds import PASSING
@@ -235,7 +235,7 @@ def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -
 
 def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, streaming: bool) -> ApiResponse:
     if reply.refused and not streaming:
-        raise RpcError(PERMISSION_DENIED)
+        raise PermissionDenied()
     only_passing = False
     if request.has("passing"):
         value = request.param("passing")

@@ -9,7 +9,7 @@ from agent.http.descriptions import ASK, CACHED, NEAR, READ, WRITE, Operation, P
 from agent.http.numbers import parse_bool, parse_signed
 from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route
 from model.codec.bare_json import to_bare_json
-from model.errors import QUERY_NOT_FOUND, RpcError
+from model.errors import AccessDenied, QueryNotFound, RpcError
 from model.go.json import encode_json, to_json
 from model.structs.base import Meta
 from model.structs.catalog import CheckServiceNode
@@ -43,10 +43,10 @@ EXECUTED = {
 
 
 def _error_response(error: RpcError, request: ApiRequest, headers: bool = True) -> ApiResponse:
-    status = 403 if error.is_denied else 500
-    if error.contains(QUERY_NOT_FOUND) and not request.wants_cached:
+    status = 403 if isinstance(error, AccessDenied) else 500
+    if isinstance(error, QueryNotFound) and not request.wants_cached:
         status = 404
-    text = QUERY_NOT_FOUND if error.contains(QUERY_NOT_FOUND) else error.text
+    text = QueryNotFound.TEXT if isinstance(error, QueryNotFound) else error.text
     extra = meta_headers(Meta(), request, consistency=False) if headers else {}
     return ApiResponse(text.encode(), status, TEXT, extra)
 

@@ -11,7 +11,7 @@ from agent.http.api.kv.keys import RAW, RECURSE, compose_entries
 from agent.http.descriptions import ASK, CAS, DC, READ, NoBody, Operation, Param
 from agent.http.numbers import parse_unsigned
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
-from model.errors import HISTORY_UNAVAILABLE, RpcError
+from model.errors import HistoryUnavailable, InvalidHistorySetting, InvalidReapingSetting
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.kv import IndexedKeyChanges, KeyHistoryRequest
 from model.structs.operator import Retention, RetentionSetRequest
@@ -59,10 +59,8 @@ async def history(request: ApiRequest) -> ApiResponse:
         if request.has("at"):
             return await request.answer("KVS.ListAt", args, lambda reply: compose_entries(request, reply))
         return await request.answer("KVS.History", args, compose_changes)
-    except RpcError as error:
-        if error.contains(HISTORY_UNAVAILABLE):
-            raise HttpError(410, error.text[error.text.index(HISTORY_UNAVAILABLE) :]) from None
-        raise
+    except HistoryUnavailable as error:
+        raise HttpError(410, error.own_text) from None
 
 
 def _read_number(request: ApiRequest, name: str, default: int) -> int:
@@ -88,7 +86,5 @@ async def set_retention(request: ApiRequest) -> bool:
     args = RetentionSetRequest(retention=settings, cas=request.has("cas"), datacenter=request.datacenter)
     try:
         return bool(await request.call("Operator.RetentionSet", args))
-    except RpcError as error:
-        if error.contains("Invalid "):
-            raise HttpError(400, error.text[error.text.index("Invalid ") :]) from None
-        raise
+    except (InvalidHistorySetting, InvalidReapingSetting) as error:
+        raise HttpError(400, error.own_text) from None

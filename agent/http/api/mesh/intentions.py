@@ -7,7 +7,7 @@ import msgspec
 from agent.http.descriptions import ASK, CACHED, DC, READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from mesh.naming import DEFAULT_NAMESPACE
-from model.errors import INTENTION_NOT_FOUND, RpcError
+from model.errors import AccessDenied, IntentionNotFound, MalformedId, RpcError
 from model.structs.intentions import (
     IndexedIntentionMatches,
     Intention,
@@ -55,11 +55,11 @@ def own_name(text: str, key: str) -> str:
 
 
 def _intention_error(error: RpcError, not_found: int = 404) -> HttpError:
-    if error.contains(INTENTION_NOT_FOUND):
-        return HttpError(not_found, INTENTION_NOT_FOUND)
-    if error.text.endswith("UUID must be 36 characters") and not error.text.startswith("Intention lookup"):
+    if isinstance(error, IntentionNotFound):
+        return HttpError(not_found, IntentionNotFound.TEXT)
+    if isinstance(error, MalformedId) and not error.text.startswith("Intention lookup"):
         return HttpError(400, error.text)
-    return HttpError(403 if error.is_denied else 500, error.text)
+    return HttpError(403 if isinstance(error, AccessDenied) else 500, error.text)
 
 
 @route("GET", "/v1/connect/intentions", Operation(query=ROWS, answer=list[Intention]))
@@ -213,7 +213,7 @@ async def check(request: ApiRequest) -> Any:
 async def get_by_id(request: ApiRequest) -> ApiResponse:
     """An intention by its ID."""
     if not request.rest:
-        raise HttpError(404, INTENTION_NOT_FOUND)
+        raise HttpError(404, IntentionNotFound.TEXT)
     try:
         args = IntentionQueryRequest(intention_id=request.rest, **request.query_options())
         reply = await request.call("Intention.Get", args)

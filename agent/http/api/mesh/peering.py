@@ -7,7 +7,7 @@ import msgspec
 from agent.http.descriptions import READ, ROWS, WRITE, Operation
 from agent.http.reads import Asked, read_route
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
-from model.errors import RpcError
+from model.errors import SecretExchangeFailed
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.peering import (
     ImportedService,
@@ -58,10 +58,8 @@ async def establish(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, "PeeringToken is required in the payload when establishing a peering.")
     try:
         await request.call("Peering.Establish", _with_datacenter(body, request))
-    except RpcError as error:
-        if error.contains("failed to exchange peering secret"):
-            raise HttpError(503, error.text) from None
-        raise
+    except SecretExchangeFailed as error:
+        raise HttpError(503, error.text) from None
     return request.json({})
 
 

@@ -17,14 +17,13 @@ from agent.config.settings import Config
 from agent.config.version import VERSION
 from agent.diagnostics.checkup import Certificate, Facts, diagnose, hide_members, is_healthy
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, DEFAULT_SERVICE, SnapshotAgent, read_snapshot_agents
-from agent.diagnostics.unavailability import is_unavailability
 from agent.http.context import AgentContext
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import ApiRequest, route
 from eventloop.resolver import resolve_host
 from gossip.consul import parse_server, read_release
 from gossip.core import Member, Status
-from model.errors import RpcError
+from model.errors import ClusterUnavailable, RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import go_text, lookup_text
 from model.kinds import CONNECT_PROXY
@@ -141,7 +140,7 @@ async def _find_leader(agent: AgentContext, may_name: bool) -> str | None:
     except TimeoutError:
         return None
     except RpcError as error:
-        return agent.explain_unavailability(may_name) if is_unavailability(error.text) else error.text
+        return agent.explain_unavailability(may_name) if isinstance(error, ClusterUnavailable) else error.text
     return "" if leader else agent.explain_unavailability(may_name)
 
 

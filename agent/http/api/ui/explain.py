@@ -15,7 +15,7 @@ from agent.http.routing import ROUTES, ApiRequest, ApiResponse, HttpError, route
 from mesh.explain.api_cluster import ApiRefusal, InvalidResponse, explain_with
 from mesh.explain.facts import Call, ProxyQuery, ProxyReport
 from mesh.explain.requests import Request
-from model.errors import PERMISSION_DENIED, UNKNOWN_METHOD, RpcError
+from model.errors import PermissionDenied, RpcError, UnknownMethod
 from model.go.regexp import RegexpError
 
 SECONDS = 20.0
@@ -120,9 +120,7 @@ async def proxy_reports(request: ApiRequest) -> Any:
         return request.json(await inspector.collect(ProxyQuery(service=service, endpoints=endpoints), nodes))
     try:
         return request.json(await inspector.collect_from(datacenter, service, nodes, request.token))
-    except RpcError as error:
-        if not error.contains(UNKNOWN_METHOD):  # That datacenter's servers may be older.
-            raise
+    except UnknownMethod:  # That datacenter's servers may be older.
         return request.json([])
 
 
@@ -144,7 +142,7 @@ async def explain_call(request: ApiRequest) -> Any:
     call = Call(source, destination, _parse_request(request), request.param("peer"), request.param("source-peer"))
     authz = await request.authorizer()
     if not any(authz.allowed("service", "read", name) for name in (source, destination)):
-        raise RpcError(f"{PERMISSION_DENIED}: the token may read neither of the services")
+        raise PermissionDenied("the token may read neither of the services")
     _turns = _turns or asyncio.Semaphore(AT_ONCE)
     api = OwnRoutes(request, asyncio.get_running_loop())
     async with _turns:

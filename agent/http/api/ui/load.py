@@ -8,7 +8,7 @@ from agent.http.descriptions import Operation, Param
 from agent.http.routing import ApiRequest, HttpError, route
 from gossip.consul import ServerInfo, parse_server
 from gossip.core import Status
-from model.errors import UNKNOWN_METHOD, RpcError
+from model.errors import AccessDenied, RpcError, UnknownMethod
 from model.structs.operator import LoadReport, LoadRequest
 
 TIMEOUT = 4.0
@@ -71,9 +71,11 @@ async def _ask(agent: AgentContext, server: ServerInfo, token: str) -> LoadRepor
         return "does not respond"
     except OSError as error:
         return f"cannot be reached: {error}"
+    except AccessDenied:
+        raise
+    except UnknownMethod:
+        return "runs an older version"
     except RpcError as error:
-        if error.is_denied:
-            raise
-        return "runs an older version" if error.contains(UNKNOWN_METHOD) else error.text
+        return error.text
     assert isinstance(report, LoadReport)
     return report

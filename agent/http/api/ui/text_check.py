@@ -6,7 +6,7 @@ from typing import Any
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError, route
 from model.codec.wire import Wire
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied
 from model.parsers.config_json import HclError, parse_json_text
 from model.parsers.hcl import parse_hcl
 from model.parsers.yaml_text import YamlError, parse_yaml
@@ -43,7 +43,7 @@ async def check_text(request: ApiRequest) -> Any:
         raise HttpError(400, f"language must be one of: {', '.join(PARSERS)}")
     authz = await request.authorizer()
     if not any(authz.allowed_some(kind, "write") for kind in ("key", "service")) and not authz.allowed("mesh", "write"):
-        raise RpcError(f"{PERMISSION_DENIED}: this requires permission to write keys or configuration entries")
+        raise PermissionDenied("this requires permission to write keys or configuration entries")
     body = await request.body(Text, limit=SMALL_BODY)
 
     def check() -> dict[str, Any]:

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from model.acl.identities import GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID
-from model.errors import ACL_NOT_FOUND, RpcError
+from model.errors import ACLNotFound, RpcError
 from model.structs.acl import ACLPolicy
 from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
 
@@ -64,7 +64,7 @@ async def test_an_unknown_token_before_bootstrap_gets_a_bootstrap_hint() -> None
     unknown = "20000000-0000-4000-8000-0000000000ff"
     with pytest.raises(RpcError) as after:
         server.acl.authorizer(unknown)
-    assert after.value.text == ACL_NOT_FOUND
+    assert after.value.text == ACLNotFound.TEXT
     server = await acl_server(initial_management="")
-    with pytest.raises(RpcError, match=f"must be bootstrapped before .*: {ACL_NOT_FOUND}"):
+    with pytest.raises(RpcError, match=f"must be bootstrapped before .*: {ACLNotFound.TEXT}"):
         server.acl.authorizer(unknown)

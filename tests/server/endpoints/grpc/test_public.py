@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, cast
 import pytest
 
 from model.codec.protobuf import Message
-from model.errors import ACL_NOT_FOUND, NO_LEADER, RpcError
+from model.errors import ACLNotFound, NoLeader, RpcError, classify
 from model.store.watches import Watch, WatchRegistry
 from model.structs.acl import ACLToken
 from rpc.grpc.server import Call, Handler, Method
@@ -124,7 +124,7 @@ async def test_follower_retries_reads_of_rows_that_it_does_not_have_yet() -> Non
         nonlocal looks
         looks += 1
         if looks < 3:
-            raise RpcError(ACL_NOT_FOUND) if looks == 1 else CallError(Code.NOT_FOUND, "node not found")
+            raise ACLNotFound() if looks == 1 else CallError(Code.NOT_FOUND, "node not found")
         return "there" if authz is ALLOW_ALL else ""
 
     assert await read_settled(context, "secret", read) == "there"
@@ -135,9 +135,9 @@ async def test_follower_retries_reads_of_rows_that_it_does_not_have_yet() -> Non
 
 
 def test_forwarded_errors_keep_their_code_and_lose_their_prefix() -> None:
-    error = call_error(RpcError(f"rpc error making call: rpc error making call: {ACL_NOT_FOUND}"))
-    assert (error.code, error.text) == (Code.UNAUTHENTICATED, ACL_NOT_FOUND)
-    assert call_error(RpcError(NO_LEADER)).code is Code.UNAVAILABLE
+    error = call_error(classify(f"rpc error making call: rpc error making call: {ACLNotFound.TEXT}"))
+    assert (error.code, error.text) == (Code.UNAUTHENTICATED, ACLNotFound.TEXT)
+    assert call_error(NoLeader()).code is Code.UNAVAILABLE
     assert call_error(RpcError("raft apply failed")).code is Code.UNKNOWN
 
 

@@ -8,7 +8,7 @@ import pytest
 from mesh.proxy_code import UNPRIVILEGED, is_marked, is_raw_setting
 from mesh.services.central_defaults import with_defaults
 from mesh.snapshot.settings import PROXY_KEYS, UPSTREAM_KEYS
-from model.errors import RpcError
+from model.errors import classify
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.weak_decode import decode_weakly
 from model.parsers.config_entry_input import parse_entry
@@ -76,7 +76,7 @@ async def register(server: AclServer, token: str, service: NodeService, by: str 
         "Txn.Apply", ops=[TxnOp(service=TxnServiceOp(verb="set", node="n", service=service))], token=token
     )
     if reply.errors:
-        raise RpcError(reply.errors[0].what)
+        raise classify(reply.errors[0].what)
 
 
 def test_every_setting_with_json_is_raw() -> None:

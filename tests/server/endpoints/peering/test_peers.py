@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from model.errors import NO_LEADER, RpcError
+from model.errors import NoLeader, RpcError
 from model.structs.config_entries import (
     ExportedService,
     ExportedServicesConfigEntry,
@@ -95,7 +95,7 @@ async def test_only_the_latest_tokens_secret_is_exchanged_for_a_stream_secret() 
         with pytest.raises(RpcError, match="invalid peering establishment secret") as wrong:
             await server.call("Peering.ExchangeSecret", peer_id=new.peer_id, establishment_secret=secret)
         assert error_code(wrong.value) is Code.PERMISSION_DENIED
-    assert error_code(RpcError(NO_LEADER)) is Code.UNAVAILABLE, "the token may work a moment later"
+    assert error_code(NoLeader()) is Code.UNAVAILABLE, "the token may work a moment later"
     answer = await server.call(
         "Peering.ExchangeSecret", peer_id=new.peer_id, establishment_secret=new.establishment_secret
     )

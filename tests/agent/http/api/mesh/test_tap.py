@@ -8,7 +8,7 @@ import pytest
 from agent.http.api.mesh import tap as module
 from agent.http.routing import HttpError
 from agent.proxies.taps import Taps
-from model.errors import PERMISSION_DENIED, RpcError
+from model.errors import PermissionDenied
 
 
 async def test_the_stream_reports_a_revoked_permission(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,7 +17,7 @@ async def test_the_stream_reports_a_revoked_permission(monkeypatch: pytest.Monke
 
     async def require(*_: str) -> None:
         if not rights.pop(0):
-            raise RpcError(PERMISSION_DENIED)
+            raise PermissionDenied()
 
     sent: list[bytes] = []
 
