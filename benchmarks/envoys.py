@@ -9,7 +9,7 @@ import asyncio
 import json
 import re
 import time
-from typing import cast
+from typing import NamedTuple, cast
 
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -18,6 +18,7 @@ from benchmarks.support.clusters import LictorCluster, request, running
 from benchmarks.support.measure import Figure, precise_cpu_seconds, resident_bytes
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
 from mesh.envoy.tls import LEAF, ROOTS
+from model.codec.protobuf import OMIT_EMPTY, Inline, Message
 from rpc.grpc.connection import Connection
 
 PROXIES = 50
@@ -30,18 +31,19 @@ _ANSWER = re.compile(rb"\x22.(type\.googleapis\.com/envoy[.\w]+)\*(.)([0-9a-f]{8
 """Matches the type of a response, and its length-prefixed nonce."""
 
 
-def _field(number: int, data: bytes) -> bytes:
-    return bytes((number << 3 | 2, len(data))) + data
+class _Request(NamedTuple):
+    node: str
+    kind: str
+    name: str
+    nonce: bytes
+
+
+_REQUEST = Message(_Request, identity=(1, Inline(OMIT_EMPTY, node=1)), kind=2, name=3, nonce=6)
 
 
 def _frame(kind: str, node: str = "", name: str = "", nonce: bytes = b"") -> bytes:
-    """A `DeltaDiscoveryRequest` in a frame of stream 1; every field is shorter than 128 bytes."""
-    body = _field(1, _field(1, node.encode())) if node else b""
-    body += _field(2, kind.encode())
-    if name:
-        body += _field(3, name.encode())
-    if nonce:
-        body += _field(6, nonce)
+    """A `DeltaDiscoveryRequest` in a frame of stream 1."""
+    body = _REQUEST.encode(_Request(node, kind, name, nonce))
     data = b"\0" + len(body).to_bytes(4, "big") + body
     return len(data).to_bytes(3, "big") + b"\0\0\0\0\0\x01" + data
 

@@ -4,7 +4,8 @@
     frames       the HTTP/2 frames that a gRPC server needs
     connection   one HTTP/2 connection and its calls, sans-IO
     server       the same on asyncio, with the handlers of methods
+    unary        methods of one request and one response, declared by their messages
     client_connection, client    one call to an external server, sans-IO and on asyncio
 
-Messages are bytes here; the handlers of methods decode them.
+Messages are bytes, except in `unary`.
 """
