@@ -29,8 +29,9 @@ from mesh.documents.names import (
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.state import MADE_OF
 from mesh.documents.translation import Translation
-from mesh.entries.plan import Key
+from mesh.lookup import bind_lookup
 from model.kinds import ROUTING_KINDS, EntryKind
+from model.names import EntryKey
 
 
 class ClusterNames(Names):
@@ -41,7 +42,7 @@ class ClusterNames(Names):
     def __init__(
         self,
         services: Informer[Service],
-        entries: Mapping[Key, Any],
+        entries: Mapping[EntryKey, Any],
         owner_of: OwnerLookup,
         mesh_services: MeshServices,
         destinations: Destinations | None = None,
@@ -170,7 +171,7 @@ class ClusterNames(Names):
 
     def provider(self, namespace: str, name: str) -> str:
         """Return a namespace-qualified provider name, unless an earlier release created the entry unqualified."""
-        meta = getattr(self._entries.get((EntryKind.JWT_PROVIDER, name)), "meta", None) or {}
+        meta = getattr(self._entries.get(EntryKey(EntryKind.JWT_PROVIDER, name)), "meta", None) or {}
         return (
             name if meta.get(MADE_OF, "").startswith(f"RequestAuthentication {namespace}/") else f"{name}.{namespace}"
         )
@@ -188,7 +189,7 @@ class ClusterNames(Names):
 
     def protocol(self, service: str, port: str = "") -> str:
         """Return a service's protocol according to its entries. TCP implies nothing about its other ports."""
-        return configured_protocol(lambda kind, name: self._entries.get((kind, name)), service, port)
+        return configured_protocol(bind_lookup(self._entries.get), service, port)
 
 
 def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> dict[int, Problem]:
@@ -196,10 +197,12 @@ def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> d
     problems = {}
     for entry in translation.entries:
         linked = (
-            [item.name for item in entry.entry.services or ()] if entry.key[0] == EntryKind.TERMINATING_GATEWAY else []
+            [item.name for item in entry.entry.services or ()]
+            if entry.key.kind == EntryKind.TERMINATING_GATEWAY
+            else []
         )
         # A terminating gateway receives the identities and the traffic of its services.
-        keys = [entry.key, *((EntryKind.SERVICE_DEFAULTS, name) for name in linked if name != "*")]
+        keys = [entry.key, *(EntryKey(EntryKind.SERVICE_DEFAULTS, name) for name in linked if name != "*")]
         for document, position in zip(entry.documents, entry.positions, strict=True):
             for key in keys:
                 if problem := check_ownership(document, key, owner_of):
@@ -207,7 +210,7 @@ def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> d
     return problems
 
 
-def check_ownership(document: Reference, key: Key, owner_of: OwnerLookup) -> Problem | None:
+def check_ownership(document: Reference, key: EntryKey, owner_of: OwnerLookup) -> Problem | None:
     """Return the problem if a document must not define an entry.
 
     consul-k8s' kinds for the whole mesh may be in any namespace: Kubernetes' RBAC decides who writes them.

@@ -44,8 +44,9 @@ from mesh.documents.istio import security
 from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
 from mesh.documents.translation import SourceDocument, translate_all
-from mesh.entries.plan import Key, key_of
+from mesh.entries.plan import key_of
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
 
 log = logging.getLogger("lictor.kubernetes")
@@ -161,7 +162,7 @@ class ConfigEntrySync:
                         await self._changed.wait()
                     await asyncio.sleep(DEBOUNCE)
 
-    async def _read_entries(self) -> dict[Key, Any]:
+    async def _read_entries(self) -> dict[EntryKey, Any]:
         """Read all entries; those that have not changed are not parsed again."""
         entries = {}
         for raw in await self._cluster.get_items("/v1/config/"):
@@ -180,7 +181,7 @@ class ConfigEntrySync:
             self._changed.set()  # A kind changed its version: its documents were not deleted.
             return False
         versions = sorted(
-            (key, entry.modify_index) for key, entry in entries.items() if key[0] != EntryKind.BOUND_API_GATEWAY
+            (key, entry.modify_index) for key, entry in entries.items() if key.kind != EntryKind.BOUND_API_GATEWAY
         )
         now = asyncio.get_running_loop().time()
         if not has_changed and versions == self._last_sync[0] and now < self._last_sync[1] + RESYNC_INTERVAL:
@@ -223,7 +224,7 @@ class ConfigEntrySync:
     def _translate(
         self,
         present: list[tuple[str, Resource]],
-        entries: dict[Key, Any],
+        entries: dict[EntryKey, Any],
         deleted: list[Service],
         pods: Sequence[Pod] = (),
         grants: Collection[Grant] | None = None,
@@ -324,7 +325,7 @@ class ConfigEntrySync:
             if stored["Source"] != f"kubernetes/{self._kubernetes}" or reference not in draft.resources:
                 continue
             for kind, _, name in (text.partition("/") for text in stored.get("Entries") or ()):
-                if problem := check_ownership(reference, (kind, name), draft.owner_of):
+                if problem := check_ownership(reference, EntryKey(kind, name), draft.owner_of):
                     self._withdrawn[reference] = draft.resources[reference][1].spec, problem
                     self.trigger()
 

@@ -16,6 +16,7 @@ import msgspec
 
 from mesh.documents.tokens import Token, refuse_invalid_tokens
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     IntentionHTTPPermission,
@@ -62,14 +63,14 @@ class Baseline(NamedTuple):
     It has the manual entries by kind and name, and the default for calls without an intention.
     """
 
-    entries: Mapping[tuple[str, str], Any] = {}
+    entries: Mapping[EntryKey, Any] = {}
     default_allow: bool = True
     unusable: Mapping[str, str] = {}
     """Why conditions on requests cannot be stored for some services, by their names."""
 
     def sources_of(self, service: str, peer: str = "") -> dict[str, SourceIntention]:
         """Return the manual intentions for a service's callers in this cluster or in a peer."""
-        entry = self.entries.get((EntryKind.SERVICE_INTENTIONS, service))
+        entry = self.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
         return {
             source.name: source
             for source in (entry.sources if entry is not None else None) or ()
@@ -126,7 +127,7 @@ def compose_intentions(
     if tokens:
         sources = [refuse_invalid_tokens(item, tokens, baseline.default_allow) for item in merged.entry.sources or ()]
         merged = merged._replace(entry=_compose_entry(service, sources))
-    present = baseline.entries.get((EntryKind.SERVICE_INTENTIONS, service))
+    present = baseline.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
     if present is None:
         return merged
     of_peers = [item for item in present.sources or () if item.peer]  # Documents do not cover them.
@@ -205,7 +206,7 @@ def _merge_allowing(
 
 def merge_native_intentions(entry: ServiceIntentionsConfigEntry, baseline: Baseline) -> MergedIntentions:
     """Merge a document's native intentions with the manual ones, separately for each peer's callers."""
-    present = baseline.entries.get((EntryKind.SERVICE_INTENTIONS, entry.name))
+    present = baseline.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, entry.name))
     rows = [*(entry.sources or ()), *((present.sources if present is not None else None) or ())]
     merged = [_merge_native(entry, baseline, peer) for peer in sorted({"", *(item.peer for item in rows)})]
     sources = [source for item in merged for source in item.entry.sources or ()]

@@ -35,7 +35,6 @@ from mesh.documents.state import (
 from mesh.documents.translation import Entry
 from mesh.entries.plan import (
     Change,
-    Key,
     PlanError,
     plan_changes,
     plan_without_routes,
@@ -43,6 +42,7 @@ from mesh.entries.plan import (
     write_sort_key,
 )
 from model.kinds import EntryKind
+from model.names import EntryKey
 
 MAX_ROUNDS = 100
 """Maximum number of translation passes; each omits the documents that the previous one rejected."""
@@ -81,7 +81,7 @@ class _Compilation:
         self._remaining: list[str] = []
         self._refused_names: set[str] = set()
         """Names of refused documents."""
-        self._frozen: set[Key] = set()
+        self._frozen: set[EntryKey] = set()
         """Entries that stay unchanged, since they or one of their documents are refused."""
         self._unusable: dict[str, str] = {}
         """See `Baseline.unusable`."""
@@ -163,7 +163,7 @@ class _Compilation:
                 else:
                     self._remaining.append("/".join(key))
 
-    def _remove_unknown(self) -> set[Key]:
+    def _remove_unknown(self) -> set[EntryKey]:
         """Remove and return the entries that an earlier release generated from documents removed now."""
         submission = self._submission
         unknown = {(submission.source, reference): stored for reference, stored in submission.removed.items()}
@@ -176,7 +176,7 @@ class _Compilation:
             item = generated.entries[key]
             if item.shared or generated.documents(key).isdisjoint(unknown):
                 continue
-            if key[0] == EntryKind.SERVICE_INTENTIONS and all(
+            if key.kind == EntryKind.SERVICE_INTENTIONS and all(
                 row.name != "*" for row in self._manual[key].sources or ()
             ):
                 continue  # No release generated it from documents.
@@ -218,7 +218,7 @@ class _Compilation:
             # A document that is written individually keeps its directory as its owner.
             documents[source, reference] = stored._replace(owner=owner or theirs)
 
-    def _find_affected(self, previous: GeneratedEntries, generated: GeneratedEntries) -> set[Key]:
+    def _find_affected(self, previous: GeneratedEntries, generated: GeneratedEntries) -> set[EntryKey]:
         """Return the entries that the submission covers, and those that it changes."""
         submission = self._submission
         written = {(submission.source, reference) for reference in (*submission.documents, *submission.removed)}
@@ -241,7 +241,7 @@ class _Compilation:
             return bool(self._submission.owner) and meta.get(OWNER) == self._submission.owner
         return meta.get(ORIGIN) == "kubernetes" and meta.get(MADE_IN, _cluster_name(source)) == _cluster_name(source)
 
-    def _take_over_entries(self, generated: GeneratedEntries, affected: AbstractSet[Key]) -> bool:
+    def _take_over_entries(self, generated: GeneratedEntries, affected: AbstractSet[EntryKey]) -> bool:
         """Drop manual parts that documents replace now; returns whether that changes anything."""
         changed = False
         earlier = self._from_earlier_releases(affected & generated.entries.keys())
@@ -257,7 +257,7 @@ class _Compilation:
                 self._manual[key] = remaining
         return changed
 
-    def _from_earlier_releases(self, keys: AbstractSet[Key]) -> set[Key]:
+    def _from_earlier_releases(self, keys: AbstractSet[EntryKey]) -> set[EntryKey]:
         """Return the intentions that an earlier release must have generated from the same documents.
 
         That release always added one for all callers, which manual entries seldom have.
@@ -267,8 +267,8 @@ class _Compilation:
         candidates = {
             key
             for key in keys & self._manual.keys() - self._state.records.keys() - self._submission.entries.keys()
-            if key[0] == EntryKind.SERVICE_INTENTIONS
-            and key[1] != "*"
+            if key.kind == EntryKind.SERVICE_INTENTIONS
+            and key.name != "*"
             and any(source.name == "*" for source in self._manual[key].sources or ())
             and keep_denials(self._manual[key]) is not self._manual[key]  # Denials may be manual: keep them.
         }
@@ -298,7 +298,7 @@ class _Compilation:
             return _without_equal_extensions(generated.entry, by_hand) if is_new and takeover else by_hand
         if takeover == Takeover.ALWAYS:
             return None
-        if generated.key[0] == EntryKind.SERVICE_INTENTIONS:  # The manual part must survive the document's removal.
+        if generated.key.kind == EntryKind.SERVICE_INTENTIONS:  # The manual part must survive the document's removal.
             return keep_denials(by_hand) if takeover == Takeover.SHOWN else by_hand
         if takeover == Takeover.SHOWN:
             return None
@@ -307,10 +307,12 @@ class _Compilation:
 
     # The merged result
 
-    def _compose_desired(self, generated: GeneratedEntries, affected: AbstractSet[Key]) -> dict[Key, Any | None]:
+    def _compose_desired(
+        self, generated: GeneratedEntries, affected: AbstractSet[EntryKey]
+    ) -> dict[EntryKey, Any | None]:
         """Return the desired entries, None for those to be removed; all others stay."""
         state, submission = self._state, self._submission
-        desired: dict[Key, Any | None] = {}
+        desired: dict[EntryKey, Any | None] = {}
         for key, item in generated.entries.items():
             if key in self._frozen:
                 continue
@@ -326,13 +328,13 @@ class _Compilation:
         for key in state.records.keys() - generated.entries.keys() - self._frozen:
             desired[key] = self._manual.get(key)
             if (
-                key[0] == EntryKind.SERVICE_INTENTIONS
+                key.kind == EntryKind.SERVICE_INTENTIONS
                 and key in self._manual
                 and key in affected
                 and not submission.partly
             ):
                 text = f"{'/'.join(key)} is kept, as it was created by hand or by an earlier release"
-                hint = f"lictor config delete -kind={key[0]} -name={key[1]} removes it"
+                hint = f"lictor config delete -kind={key.kind} -name={key.name} removes it"
                 self._problems.append(SubmissionProblem(None, "", f"{text}: {hint}"))
         for key in (state.entries.keys() | self._manual.keys()) - state.records.keys() - generated.entries.keys():
             by_hand = self._manual.get(key)
@@ -345,15 +347,15 @@ class _Compilation:
     def _merge_entry(self, generated: GeneratedEntries, item: Entry) -> Any:
         """Merge the documented and the manual part of an entry. Raises ConflictingFields with the reason."""
         by_hand = self._manual.get(item.key)
-        if item.key[0] == EntryKind.SERVICE_INTENTIONS and item.overruled:
+        if item.key.kind == EntryKind.SERVICE_INTENTIONS and item.overruled:
             if not self._submission.partly:
                 raise ConflictingFields(f"disagrees about {', '.join(item.overruled)}")
             # The documents' denials still apply.
-            text = f"cannot close {item.key[1]}, as intentions made by hand disagree about"
+            text = f"cannot close {item.key.name}, as intentions made by hand disagree about"
             self._add_problem(generated.documents(item.key), f"{text} {', '.join(item.overruled)}")
         if by_hand is None:
             return self._add_marks(generated, item)
-        if item.key[0] == EntryKind.SERVICE_INTENTIONS:
+        if item.key.kind == EntryKind.SERVICE_INTENTIONS:
             return item.entry
         if item.shared:
             if fields := list(find_conflicts(item.entry, by_hand)):
@@ -362,7 +364,7 @@ class _Compilation:
             if protocol and item.key in self._submission.entries:  # It was just written, so a conflict is reported.
                 entry = msgspec.structs.replace(entry, protocol=protocol)
             return entry
-        if item.key[0] == EntryKind.SERVICE_RESOLVER:
+        if item.key.kind == EntryKind.SERVICE_RESOLVER:
             try:
                 return merge_parts(by_hand, item.entry)
             except ConflictingFields as field:
@@ -392,7 +394,7 @@ class _Compilation:
             self._refused_names
         )
 
-    def _plan_changes(self, desired: Mapping[Key, Any | None], affected: AbstractSet[Key]) -> list[Change]:
+    def _plan_changes(self, desired: Mapping[EntryKey, Any | None], affected: AbstractSet[EntryKey]) -> list[Change]:
         """Plan the changes in their order, including unfinished earlier ones where that is possible."""
         present, datacenter = self._state.entries, self._state.datacenter
         documented = {key: entry for key, entry in desired.items() if key in self._state.records and key in affected}
@@ -402,7 +404,7 @@ class _Compilation:
             if entry is None or key not in present or self._comparable(entry) != self._comparable(present[key])
         }
 
-        def plan_keys(keys: Iterable[Key]) -> list[Change]:
+        def plan_keys(keys: Iterable[EntryKey]) -> list[Change]:
             written = {key: entry for key in keys if (entry := desired[key]) is not None}
             return plan_changes(
                 present, written, [key for key in keys if desired[key] is None and key in present], datacenter
@@ -488,8 +490,13 @@ class _Compilation:
             )
             applied = generated.applied_documents(key)
             changed = [item for item in documents if self._documents[item] != self._before.get(item)]
-            if applied and key[0].startswith("service-") and key[1] not in limited and applied.issuperset(changed[:1]):
-                self._unusable.setdefault(key[1], f"the entry {'/'.join(key)} is refused: {reason}")
+            if (
+                applied
+                and key.kind.startswith("service-")
+                and key.name not in limited
+                and applied.issuperset(changed[:1])
+            ):
+                self._unusable.setdefault(key.name, f"the entry {'/'.join(key)} is refused: {reason}")
                 continue
             newest = next((item for item in documents if item not in applied and self._restore_document(item)), None)
             self._add_problem([newest] if newest is not None else documents, text)
@@ -500,14 +507,14 @@ class _Compilation:
     def _compose_outcome(
         self,
         generated: GeneratedEntries,
-        desired: Mapping[Key, Any | None],
+        desired: Mapping[EntryKey, Any | None],
         changes: Sequence[Change],
-        affected: AbstractSet[Key],
+        affected: AbstractSet[EntryKey],
     ) -> Outcome:
         state = self._state
         written = {change.key for change in changes}
         removed = {change.key for change in changes if change.after is None}
-        records: dict[Key, Record | None] = {}
+        records: dict[EntryKey, Record | None] = {}
         for key, entry in desired.items():
             existing, present = state.records.get(key), state.entries.get(key)
             if key not in generated.entries:

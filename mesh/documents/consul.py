@@ -13,6 +13,7 @@ from mesh.proxy_code import code_of_entry, mark_entry
 from model.errors import RpcError
 from model.go.weak_decode import WeakError
 from model.kinds import SINGLETON_NAMES, EntryKind
+from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
@@ -80,7 +81,7 @@ def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[s
             raise
         document.deny_instead(refusal, "the callers that it restricts are denied, and it allows nothing")
         # A name takes precedence over `*`, also in the document that has the entry.
-        other = draft.parts.get((EntryKind.SERVICE_INTENTIONS, service))
+        other = draft.parts.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
         named = [
             source.name for source in (other.entry.sources if other is not None else None) or () if not source.peer
         ]

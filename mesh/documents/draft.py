@@ -14,9 +14,10 @@ from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.routing import Backend, Route, Scope, compose_entries, compose_router, fixed_response, sort_key
 from mesh.documents.tokens import Issuer, Token
-from mesh.entries.plan import Key, key_of
+from mesh.entries.plan import key_of
 from model.codec.wire import Wire
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.routing import (
@@ -96,7 +97,7 @@ class SharedState:
 
     baseline: Baseline
     is_survey: bool = False
-    parts: dict[Key, Part] = field(default_factory=dict)
+    parts: dict[EntryKey, Part] = field(default_factory=dict)
     routes: dict[str, list[PortRoutes]] = field(default_factory=dict)
     rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
     gateway_rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
@@ -156,15 +157,15 @@ class Draft:
                 continue
             combined, reason = existing.entry, ""
             others = ", ".join(str(item.reference) for item in existing.documents)
-            if key[0] in (*PARTIAL_KINDS, EntryKind.SERVICE_RESOLVER):
+            if key.kind in (*PARTIAL_KINDS, EntryKind.SERVICE_RESOLVER):
                 try:
                     combined = merge_parts(existing.entry, entry)
                 except ConflictingFields as field:
-                    reason = f"sets a different {field} in the entry {key[0]}/{key[1]} than {others}"
+                    reason = f"sets a different {field} in the entry {key.kind}/{key.name} than {others}"
             elif (
-                key[0] != EntryKind.JWT_PROVIDER or entry != existing.entry
+                key.kind != EntryKind.JWT_PROVIDER or entry != existing.entry
             ):  # Several clusters may have the same issuer.
-                reason = f"generates the entry {key[0]}/{key[1]}, which {others} already generates"
+                reason = f"generates the entry {key.kind}/{key.name}, which {others} already generates"
             if reason and not self._is_survey:
                 raise document.refuse("", reason)
             merged[key] = Part(combined, tuple(dict.fromkeys((*existing.documents, document))))
@@ -228,7 +229,7 @@ class Draft:
     def protocol(self, service: str, port: str = "") -> str:
         """Return the protocol for the requests to a service, at a named port or its default one."""
         service = self.main_service(service)
-        part = self.parts.get((EntryKind.SERVICE_DEFAULTS, service))
+        part = self.parts.get(EntryKey(EntryKind.SERVICE_DEFAULTS, service))
         defaults = part.entry if part is not None else ServiceConfigEntry()
         own = (
             next((item.protocol for item in defaults.ports or () if item.name == port), "")
@@ -239,7 +240,7 @@ class Draft:
 
     def documented_protocol(self, service: str) -> str:
         """Return the protocol that documents have given a service so far, or ""."""
-        part = self.parts.get((EntryKind.SERVICE_DEFAULTS, self.main_service(service)))
+        part = self.parts.get(EntryKey(EntryKind.SERVICE_DEFAULTS, self.main_service(service)))
         return str(part.entry.protocol) if part is not None else ""
 
     def amend(self, document: Document, entry: Any) -> None:
@@ -280,8 +281,13 @@ class Draft:
 
     def _finish_default_ports(self) -> None:
         """Add these protocols last, when it is known whether other documents set one for all ports of a service."""
-        documented = {key[1]: part.entry for key, part in self.parts.items() if key[0] == EntryKind.SERVICE_DEFAULTS}
-        common = getattr(self.parts.get((EntryKind.PROXY_DEFAULTS, "global")), "entry", ProxyConfigEntry()).config or {}
+        documented = {
+            key.name: part.entry for key, part in self.parts.items() if key.kind == EntryKind.SERVICE_DEFAULTS
+        }
+        common = (
+            getattr(self.parts.get(EntryKey(EntryKind.PROXY_DEFAULTS, "global")), "entry", ProxyConfigEntry()).config
+            or {}
+        )
         for document, service, protocol, named in self._default_ports:
             self.names = document.names
             defaults = documented.get(service, ServiceConfigEntry())

@@ -30,6 +30,7 @@ from mesh.entries.plan import key_of
 from mesh.extensions import rules as extensions
 from mesh.intentions import PLAIN_CALLERS
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.structs.catalog import EnvoyExtension
 
 MAX_PERMISSIONS = 20_000
@@ -49,7 +50,7 @@ class Enforcement:
     def finish(self) -> None:
         """Add the entries to the draft."""
         for key, part in self._draft.parts.items():
-            if key[0] == EntryKind.SERVICE_INTENTIONS:
+            if key.kind == EntryKind.SERVICE_INTENTIONS:
                 self._draft.parts[key] = self._merge_native(part)
         for service, modes in self._state.tls_modes.items():
             self._finish_tls_mode(service, modes)
@@ -186,21 +187,18 @@ class Enforcement:
 
     def _has_manual_tcp_protocol(self, service: str) -> bool:
         """Return whether a service's manual defaults have the protocol tcp, and no document has given it another."""
-        manual = self._baseline.entries.get((EntryKind.SERVICE_DEFAULTS, self._draft.main_service(service)))
+        manual = self._baseline.entries.get(EntryKey(EntryKind.SERVICE_DEFAULTS, self._draft.main_service(service)))
         return manual is not None and manual.protocol == "tcp" and not self._draft.documented_protocol(service)
 
     def _add_intentions(
         self, service: str, documents: list[Document], rules: list[AccessRule], tokens: list[Token], is_applied: bool
     ) -> None:
-        key = EntryKind.SERVICE_INTENTIONS, service
+        key = EntryKey(EntryKind.SERVICE_INTENTIONS, service)
         native = self._draft.parts.get(key) if is_applied else None
         baseline = self._baseline
         if native is not None:  # It already includes the manual intentions, and replaces them.
-            common: dict[tuple[str, str], Any] = {
-                item: entry
-                for item in [(EntryKind.SERVICE_INTENTIONS, WILDCARD)]
-                if (entry := baseline.entries.get(item))
-            }
+            wildcard = EntryKey(EntryKind.SERVICE_INTENTIONS, WILDCARD)
+            common = {wildcard: entry} if (entry := baseline.entries.get(wildcard)) else {}
             baseline = baseline._replace(entries={**common, key: native.entry})
         merged = compose_intentions(service, rules, baseline, tokens)
         if native is None:
@@ -219,11 +217,11 @@ class Enforcement:
         denials = [item for item in self._state.rules.get(WILDCARD, ()) if not item.rule.allows]
         keys = (*self._draft.parts, *self._baseline.entries) if denials else ()
         for key in dict.fromkeys(
-            key for key in keys if key[0] == EntryKind.SERVICE_INTENTIONS and key[1] not in self._state.rules
+            key for key in keys if key.kind == EntryKind.SERVICE_INTENTIONS and key.name not in self._state.rules
         ):
             part = self._draft.parts.get(key) or Part(self._baseline.entries[key], (), is_amendment=True)
             rules = [item.rule for item in denials]
-            if not self._has_plain_callers(key[1]):
+            if not self._has_plain_callers(key.name):
                 rules = [rule.without(PLAIN_CALLERS) for rule in rules]
             if (entry := add_denials(part.entry, rules)) != part.entry:
                 documents = tuple(dict.fromkeys((*part.documents, *(item.document for item in denials))))
@@ -240,7 +238,7 @@ class Enforcement:
                 closed.add(gateway)
                 document.note("", f"cannot be enforced at the gateway {gateway}, which serves no route", DENIES_MORE)
         for key, part in list(self._draft.parts.items()) if closed and not self._state.is_survey else ():
-            if key[0] in (EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE):
+            if key.kind in (EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE):
                 parents = [parent for parent in part.entry.parents or () if parent.name not in closed]
                 if parents:
                     self._draft.parts[key] = part._replace(entry=msgspec.structs.replace(part.entry, parents=parents))

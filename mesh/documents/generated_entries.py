@@ -7,9 +7,9 @@ from mesh.documents.access import Baseline
 from mesh.documents.recorded_names import ConfiguredNames, RecordedNames
 from mesh.documents.state import DocumentId, StoredDocument, SubmissionProblem
 from mesh.documents.translation import Entry, SourceDocument, Translation, translate_all
-from mesh.entries.plan import Key
-from mesh.lookup import Lookup
+from mesh.lookup import bind_lookup
 from model.kinds import EntryKind
+from model.names import EntryKey
 
 
 class GeneratedEntries(NamedTuple):
@@ -17,14 +17,14 @@ class GeneratedEntries(NamedTuple):
 
     ids: Sequence[DocumentId]
     translation: Translation
-    entries: Mapping[Key, Entry]
+    entries: Mapping[EntryKey, Entry]
 
-    def documents(self, key: Key) -> frozenset[DocumentId]:
+    def documents(self, key: EntryKey) -> frozenset[DocumentId]:
         """Return the documents that generate an entry."""
         entry = self.entries.get(key)
         return frozenset(self.ids[position] for position in entry.positions) if entry is not None else frozenset()
 
-    def applied_documents(self, key: Key) -> frozenset[DocumentId]:
+    def applied_documents(self, key: EntryKey) -> frozenset[DocumentId]:
         """Return an entry's documents that restrict calls and must not be rejected."""
         entry = self.entries.get(key)
         return frozenset(self.ids[position] for position in entry.applied) if entry is not None else frozenset()
@@ -54,8 +54,8 @@ def generate_entries(documents: Mapping[DocumentId, StoredDocument], baseline: B
     """Translate documents twice: some depend on protocols that others define."""
     ordered = sorted(documents.items(), key=age_key)
 
-    def translate_with(entries: Mapping[Key, Any]) -> Translation:
-        lookup: Lookup = lambda kind, name: entries.get((kind, name))  # noqa: E731
+    def translate_with(entries: Mapping[EntryKey, Any]) -> Translation:
+        lookup = bind_lookup(entries.get)
         return translate_all(
             (
                 SourceDocument(
@@ -72,7 +72,7 @@ def generate_entries(documents: Mapping[DocumentId, StoredDocument], baseline: B
     defined = {
         item.key: item.overlay_on(baseline.entries.get(item.key))
         for item in translation.entries
-        if item.key[0] in _PROTOCOL_KINDS
+        if item.key.kind in _PROTOCOL_KINDS
     }
     if any(item.answers is not None for _, item in ordered) or any(map(_has_other_protocol, defined.values())):
         translation = translate_with({**baseline.entries, **defined})

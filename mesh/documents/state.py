@@ -16,8 +16,9 @@ from mesh.documents.document import Reference
 from mesh.documents.draft import PARTIAL_KINDS
 from mesh.documents.manual_changes import extract_manual_part, find_revoked
 from mesh.documents.recorded_names import RecordedResults
-from mesh.entries.plan import Change, Key, strip_server_fields
+from mesh.entries.plan import Change, strip_server_fields
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.structs.intentions import SourceIntention
 
 FILES = ""
@@ -69,8 +70,8 @@ class State(NamedTuple):
     """The state of the cluster; `entries` holds all its entries."""
 
     documents: Mapping[DocumentId, StoredDocument]
-    records: Mapping[Key, Record]
-    entries: Mapping[Key, Any]
+    records: Mapping[EntryKey, Record]
+    entries: Mapping[EntryKey, Any]
     default_allow: bool = True
     datacenter: str = "dc1"
 
@@ -86,10 +87,10 @@ class Submission(NamedTuple):
     source: str = FILES
     owner: str = ""
     documents: Mapping[Reference, StoredDocument] = {}
-    entries: Mapping[Key, Any] = {}
+    entries: Mapping[EntryKey, Any] = {}
     removed: Mapping[Reference, StoredDocument] = {}
-    removed_entries: Sequence[Key] = ()
-    abandoned: Sequence[Key] = ()
+    removed_entries: Sequence[EntryKey] = ()
+    abandoned: Sequence[EntryKey] = ()
     """Entries to be removed with the documents that generated them."""
     prune: bool = False
     partly: bool = False
@@ -112,20 +113,20 @@ class Outcome(NamedTuple):
     """The changes to write, in this order: documents and records (None: removed), then entries."""
 
     documents: Mapping[DocumentId, StoredDocument | None]
-    records: Mapping[Key, Record | None]
+    records: Mapping[EntryKey, Record | None]
     changes: Sequence[Change]
     problems: Sequence[SubmissionProblem]
-    unchanged: Sequence[Key] = ()
+    unchanged: Sequence[EntryKey] = ()
     left: Sequence[str] = ()
     """Earlier documents and entries of this owner that are missing in the submission."""
-    concerned: Mapping[Key, Any] = {}
+    concerned: Mapping[EntryKey, Any] = {}
     """The entries that the submission covers, changed or not."""
 
 
 class Rejected(Exception):
     """Nothing is written, because of these `problems`; they may concern the entries in `concerned`."""
 
-    def __init__(self, problems: Sequence[SubmissionProblem], concerned: AbstractSet[Key]) -> None:
+    def __init__(self, problems: Sequence[SubmissionProblem], concerned: AbstractSet[EntryKey]) -> None:
         super().__init__(problems, concerned)
         self.problems = problems
         self.concerned = concerned
@@ -134,7 +135,7 @@ class Rejected(Exception):
         return "; ".join(problem.reason for problem in self.problems)
 
 
-def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip_server_fields) -> dict[Key, Any]:
+def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip_server_fields) -> dict[EntryKey, Any]:
     """Return the manual part of all entries; `normalize` is `entry_plan.strip_server_fields`."""
     result = {}
     for key, entry in state.entries.items():
@@ -145,9 +146,9 @@ def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip
         present = normalize(entry)
         by_hand = record.by_hand
         if present not in record.made:
-            merged = key[0] in (*PARTIAL_KINDS, EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_RESOLVER)
+            merged = key.kind in (*PARTIAL_KINDS, EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_RESOLVER)
             by_hand = extract_manual_part(by_hand, record.made[-1], present) if merged else present
-            if key[0] == EntryKind.SERVICE_INTENTIONS and (denials := _find_revoked(state, record, present)):
+            if key.kind == EntryKind.SERVICE_INTENTIONS and (denials := _find_revoked(state, record, present)):
                 by_hand = by_hand or msgspec.structs.replace(present, sources=None, meta=None)
                 by_hand = msgspec.structs.replace(by_hand, sources=[*(by_hand.sources or ()), *denials])
         if by_hand is not None:
@@ -157,7 +158,7 @@ def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip
 
 def _find_revoked(state: State, record: Record, present: Any) -> list[SourceIntention]:
     """Return the denials for intentions of documents that were removed manually."""
-    common = state.entries.get((EntryKind.SERVICE_INTENTIONS, "*")) if present.name != "*" else None
+    common = state.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, "*")) if present.name != "*" else None
     return find_revoked(
         record.by_hand, record.made, present, [common] if common is not None else [], state.default_allow
     )
@@ -166,13 +167,13 @@ def _find_revoked(state: State, record: Record, present: Any) -> list[SourceInte
 def find_removed_documents(state: State) -> set[DocumentId]:
     """Return the documents whose entries were all removed manually; these documents are removed too."""
     removed_entries = {key for key, item in state.records.items() if key not in state.entries and None not in item.made}
-    entries_by_document: dict[DocumentId, set[Key]] = {}
+    entries_by_document: dict[DocumentId, set[EntryKey]] = {}
     for key, record in state.records.items() if removed_entries else ():
         for document in record.documents:
             entries_by_document.setdefault(document, set()).add(key)
     result = set()
     for document, keys in entries_by_document.items():
-        exclusive = {key for key in keys if key[0] not in PARTIAL_KINDS} or keys
+        exclusive = {key for key in keys if key.kind not in PARTIAL_KINDS} or keys
         if exclusive <= removed_entries:
             result.add(document)
     return result

@@ -16,9 +16,9 @@ from mesh.documents.document import Reference
 from mesh.documents.istio import security
 from mesh.documents.state import FILES, DocumentId, Record, StoredDocument, Submission, SubmissionProblem, Takeover
 from mesh.documents.translation import is_supported, read_reference, translate
-from mesh.entries.plan import Key
 from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.structs.config_rpc import ConfigEntryRequest
 
 T = TypeVar("T")
@@ -105,9 +105,9 @@ class _SubmissionParser:
     def __init__(self, body: SubmissionBody) -> None:
         self._body = body
         self._documents: dict[Reference, StoredDocument] = {}
-        self._entries: dict[Key, Any] = {}
+        self._entries: dict[EntryKey, Any] = {}
         self._removed: dict[Reference, StoredDocument] = {}
-        self._removed_entries: list[Key] = []
+        self._removed_entries: list[EntryKey] = []
         self._migrated: set[Reference] = set()
         self._positions: dict[DocumentId, int] = {}
         self._problems: list[tuple[int, SubmissionProblem]] = []
@@ -168,7 +168,7 @@ class _SubmissionParser:
         self._positions[self._body.source, reference] = position
         self._removed[reference] = StoredDocument(value)
         if reference.group == consul.NATIVE_GROUP:
-            self._removed_entries.append((reference.kind, reference.name))
+            self._removed_entries.append(EntryKey(reference.kind, reference.name))
 
     def result(self) -> ParsedSubmission:
         body = self._body
@@ -191,7 +191,7 @@ class _SubmissionParser:
             entries=self._entries,
             removed=self._removed,
             removed_entries=self._removed_entries,
-            abandoned=[(item.kind, item.name) for item in body.delete_makers_of],
+            abandoned=[EntryKey(item.kind, item.name) for item in body.delete_makers_of],
             prune=body.prune,
             partly=body.source != FILES,
             takeover=takeover,
@@ -223,7 +223,7 @@ def document_key(document: DocumentId) -> str:
     return DOCUMENTS + json.dumps([source, *reference], ensure_ascii=False, separators=(",", ":"))
 
 
-def record_key(key: Key) -> str:
+def record_key(key: EntryKey) -> str:
     """Return the key of an entry's record."""
     return ENTRIES + "/".join(key)
 
@@ -252,9 +252,9 @@ def encode_record(record: Record) -> str:
     return json.dumps(row, ensure_ascii=False, separators=(",", ":"))
 
 
-def decode_generating_documents(rows: Iterable[tuple[str, str]]) -> dict[DocumentId, list[Key]]:
+def decode_generating_documents(rows: Iterable[tuple[str, str]]) -> dict[DocumentId, list[EntryKey]]:
     """Decode the documents of rows, and the entries that each generates. Raises ValueError for a later version."""
-    result: dict[DocumentId, list[Key]] = {}
+    result: dict[DocumentId, list[EntryKey]] = {}
     for key, text in rows:  # Document rows come first.
         try:
             if key.startswith(DOCUMENTS):
@@ -274,15 +274,15 @@ class _RecordDocuments(msgspec.Struct, rename="pascal"):
     documents: list[list[str]]
 
 
-def _parse_record_key(key: str) -> Key:
+def _parse_record_key(key: str) -> EntryKey:
     kind, _, name = key.removeprefix(ENTRIES).partition("/")
-    return kind, name
+    return EntryKey(kind, name)
 
 
-def decode_rows(rows: Iterable[tuple[str, str]]) -> tuple[dict[DocumentId, StoredDocument], dict[Key, Record]]:
+def decode_rows(rows: Iterable[tuple[str, str]]) -> tuple[dict[DocumentId, StoredDocument], dict[EntryKey, Record]]:
     """Decode the documents and records of rows; others are ignored. Raises ValueError for a later version."""
     documents: dict[DocumentId, StoredDocument] = {}
-    records: dict[Key, Record] = {}
+    records: dict[EntryKey, Record] = {}
     for key, text in rows:
         try:
             if key.startswith(DOCUMENTS):

@@ -15,6 +15,7 @@ from mesh.documents.draft import Draft, SharedState
 from mesh.snapshot.settings import Settings
 from model.go.durations import MILLISECOND, SECOND, format_duration
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.structs.api_gateway import HTTPRouteConfigEntry, HTTPRouteRule, TimeoutFilter
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import ServiceRoute, ServiceRouteDestination, ServiceRouterConfigEntry
@@ -41,7 +42,7 @@ class Timeouts:
                 self._draft.add(document, ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service))
         for key, part in list(parts.items()):
             documents = [item for item in part.documents if item.reference.group not in (GROUP, NATIVE_GROUP)]
-            if not documents or key[0] not in (EntryKind.SERVICE_ROUTER, EntryKind.HTTP_ROUTE):
+            if not documents or key.kind not in (EntryKind.SERVICE_ROUTER, EntryKind.HTTP_ROUTE):
                 continue
             is_istio = all(map(_is_istio, documents))
             entry = self._without_default(part.entry) if is_istio else part.entry
@@ -51,8 +52,8 @@ class Timeouts:
 
     def _find_entries(self, kind: str, name: str) -> list[Any]:
         """Return the documents' version and the manual version of an entry, whichever exist."""
-        part = self._state.parts.get((kind, name))
-        entries = (part.entry if part is not None else None, self._state.baseline.entries.get((kind, name)))
+        part = self._state.parts.get(EntryKey(kind, name))
+        entries = (part.entry if part is not None else None, self._state.baseline.entries.get(EntryKey(kind, name)))
         return [entry for entry in entries if entry is not None]
 
     def _has_own_timeout(self, service: str) -> bool:
@@ -111,7 +112,7 @@ class Timeouts:
     def _lift(self, documents: list[Document], service: str, timeout: int) -> None:
         """Lift the limit of a service's own sidecars, or report a timeout that their limit cuts short."""
         limit = self._find_limit(service)
-        part = self._state.parts.get((EntryKind.SERVICE_DEFAULTS, service))
+        part = self._state.parts.get(EntryKey(EntryKind.SERVICE_DEFAULTS, service))
         # Documents configure neither the services of other namespaces nor terminating gateways.
         is_settable = part is not None and part.entry.destination is None
         owners = [document for document in documents if part and is_settable and document in part.documents]

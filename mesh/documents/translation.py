@@ -12,9 +12,10 @@ from mesh.documents.gateway_api import kinds
 from mesh.documents.istio import security, services
 from mesh.documents.names import Names
 from mesh.documents.timeouts import Timeouts
-from mesh.entries.plan import Key, key_of, write_sort_key
+from mesh.entries.plan import key_of, write_sort_key
 from mesh.entries.validation import normalize_entry
 from model.errors import RpcError
+from model.names import EntryKey
 
 Translator = Callable[[Document, Draft], None]
 TRANSLATORS: dict[tuple[str, str], Translator] = {
@@ -55,7 +56,7 @@ class Entry(NamedTuple):
     is_amendment: bool = False
 
     @property
-    def key(self) -> Key:
+    def key(self) -> EntryKey:
         """Its kind and name."""
         return key_of(self.entry)
 
@@ -180,7 +181,7 @@ def _translate(document: Document, draft: Draft) -> None:
     document.fields.report_unread()
 
 
-def _finish_entry(key: Key, part: Part, is_survey: bool) -> Entry | None:
+def _finish_entry(key: EntryKey, part: Part, is_survey: bool) -> Entry | None:
     """Return an entry in its stored form, unless entry validation rejects it."""
     try:
         entry = part.entry if is_survey else normalize_entry(part.entry)
@@ -196,7 +197,7 @@ def _finish_entry(key: Key, part: Part, is_survey: bool) -> Entry | None:
         entry,
         tuple(item.reference for item in documents),
         tuple(item.position for item in documents),
-        key[0] in PARTIAL_KINDS and all(item.reference.group != consul.NATIVE_GROUP for item in documents),
+        key.kind in PARTIAL_KINDS and all(item.reference.group != consul.NATIVE_GROUP for item in documents),
         part.overruled,
         tuple(item.position for item in documents if item.is_applied),
         part.is_amendment,

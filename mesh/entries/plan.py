@@ -10,15 +10,15 @@ import msgspec
 
 from mesh.entries.graph import check_change, referenced_services
 from mesh.entries.validation import normalize_entry
+from mesh.lookup import bind_lookup
 from mesh.proxy_code import unmark_entry
 from model.errors import RpcError
 from model.go.json import to_json
 from model.kinds import SERVICE_ENTRY_KINDS, SINGLETON_NAMES, EntryKind
+from model.names import EntryKey
 from model.structs.api_gateway import Status
 from model.structs.config_rpc import kind_of
 
-Key = tuple[str, str]
-"""Kind and name of an entry."""
 WRITE_ORDER = (
     EntryKind.PROXY_DEFAULTS,
     EntryKind.MESH,
@@ -44,7 +44,7 @@ WRITE_ORDER = (
 class Change(NamedTuple):
     """A step: an entry that is written, or removed when `after` is None."""
 
-    key: Key
+    key: EntryKey
     before: Any | None
     after: Any | None
 
@@ -52,20 +52,20 @@ class Change(NamedTuple):
 class PlanError(Exception):
     """Some changes are not possible in any order; `reasons` has the error of each."""
 
-    def __init__(self, reasons: Mapping[Key, str]) -> None:
+    def __init__(self, reasons: Mapping[EntryKey, str]) -> None:
         super().__init__("; ".join(f"{kind}/{name}: {reason}" for (kind, name), reason in reasons.items()))
         self.reasons = reasons
 
 
-def key_of(entry: Any) -> Key:
+def key_of(entry: Any) -> EntryKey:
     """Return an entry's kind and name, even if it has no such fields."""
     kind = kind_of(entry)
-    return kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, "")
+    return EntryKey(kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, ""))
 
 
-def write_sort_key(key: Key) -> tuple[int, str]:
+def write_sort_key(key: EntryKey) -> tuple[int, str]:
     """Return a key that sorts entries so that each comes after those that it refers to."""
-    return WRITE_ORDER.index(key[0]), key[1]
+    return WRITE_ORDER.index(key.kind), key.name
 
 
 def strip_server_fields(entry: Any) -> Any:
@@ -103,23 +103,23 @@ def _simplify_numbers(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def _group_related(entries: Iterable[Any]) -> dict[Key, Collection[Key]]:
+def _group_related(entries: Iterable[Any]) -> dict[EntryKey, Collection[EntryKey]]:
     """Return for each entry of a service the entries that its change may affect.
 
     Those are the entries of services that lead to one another, and those about all services: usually a few out of
     thousands.
     """
     groups: dict[str, set[str]] = {}
-    common: dict[Key, None] = {}
-    by_service: dict[str, list[Key]] = {}
+    common: dict[EntryKey, None] = {}
+    by_service: dict[str, list[EntryKey]] = {}
     for entry in entries:
         key = key_of(entry)
-        if key[0] not in SERVICE_ENTRY_KINDS or key[1] == "*":
+        if key.kind not in SERVICE_ENTRY_KINDS or key.name == "*":
             common[key] = None
             continue
-        by_service.setdefault(key[1], []).append(key)
-        for name in (key[1], *referenced_services(entry)):
-            first, other = groups.setdefault(key[1], {key[1]}), groups.setdefault(name, {name})
+        by_service.setdefault(key.name, []).append(key)
+        for name in (key.name, *referenced_services(entry)):
+            first, other = groups.setdefault(key.name, {key.name}), groups.setdefault(name, {name})
             if first is not other:
                 small, large = sorted((first, other), key=len)
                 large |= small
@@ -132,9 +132,9 @@ def _group_related(entries: Iterable[Any]) -> dict[Key, Collection[Key]]:
 
 
 def plan_changes(
-    current: Mapping[Key, Any],
-    desired: Mapping[Key, Any],
-    obsolete: Collection[Key],
+    current: Mapping[EntryKey, Any],
+    desired: Mapping[EntryKey, Any],
+    obsolete: Collection[EntryKey],
     datacenter: str,
     checked: bool = True,
 ) -> list[Change]:
@@ -155,12 +155,12 @@ def plan_changes(
     related = _group_related([*current.values(), *desired.values()])
     steps: list[Change] = []
     while pending:
-        reasons: dict[Key, str] = {}
+        reasons: dict[EntryKey, str] = {}
         for change in pending:
             try:
                 others = related.get(change.key)
                 entries = state.values() if others is None else [state[key] for key in others if key in state]
-                check_change(lambda kind, name: state.get((kind, name)), entries, *change.key, change.after, datacenter)
+                check_change(bind_lookup(state.get), entries, *change.key, change.after, datacenter)
             except RpcError as error:
                 reasons[change.key] = error.text
                 continue
@@ -177,9 +177,9 @@ def plan_changes(
 
 def plan_without_routes(
     error: PlanError,
-    current: Mapping[Key, Any],
-    desired: Mapping[Key, Any | None],
-    replaceable: Mapping[Key, Any | None],
+    current: Mapping[EntryKey, Any],
+    desired: Mapping[EntryKey, Any | None],
+    replaceable: Mapping[EntryKey, Any | None],
     datacenter: str,
 ) -> list[Change]:
     """Retry a plan that failed with `error`, by removing routers and splitters first and writing them again last.
@@ -188,11 +188,11 @@ def plan_without_routes(
     entries in `replaceable` are removed; it holds their new forms, or None for an obsolete entry. Raises `error`.
     """
     routes = {
-        key: {key[1], *referenced_services(current[key])}
+        key: {key.name, *referenced_services(current[key])}
         for key in replaceable.keys() & current.keys()
-        if key[0] in (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER)
+        if key.kind in (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER)
     }
-    services, removed = {name for _, name in error.reasons}, dict[Key, Any]()
+    services, removed = {name for _, name in error.reasons}, dict[EntryKey, Any]()
     while leading := [key for key, names in routes.items() if key not in removed and names & services]:
         removed |= {key: replaceable[key] for key in leading}
         services |= {name for _, name in leading}

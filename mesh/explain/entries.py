@@ -6,7 +6,9 @@ from typing import Any
 from mesh.chains import Overrides, compile_chain
 from mesh.explain.facts import CallPath, InstanceQuery, ProxyReport, Unknown
 from mesh.intentions import for_destination, intentions_of
+from mesh.lookup import bind_lookup
 from model.errors import RpcError
+from model.names import EntryKey
 from model.structs.catalog import CheckServiceNode
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain
@@ -18,13 +20,10 @@ _NOT_QUERIED = Unknown("unasked")
 class EntriesOnly:
     """Looks up entries by kind and name. Instances and proxies are unknown."""
 
-    def __init__(self, entries: Mapping[tuple[str, str], Any], datacenter: str = "dc1") -> None:
+    def __init__(self, entries: Mapping[EntryKey, Any], datacenter: str = "dc1") -> None:
         self.entries = entries
         self.datacenter = datacenter
-
-    def lookup(self, kind: str, name: str) -> Any:
-        """Return an entry, None when there is none."""
-        return self.entries.get((kind, name))
+        self.lookup = bind_lookup(entries.get)
 
     def entry(self, kind: str, name: str) -> Any | Unknown:
         return self.lookup(kind, name)

@@ -20,7 +20,7 @@ from server.compat import own_entries
 from server.endpoints.mesh.entry_changes import copy_entry
 from server.query.context import Context
 from server.raft.errors import RaftError
-from server.state.config_entries import content_hash, entry_name
+from server.state.config_entries import content_hash, entry_key
 
 log = logging.getLogger("lictor.leader")
 
@@ -38,8 +38,8 @@ class EntryChange(NamedTuple):
 
 def diff_entries(local: list[Any], remote: list[Any]) -> list[EntryChange]:
     """Return the changes that make the local entries equal to the remote ones, base kinds first. Pure."""
-    local_by_key = {(kind_of(entry), entry_name(entry)): entry for entry in local}
-    remote_by_key = {(kind_of(entry), entry_name(entry)): entry for entry in remote}
+    local_by_key = {entry_key(entry): entry for entry in local}
+    remote_by_key = {entry_key(entry): entry for entry in remote}
     written = [
         EntryChange("upsert", entry)
         for key, entry in remote_by_key.items()

@@ -250,7 +250,7 @@ class CatalogTables:
         key = NodeName(row.node)
         if watch is not None:
             watch.track(topics.node(key), topics.node(NodeName(node)))
-            if node.lower() not in (key, row.id.lower()):
+            if NodeName(node) not in (key, row.id.lower()):
                 watch.track(topics.NODES)  # Another ID with this prefix may appear.
         return row, [item.service for item in self._instances_by_node.find(key)], self.node_index(key)
 

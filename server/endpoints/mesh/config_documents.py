@@ -27,11 +27,12 @@ from mesh.documents.submissions import (
     parse_submission,
     record_key,
 )
-from mesh.entries.plan import Change, Key, format_entry, key_of
+from mesh.entries.plan import Change, format_entry, key_of
 from model.acl.authorizer import Access
 from model.commands import CommandType
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.store.watches import Watch
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
@@ -189,14 +190,14 @@ def _require_any_right(authz: Authorizer, access: Access) -> None:
 
 
 @contextlib.contextmanager
-def _redact_entry_name(authz: Authorizer, key: Key, is_submitted: bool = False) -> Iterator[None]:
+def _redact_entry_name(authz: Authorizer, key: EntryKey, is_submitted: bool = False) -> Iterator[None]:
     """Hide the name in a denial for an entry that the token may not read, unless its own documents generate it."""
     try:
         yield
     except RpcError:
         if is_submitted or can_read(authz, *key):
             raise
-        raise PermissionDenied(f"this concerns a {key[0]} entry that the token may not read") from None
+        raise PermissionDenied(f"this concerns a {key.kind} entry that the token may not read") from None
 
 
 def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, outcome: Outcome) -> None:
@@ -204,7 +205,7 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
     submission = submitted.submission
     own_documents = {(submission.source, reference) for reference in submission.documents}
 
-    def hiding_name(key: Key) -> contextlib.AbstractContextManager[None]:
+    def hiding_name(key: EntryKey) -> contextlib.AbstractContextManager[None]:
         record = outcome.records.get(key)
         is_made = record is not None and not own_documents.isdisjoint(record.documents)
         return _redact_entry_name(authz, key, is_made or key in submission.entries or key in submission.removed_entries)
@@ -244,7 +245,7 @@ def _has_newer_denials(entry: Any) -> bool:
     )
 
 
-def _explain_refusal(outcome: Outcome, key: Key, error: RpcError) -> list[SubmissionProblem]:
+def _explain_refusal(outcome: Outcome, key: EntryKey, error: RpcError) -> list[SubmissionProblem]:
     """Return the problems of the documents whose entry was rejected."""
     record = outcome.records.get(key)
     reason = f"generates the entry {'/'.join(key)}, which is refused: {error.text}"
@@ -344,8 +345,8 @@ def _encode_reply(submitted: ParsedSubmission, outcome: Outcome | None, problems
     ]
     positioned = [*submitted.problems, *positioned]
 
-    def name_fields(key: Key) -> dict[str, str]:
-        return {"Kind": key[0], "Name": key[1]}
+    def name_fields(key: EntryKey) -> dict[str, str]:
+        return {"Kind": key.kind, "Name": key.name}
 
     body: dict[str, Any] = {
         "Written": outcome is not None and not submitted.body.dry_run,

@@ -10,9 +10,10 @@ from mesh.documents.compiler import compile_entries
 from mesh.documents.document import Reference
 from mesh.documents.state import DocumentId, Outcome, Record, State, StoredDocument, Submission
 from mesh.documents.translation import read_reference
-from mesh.entries.plan import Key, key_of
+from mesh.entries.plan import key_of
 from mesh.entries.validation import normalize_entry
 from mesh.intentions import for_destination, intentions_of
+from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
 from tests.mesh.documents.istio.policies import allowed_by
 
@@ -22,8 +23,8 @@ class Written:
 
     def __init__(self, default_allow: bool = True) -> None:
         self.documents: dict[DocumentId, StoredDocument] = {}
-        self.records: dict[Key, Record] = {}
-        self.entries: dict[Key, Any] = {}
+        self.records: dict[EntryKey, Record] = {}
+        self.entries: dict[EntryKey, Any] = {}
         self._default_allow = default_allow
         self._index = 0
 
@@ -75,7 +76,7 @@ class Written:
         """Remove documents."""
         return self.submit(Submission(removed=read(text)))
 
-    def said(self) -> dict[Key, Any]:
+    def said(self) -> dict[EntryKey, Any]:
         """The entries without the fields that servers add."""
         return {
             key: msgspec.structs.replace(entry, create_index=0, modify_index=0) for key, entry in self.entries.items()

@@ -34,9 +34,8 @@ class World(EntriesOnly):
     """Entries, instances with their checks, and proxy states; `hidden` and `away` list what cannot be queried."""
 
     def __init__(self) -> None:
-        super().__init__({})
-        self.written: dict[tuple[str, str], Any] = {}
-        self.entries = self.written
+        self.written: dict[Any, Any] = {}
+        super().__init__(self.written)
         self.rows: list[tuple[str, CheckServiceNode]] = []
         self.states: dict[str, ProxyState | Unknown] = {}
         self.default: bool | None = True

@@ -67,7 +67,7 @@ class World:
         await self.server.call_wire(
             "Catalog.Register", {"Datacenter": "dc1", "Node": node, "Address": address, "Service": body, "Check": check}
         )
-        rows = self.server.store.catalog.instances.find_by("node", node.lower())
+        rows = self.server.store.catalog.instances_on(node)
         return next(row.service for row in rows if row.service.id == body["ID"])
 
     async def sidecar(self, name: str, address: str = "10.0.0.1", status: str = "passing", **proxy: Any) -> NodeService:

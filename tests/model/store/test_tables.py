@@ -1,4 +1,4 @@
-"""Tables: captured rows are unaffected by later changes, and are in key order."""
+"""Tables: their snapshots and their secondary indexes."""
 
 from model.store.tables import Journal, Table
 
@@ -13,3 +13,17 @@ def test_captured_rows_are_a_snapshot_in_key_order() -> None:
     table.put(("c", 2))
     assert list(captured) == [("a", 1), ("b", 1), ("m", 1), ("z", 1)]
     assert list(table.snapshot()) == table.rows() == [("a", 2), ("c", 2), ("m", 1), ("z", 1)]
+
+
+def test_a_secondary_index_follows_writes_and_rollbacks() -> None:
+    journal = Journal()
+    table: Table[str, tuple[str, int]] = Table(journal, lambda row: row[0])
+    by_number = table.add_index(lambda row: (row[1],))
+    for row in (("b", 1), ("a", 1), ("c", 2)):
+        table.put(row)
+    journal.commit()
+    table.put(("a", 3))
+    table.delete("c")
+    assert (by_number.find(1), by_number.first(3), 2 in by_number) == ([("b", 1)], ("a", 3), False)
+    journal.rollback()
+    assert (by_number.find(1), by_number.find(3), sorted(by_number.values())) == ([("a", 1), ("b", 1)], [], [1, 2])

@@ -19,6 +19,7 @@ from mesh.explain.facts import Call
 from mesh.explain.findings import Explanation, Level
 from mesh.explain.requests import Request
 from model.go.regexp import RegexpError
+from model.names import EntryKey
 
 EXIT_CODES = {"yes": 0, "no": 1, "partly": 1, "unknown": 2}
 """Exit codes by result."""
@@ -99,7 +100,7 @@ def _format_explanation(explanation: Explanation, entries_only: bool) -> str:
     return "\n".join(lines)
 
 
-def read_entries(directory: str) -> dict[tuple[str, str], Any]:
+def read_entries(directory: str) -> dict[EntryKey, Any]:
     """Return the entries in the files below a directory, including those from documents. Raises CommandError."""
     from agent.cli.commands.config.apply import translate_documents  # Slow to import.
 

@@ -1,0 +1,31 @@
+"""Topics: each stands for one thing, and only their own module builds them."""
+
+import ast
+import inspect
+
+from model.store import topics
+from tests.model.sources import called_name, find_nodes
+
+
+def test_no_two_constructors_make_the_same_topic() -> None:
+    constants = [value for name, value in vars(topics).items() if name.isupper() and isinstance(value, tuple)]
+    made = [
+        function(("x", "x") if "row_key" in inspect.signature(function).parameters else "x")
+        for _, function in inspect.getmembers(topics, inspect.isfunction)
+        if inspect.signature(function).return_annotation == topics.Topic
+    ]
+    assert constants and made
+    assert len({*constants, *made}) == len(constants) + len(made)
+
+
+def test_no_topic_is_written_as_a_tuple_elsewhere() -> None:
+    def has_literal_topic(node: ast.AST) -> bool:
+        if isinstance(node, ast.AnnAssign):
+            return ast.unparse(node.annotation) == "Topic" and isinstance(node.value, ast.Tuple)
+        if not isinstance(node, ast.Call):
+            return False
+        if called_name(node) not in ("track", "touch") and not ast.unparse(node.func).endswith("touched.add"):
+            return False
+        return any(isinstance(part, ast.Tuple) for argument in node.args for part in ast.walk(argument))
+
+    assert find_nodes(has_literal_topic, "agent", "server", "kv") == []
