@@ -173,30 +173,24 @@ async def read_chunks(source: asyncio.StreamReader) -> AsyncIterator[bytes]:
     """
     loop = asyncio.get_running_loop()
     pending, total, buffered_since = b"", 0, loop.time()
-    read_task = loop.create_task(source.read(CHUNK_SIZE))
-    try:
-        while True:
-            limit = FLUSH_INTERVAL if pending else HEARTBEAT_INTERVAL
-            await asyncio.wait({read_task}, timeout=max(0.0, buffered_since + limit - loop.time()))
-            if read_task.done():
-                data = read_task.result()
-                if not data:
-                    break
-                read_task = loop.create_task(source.read(CHUNK_SIZE))
-                if total < MAX_OUTPUT <= total + len(data):
-                    data = data[: MAX_OUTPUT - total] + b"\n(further output was dropped)\n"
-                elif total >= MAX_OUTPUT:
-                    data = b""
-                total += len(data)
-                if data and not pending:
-                    buffered_since = loop.time()
-                pending += data
-            if len(pending) >= CHUNK_SIZE or loop.time() >= buffered_since + (
-                FLUSH_INTERVAL if pending else HEARTBEAT_INTERVAL
-            ):
-                yield pending
-                pending, buffered_since = b"", loop.time()
-        if pending:
+    while True:
+        limit = FLUSH_INTERVAL if pending else HEARTBEAT_INTERVAL
+        with contextlib.suppress(TimeoutError):  # A read that is cancelled loses no data.
+            async with asyncio.timeout_at(buffered_since + limit):
+                data = await source.read(CHUNK_SIZE)
+            if not data:
+                break
+            if total < MAX_OUTPUT <= total + len(data):
+                data = data[: MAX_OUTPUT - total] + b"\n(further output was dropped)\n"
+            elif total >= MAX_OUTPUT:
+                data = b""
+            total += len(data)
+            if data and not pending:
+                buffered_since = loop.time()
+            pending += data
+        limit = FLUSH_INTERVAL if pending else HEARTBEAT_INTERVAL
+        if len(pending) >= CHUNK_SIZE or loop.time() >= buffered_since + limit:
             yield pending
-    finally:
-        read_task.cancel()
+            pending, buffered_since = b"", loop.time()
+    if pending:
+        yield pending

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.source import SourceError
+from eventloop.tasks import race
 from mesh.snapshot.parts import Snapshot
 
 if TYPE_CHECKING:
@@ -42,22 +43,13 @@ async def run_proxy(
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, stop.set)
     runner = _Runner(stop, metrics)
-    follow_task = loop.create_task(runner.follow(source))
-    stop_task = loop.create_task(stop.wait())
     try:
-        await asyncio.wait({follow_task, stop_task}, return_when=asyncio.FIRST_COMPLETED)
-        if follow_task.done():
-            error = follow_task.exception()
-            if isinstance(error, SourceError | OSError):
-                log.error("%s", error)
-                return 1
-            if error is not None:
-                raise error
+        await race(runner.follow(source), stop.wait())
         return 0
+    except (SourceError, OSError) as error:
+        log.error("%s", error)
+        return 1
     finally:
-        follow_task.cancel()
-        stop_task.cancel()
-        await asyncio.gather(follow_task, return_exceptions=True)
         await runner.close(drain)
 
 

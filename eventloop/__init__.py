@@ -13,8 +13,7 @@
     resolver   looks up host names, each independently of the others
     programs   runs script checks, watch handlers and remote commands
     early_signals holds signals until the loop handles them
-    supervisor restarts background work after a failure
-    tasks      background tasks whose failures are always logged
+    tasks      the owner of every task: it logs failures, restarts background work, and ends them
 
 Any package may use this one; it depends only on lictor's metrics. See docs/decisions/event-loop.md for the rationale.
 """

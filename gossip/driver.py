@@ -126,7 +126,8 @@ class Gossip:
         self._next_snapshot = math.inf
         self._large_streams = 0
         self._write_lock = asyncio.Lock()
-        self._write_task: asyncio.Task[None] | None = None
+        self._snapshot_writes = Tasks(log)
+        """Not cancelled at the end, but awaited."""
         self._left = False
         self._stopped = False
         self._log = logging.getLogger(f"lictor.gossip.{pool}")
@@ -178,8 +179,7 @@ class Gossip:
             self._ticker.cancel()
         self._close_ports()
         await self._tasks.close()
-        if self._write_task is not None:
-            await self._write_task
+        await self._snapshot_writes.wait()
         if not self._left:
             await self._write_snapshot()
 
@@ -229,7 +229,7 @@ class Gossip:
         if now >= self._next_snapshot:
             self._next_snapshot = math.inf
             if not self._left:
-                self._write_task = asyncio.get_running_loop().create_task(self._write_snapshot())
+                self._snapshot_writes.run("writing the snapshot of members", self._write_snapshot())
         self.core.tick(now)
         self._flush()
 

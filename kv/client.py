@@ -12,6 +12,7 @@ import logging
 from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
+from eventloop.tasks import Tasks
 from model.go.durations import SECOND, parse_duration
 from model.structs.kv import DirEntry
 
@@ -79,7 +80,7 @@ class _SessionLock:
         self._ttl = ttl
         self._timing = timing
         self._session = ""
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks(log)
         self.lost = asyncio.Event()
         """Set when the lock is lost while it was held."""
 
@@ -90,10 +91,10 @@ class _SessionLock:
         renewed_at = loop.time()
         self._session = await self._api.create_session(self._name, self._ttl)
         self.lost = asyncio.Event()
-        self._tasks.append(loop.create_task(self._keep_alive(self._session, renewed_at)))
+        self._tasks.run("renewing a session", self._keep_alive(self._session, renewed_at))
 
     def _start_watching(self, ownership: AsyncIterator[bool]) -> None:
-        self._tasks.append(asyncio.get_running_loop().create_task(self._watch_ownership(ownership)))
+        self._tasks.run("watching a lock", self._watch_ownership(ownership))
 
     async def _keep_alive(self, session: str, renewed_at: float) -> None:
         """Keep renewing the session.
@@ -126,9 +127,7 @@ class _SessionLock:
         self.lost.set()
 
     async def _end_session(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        self._tasks.clear()
+        self._tasks.cancel()
         session, self._session = self._session, ""
         if session:
             with contextlib.suppress(OSError, LockError):
@@ -213,8 +212,7 @@ class Lock(_SessionLock):
         """Release the lock. Raises LockError when it is not held."""
         if not self._session:
             raise LockError("Lock not held")
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
         await self._api.release(self.key, self.value, LOCK_FLAG, self._session)
         await self._end_session()
 
@@ -313,8 +311,7 @@ class Semaphore(_SessionLock):
 
     async def _leave(self) -> None:
         session = self._session
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
         try:
             while True:
                 entries, _ = await self._api.list(f"{self.prefix}/")

@@ -18,6 +18,7 @@ from typing import Any
 from eventloop.bind_errors import opening
 from eventloop.cpu_time import account_for
 from eventloop.open_files import is_short
+from eventloop.tasks import Tasks, race
 from eventloop.watchdog import WORK
 from model.codec.wire import WireError, from_wire
 from model.errors import NoLeader, RpcError, UnknownMethod
@@ -108,7 +109,7 @@ class Listener:
         self._servers: list[asyncio.Server] = []
         self.per_client: Counter[str] = Counter()
         self._sessions: set[Session] = set()
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = Tasks(log)
         self._pending_writes = 0
         """The number of writes whose replies are not sent yet."""
         self._writes_finished: asyncio.Event | None = None
@@ -145,9 +146,7 @@ class Listener:
         await asyncio.gather(*(session.close() for session in list(self._sessions)), return_exceptions=True)
         if self._grpc is not None:
             self._grpc.close()
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
 
     def _hand_over_raft(self, connection: socket.socket, data: bytes) -> None:
         _RAFT_HANDOFFS.add()
@@ -167,9 +166,7 @@ class Listener:
     def _on_protocol(
         self, connection: IncomingConnection, first: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        task = asyncio.get_running_loop().create_task(self._serve_until_closed(connection, first, reader, writer))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.run("serving a connection", self._serve_until_closed(connection, first, reader, writer))
 
     async def _serve_until_closed(
         self, connection: IncomingConnection, first: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -235,15 +232,9 @@ class Listener:
         server_end, raft_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
         self._hand_over_raft(raft_end, bytes((RAFT,)))
         inner_reader, inner_writer = await asyncio.open_unix_connection(sock=server_end)
-        copies = [
-            asyncio.ensure_future(_copy(*copy_task)) for copy_task in ((reader, inner_writer), (inner_reader, writer))
-        ]
         try:
-            await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
+            await race(_copy(reader, inner_writer), _copy(inner_reader, writer))
         finally:
-            for copy_task in copies:
-                copy_task.cancel()
-            await asyncio.gather(*copies, return_exceptions=True)
             inner_writer.close()
 
     async def _serve_stream(self, stream: Stream, client: str) -> None:
@@ -403,9 +394,10 @@ class _CountedConnection(IncomingConnection):
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy data until the reader reaches EOF."""
-    while data := await reader.read(READ_BYTES):
-        await _write(writer, data)
+    """Copy data until the reader reaches EOF, or either connection breaks."""
+    with contextlib.suppress(OSError):
+        while data := await reader.read(READ_BYTES):
+            await _write(writer, data)
 
 
 async def _write(writer: asyncio.StreamWriter, data: bytes) -> None:

@@ -16,6 +16,7 @@ import msgspec
 
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.fairness import checkpoint
+from eventloop.tasks import Tasks
 from eventloop.versioned import Versioned
 from model.errors import NoServers, RpcError
 from model.go.durations import SECOND
@@ -94,6 +95,7 @@ class Follower(Generic[T]):
         self._scope: asyncio.Timeout | None = None
         self._is_outdated = False
         """Whether `refresh_now` was called while no query was in flight."""
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
 
     def start(self, index: int = 0) -> None:
@@ -102,7 +104,7 @@ class Follower(Generic[T]):
         `index` is the index of a reply that the caller already has.
         """
         if not self.running:
-            self._task = asyncio.get_running_loop().create_task(self.run(index))
+            self._task = self._tasks.run(f"following {self.what}", self.run(index))
 
     @property
     def seconds_failing(self) -> float:
@@ -116,9 +118,8 @@ class Follower(Generic[T]):
 
     def close(self) -> None:
         """Stop following permanently; the last reply is kept."""
-        if self._task is not None:
-            self._task.cancel()
-            self._task = None
+        self._tasks.cancel()
+        self._task = None
         # Callbacks usually refer to the owner of this follower, and tracebacks to the follower. Such cycles would keep
         # both until a full collection.
         self._request = self._take = self._failed = _stop

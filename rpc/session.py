@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 
 from eventloop.fairness import checkpoint, defer
+from eventloop.tasks import Tasks, race
 from rpc import yamux
 from rpc.yamux import Yamux, YamuxError
 
@@ -120,15 +121,17 @@ class Session:
         self._yamux = Yamux(is_client)
         self._serve = serve
         self._streams: dict[int, Stream] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._pong = asyncio.Event()
         self._ping_number = FINAL_PING
         self._liveness_check: asyncio.Task[None] | None = None
         self._go_away_confirmed = asyncio.Event()
         self._flushing = False
         self.closed = False
-        self._read_task = asyncio.get_running_loop().create_task(self._read_frames())
-        self._ping_task = asyncio.get_running_loop().create_task(self._ping_regularly())
+        self._reading = Tasks()
+        """The task that reads frames, which outlasts the others until the connection ends."""
+        self._reading.run("reading a connection", self._read_frames())
+        self._tasks.run("pinging", self._ping_regularly())
 
     @property
     def is_usable(self) -> bool:
@@ -214,9 +217,7 @@ class Session:
             if self._serve is None:
                 stream.abort()
                 return
-            task = asyncio.get_running_loop().create_task(self._serve_stream(stream))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.run("serving a stream", self._serve_stream(stream))
             return
         if isinstance(event, yamux.Pong):
             (self._pong if event.number != FINAL_PING else self._go_away_confirmed).set()
@@ -254,7 +255,7 @@ class Session:
     def check_liveness(self) -> None:
         """Close the session soon, unless the other side proves to be alive."""
         if not self.closed and (self._liveness_check is None or self._liveness_check.done()):
-            self._liveness_check = asyncio.get_running_loop().create_task(self._require_pong(LIVENESS_TIMEOUT))
+            self._liveness_check = self._tasks.run("checking a connection", self._require_pong(LIVENESS_TIMEOUT))
 
     async def _require_pong(self, seconds: float) -> None:
         self._ping_number += 1
@@ -271,14 +272,10 @@ class Session:
         if self.closed:
             return
         self.closed = True
-        self._ping_task.cancel()
-        if self._liveness_check is not None:
-            self._liveness_check.cancel()
         for stream in list(self._streams.values()):
             stream.on_reset()
         self._streams.clear()
-        for task in list(self._tasks):
-            task.cancel()
+        self._tasks.cancel()
         self._writer.close()
 
     async def send_go_away(self) -> None:
@@ -289,9 +286,7 @@ class Session:
         self._yamux.go_away()
         self._yamux.ping(FINAL_PING)
         self._flush()
-        confirmed = asyncio.ensure_future(self._go_away_confirmed.wait())
-        await asyncio.wait((confirmed, self._read_task), return_when=asyncio.FIRST_COMPLETED)
-        confirmed.cancel()
+        await race(self._go_away_confirmed.wait(), self._reading.wait())
 
     async def close(self) -> None:
         """End the session and all its streams."""
@@ -299,9 +294,9 @@ class Session:
             self._yamux.go_away()
             self._flush()
         self._close_all()
-        self._read_task.cancel()
-        await asyncio.gather(self._read_task, self._ping_task, *self._tasks, return_exceptions=True)
+        await self._reading.close()
+        await self._tasks.wait()
 
     async def wait_closed(self) -> None:
         """Wait until the session is over."""
-        await asyncio.gather(self._read_task, return_exceptions=True)
+        await self._reading.wait()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from eventloop.backoff import Backoff
-from eventloop.supervisor import supervise
+from eventloop.tasks import Tasks
 from gossip.consul import ServerInfo
 from gossip.core import Status
 from model.codec.wire import Wire
@@ -91,6 +91,7 @@ class Bootstrap:
         self._expect = expect
         self._forwarder = forwarder
         self._servers = servers
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         self._last_warning = ""
         self._pool_changed = False
@@ -102,12 +103,11 @@ class Bootstrap:
         """Start an attempt, unless one is in progress."""
         self._pool_changed = True
         if self._raft.is_new and (self._task is None or self._task.done()):
-            self._task = supervise("the bootstrap", self._run)
+            self._task = self._tasks.keep("the bootstrap", self._run)
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         """Cancel the attempt in progress."""
-        if self._task is not None:
-            self._task.cancel()
+        await self._tasks.close()
 
     def _warn_once(self, text: str) -> None:
         """Log a warning, unless it repeats the previous one."""

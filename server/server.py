@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import msgspec
 
-from eventloop.supervisor import supervise
+from eventloop.tasks import Tasks
 from gossip.consul import ServerInfo, check_admission, find_log_format, parse_server, server_tags
 from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip
@@ -156,7 +156,7 @@ class Server(GossipPools):
         self._bootstrap: Bootstrap | None = None
         self._stopped = False
         self._serving = asyncio.Event()
-        self._background: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
 
     def _create_resolver(self) -> Resolver:
         acl, datacenter = self.config.acl, self.datacenter
@@ -292,9 +292,7 @@ class Server(GossipPools):
 
     def spawn(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         """Run `run()` until it is done or this server stops; restart it when it fails."""
-        task = supervise(name, run)
-        self._background.add(task)
-        task.add_done_callback(self._background.discard)
+        self._tasks.keep(name, run)
 
     async def stop(self) -> None:
         """Stop without leaving the cluster."""
@@ -303,11 +301,10 @@ class Server(GossipPools):
         self._stopped = True
         await self.listener.finish_writes()
         if self._bootstrap is not None:
-            self._bootstrap.stop()
+            await self._bootstrap.stop()
         if self._leader_loop is not None:
-            self._leader_loop.stop()
-        for task in list(self._background):
-            task.cancel()
+            await self._leader_loop.close()
+        await self._tasks.close()
         if self.wan is not None:
             await self.wan.stop()
         if self._gossip is not None and self._gossip.is_started:

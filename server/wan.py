@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from eventloop.supervisor import supervise
+from eventloop.tasks import Tasks
 from gossip.consul import ServerInfo, check_wan_admission, parse_server
 from gossip.coordinates import Coordinate
 from gossip.core import EventKind, Member, MemberEvent, Status
@@ -67,25 +67,23 @@ class WanPool:
         )
         self.gossip.on_event(self._on_gossip_event)
         self._wake = asyncio.Event()
-        self._flood_task: asyncio.Task[None] | None = None
+        self._tasks = Tasks(log)
 
     async def start(self) -> int:
         """Join the pool; return the port. Raises OSError when it is in use."""
         await self.gossip.start()
-        self._flood_task = supervise("joining servers to the WAN pool", self._flood)
+        self._tasks.keep("joining servers to the WAN pool", self._flood)
         return self.gossip.local.port
 
     async def stop(self) -> None:
         """Stop without leaving."""
-        if self._flood_task is not None:
-            self._flood_task.cancel()
+        await self._tasks.close()
         if self.gossip.is_started:
             await self.gossip.stop()
 
     async def leave(self) -> None:
         """Leave the pool."""
-        if self._flood_task is not None:
-            self._flood_task.cancel()
+        await self._tasks.close()
         await self.gossip.leave()
 
     # Members

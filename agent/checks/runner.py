@@ -20,6 +20,7 @@ from agent.checks.thresholds import Thresholds
 from agent.checks.udp import probe_udp
 from agent.config.definitions.checks import MIN_INTERVAL, check_kind, is_alias
 from eventloop.fairness import checkpoint
+from eventloop.tasks import Tasks
 from model.go.durations import SECOND
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
@@ -75,11 +76,11 @@ class CheckRunner:
         self.tools = tools
         self._last_output = last_output
         self._reroute = reroute
-        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._check_tasks: dict[str, asyncio.Task[None]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._definitions: dict[str, CheckType] = {}
         self._status: dict[str, str] = {}
-        self._cancelled: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
 
     def is_active(self, check: CheckType) -> bool:
         """Return whether a check is run by the agent itself, unlike TTL and alias checks."""
@@ -103,21 +104,20 @@ class CheckRunner:
         self.remove(check_id)
         self._definitions[check_id] = check
         self._status[check_id] = status
-        loop = asyncio.get_running_loop()
         if check.ttl > 0:
             self._start_timer(check_id, check.ttl / SECOND if remaining_ttl is None else remaining_ttl)
         elif is_alias(check):
-            self._tasks[check_id] = loop.create_task(self._run_alias(check_id, check))
+            self._check_tasks[check_id] = self._tasks.run(f"the check {check_id}", self._run_alias(check_id, check))
         else:
-            self._tasks[check_id] = loop.create_task(self._run(check_id, check, immediately, eager))
+            self._check_tasks[check_id] = self._tasks.run(
+                f"the check {check_id}", self._run(check_id, check, immediately, eager)
+            )
 
     def remove(self, check_id: str) -> None:
         """Stop a check."""
-        task = self._tasks.pop(check_id, None)
+        task = self._check_tasks.pop(check_id, None)
         if task is not None:
             task.cancel()
-            self._cancelled.add(task)
-            task.add_done_callback(self._cancelled.discard)
         timer = self._timers.pop(check_id, None)
         if timer is not None:
             timer.cancel()
@@ -128,11 +128,11 @@ class CheckRunner:
         """Stop all checks, and wait until their processes have ended."""
         for check_id in list(self._definitions):
             self.remove(check_id)
-        await asyncio.gather(*self._cancelled, return_exceptions=True)
+        await self._tasks.wait()
 
     def count_checks(self) -> tuple[int, int]:
         """Return the numbers of running tasks and of TTL timers."""
-        return len(self._tasks), len(self._timers)
+        return len(self._check_tasks), len(self._timers)
 
     def set_status(self, check_id: str, status: str) -> None:
         """Set the current status, from which a check's thresholds start counting."""
@@ -189,7 +189,7 @@ class CheckRunner:
         # Spread the runs of checks that are registered together.
         eager_runs = MAX_EAGER_RUNS if eager else 0
         if immediately:
-            spread = min(interval, max(INITIAL_SPREAD, len(self._tasks) / INITIAL_RATE))
+            spread = min(interval, max(INITIAL_SPREAD, len(self._check_tasks) / INITIAL_RATE))
         else:
             spread = INITIAL_SPREAD if eager else interval
         await asyncio.sleep(random.random() * spread)

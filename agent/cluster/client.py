@@ -13,6 +13,7 @@ from typing import IO, Any
 from agent.cluster.stale_reads import StaleReads
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
+from eventloop.tasks import Tasks
 from gossip.consul import check_admission, client_tags, find_log_format, parse_server
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
@@ -102,7 +103,7 @@ class Client:
         """The `time.monotonic` time of the last catalog write through this agent."""
         self._started = False
         self._stopped = False
-        self._rejoin_task: asyncio.Task[int] | None = None
+        self._tasks = Tasks(log)
 
     def _admit(self, member: Member) -> str:
         return check_admission(self.node_name, self.config.node_id, self.datacenter, member, self.config.advertise)
@@ -111,16 +112,15 @@ class Client:
         """Start gossip and rejoin the pool. Raises OSError when the port is in use."""
         await self.gossip.start()
         self._started = True
-        self._rejoin_task = asyncio.get_running_loop().create_task(self.gossip.rejoin())
+        self._tasks.run("rejoining the cluster", self.gossip.rejoin())
 
     async def stop(self) -> None:
         """Stop without leaving."""
         if self._stopped or not self._started:
             return
         self._stopped = True
-        if self._rejoin_task is not None:
-            self._rejoin_task.cancel()
-        self._stale.close()
+        await self._tasks.close()
+        await self._stale.close()
         await self.gossip.stop()
         await self.pool.close()
 

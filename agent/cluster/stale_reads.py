@@ -7,6 +7,7 @@ waits for a newer index, and gets the last reply when it times out.
 """
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -14,6 +15,7 @@ from typing import Any
 import msgspec
 
 from eventloop.backoff import HALF_EITHER_WAY, Backoff
+from eventloop.tasks import Tasks
 from model.errors import NoServers, RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import ClockCache
@@ -57,12 +59,11 @@ class StaleReads:
         self._ask = ask
         self._hold = min(hold, HOLD)
         self.last: ClockCache[_LastReply] | None = ClockCache(MAX_BYTES) if remember else None
-        self._detached: set[asyncio.Task[Any]] = set()
+        self._attempts = Tasks()
 
-    def close(self) -> None:
-        """Cancel the attempts that no read waits for any more."""
-        for task in self._detached:
-            task.cancel()
+    async def close(self) -> None:
+        """Cancel all attempts, including those that no read waits for any more."""
+        await self._attempts.close()
 
     def record_reply(self, method: str, args: Query, reply: Any) -> None:
         """Store the reply to a read that was made elsewhere."""
@@ -111,7 +112,7 @@ class StaleReads:
                 address = self._router.pick(asyncio.get_running_loop().time())
                 if address is not None and address not in tried:
                     tried.add(address)
-                    attempts[asyncio.create_task(self._call_server(address, method, args))] = address
+                    attempts[self._attempts.start(self._call_server(address, method, args))] = address
                 elif not attempts:
                     raise last_error
                 elif not blocks and self._find_last_reply(method, args) is not None:
@@ -147,14 +148,14 @@ class StaleReads:
     def _detach(self, attempts: dict[asyncio.Task[Any], str]) -> None:
         """Let slow servers finish: their replies are remembered for the next reads."""
         for task in attempts:
-            self._detached.add(task)
-            task.add_done_callback(self._on_detached_done)
+            task.add_done_callback(_ignore_unavailability)
         attempts.clear()
 
-    def _on_detached_done(self, task: asyncio.Task[Any]) -> None:
-        self._detached.discard(task)
-        if not task.cancelled():
-            task.exception()
+
+def _ignore_unavailability(task: asyncio.Task[Any]) -> None:
+    """Take the result of an attempt that no read waits for. The event loop logs any other exception."""
+    with contextlib.suppress(RpcError, ConnectionError, asyncio.CancelledError):
+        task.result()
 
 
 def _seconds_to_block(args: Query) -> float:

@@ -24,6 +24,7 @@ from dnslib import DNSRecord
 
 from agent.demo.traffic import TrafficDemo
 from agent.proxies.envoy_binary import advise_installation, find_envoy
+from eventloop.tasks import Tasks
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
@@ -353,8 +354,8 @@ async def run_demo(once: bool, http_port: int) -> int:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop.set)
-    tour_task = loop.create_task(demo.run())
-    stop_task = loop.create_task(stop.wait())
+    tasks = Tasks()
+    tour_task, stop_task = tasks.start(demo.run()), tasks.start(stop.wait())
     try:
         await asyncio.wait({tour_task, stop_task}, return_when=asyncio.FIRST_COMPLETED)
         if not tour_task.done():
@@ -371,8 +372,7 @@ async def run_demo(once: bool, http_port: int) -> int:
             await stop.wait()
         return 0
     finally:
-        tour_task.cancel()
-        stop_task.cancel()
+        await tasks.close()
         demo.stop()
         has_failed = tour_task.done() and not tour_task.cancelled() and tour_task.exception() is not None
         if not has_failed:

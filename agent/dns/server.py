@@ -15,6 +15,7 @@ from agent.dns.udp import ANCILLARY_SIZE, Ancillary, report_destinations, send_r
 from agent.dns.wire import SERVFAIL, echo_error
 from eventloop.cpu_time import account_for
 from eventloop.resolver import resolve_host
+from eventloop.tasks import Tasks
 from model.load import LOAD, Usage
 from model.metrics import METRICS
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
@@ -48,7 +49,7 @@ class DnsServer:
         self._config = config
         self._udp: list[socket.socket] = []
         self._tcp: list[asyncio.Server] = []
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
         self._connections: dict[asyncio.StreamWriter, float | None] = {}
         """Least recently active first. Values: when each began waiting for a query; None while it is serving one."""
         self._tcp_tasks = 0
@@ -89,9 +90,7 @@ class DnsServer:
             udp.close()
         for server in self._tcp:
             server.close()
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
 
     def _receive(self, udp: socket.socket, is_wildcard: bool) -> None:
         """Handle the received datagrams. Responses that the kernel does not accept are lost; the client retries."""
@@ -121,9 +120,7 @@ class DnsServer:
 
     def _start_response(self, udp: socket.socket, data: bytes, client: Any, ancillary: Ancillary) -> None:
         if len(self._tasks) < MAX_PENDING:  # Otherwise the client retries; this bounds memory.
-            task = self._loop.create_task(self._answer(udp, data, client, ancillary))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.run("answering a query", self._answer(udp, data, client, ancillary))
 
     async def _respond(self, data: bytes, udp: bool, client: str) -> bytes | None:
         started = time.perf_counter()

@@ -15,6 +15,7 @@ import msgspec
 from agent.http.descriptions import Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError
 from eventloop.offload import run_or_offload
+from eventloop.tasks import race
 from model.budget import charge
 from model.errors import AccessDenied, RpcError
 from model.go.durations import SECOND
@@ -100,12 +101,7 @@ async def _wait_for_any(request: ApiRequest, method: str, args: Query, replies: 
         with contextlib.suppress(RpcError):  # The next read reports it.
             await request.call(method, msgspec.structs.replace(args, datacenter=datacenter, min_query_index=index))
 
-    tasks = [asyncio.create_task(wait(name, max(reply.index, 1))) for name, reply in replies.items()]
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
+    await race(*(wait(name, max(reply.index, 1)) for name, reply in replies.items()))
 
 
 def _merge(replies: list[Any], field: str) -> Any:

@@ -13,6 +13,7 @@ from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshot_sources import SnapshotSource
 from agent.proxies.snapshots import ProxySnapshotHandle, ProxySnapshots
 from agent.proxies.xds_server import DeltaXdsStream, TokenResolver, XdsServer
+from eventloop.tasks import Tasks
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
 from mesh.snapshot.parts import Snapshot
@@ -200,7 +201,7 @@ class PodProxiesStream(DeltaXdsStream):
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
         super().__init__(xds_server, call)
         self._pods = PodSnapshotSource(xds_server.snapshots, xds_server.catalogued, self._on_change)
-        self._check_task: asyncio.Task[None] | None = None
+        self._token_checks = Tasks(log)
         self._debounce_timer: asyncio.TimerHandle | None = None
 
     def _on_change(self) -> None:
@@ -221,14 +222,12 @@ class PodProxiesStream(DeltaXdsStream):
             super().on_message(parsed)
             return
         self._pods.declare(parsed)
-        if self._check_task is not None:
-            self._check_task.cancel()
-        self._check_task = asyncio.get_running_loop().create_task(self.recheck_token())
+        self._token_checks.cancel()
+        self._token_checks.run("checking a proxy's token", self.recheck_token())
 
     def on_close(self) -> None:
         """Release the stream's resources."""
-        if self._check_task is not None:
-            self._check_task.cancel()
+        self._token_checks.cancel()
         super().on_close()
         self._pods.close()
         if self._debounce_timer is not None:

@@ -16,6 +16,7 @@ import msgspec
 from agent.security.leaf_certificates import LeafCertificates
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
+from eventloop.tasks import Tasks
 from eventloop.versioned import Versioned
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
@@ -154,6 +155,7 @@ class ProxySnapshots:
         """For each proxy whose composition is blocked, the number of outstanding replies."""
         self._debounce_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
         self._pending: dict[_ProxyKey, None] = {}
+        self._tasks = Tasks(log)
         self._compose_task: asyncio.Task[None] | None = None
         proxies.on_change.append(self._registration_changed)
         self._exposed = exposed
@@ -200,8 +202,7 @@ class ProxySnapshots:
     def freeze(self) -> None:
         """Stop following the cluster: the last snapshots stay available."""
         self._frozen = True
-        if self._compose_task is not None:
-            self._compose_task.cancel()
+        self._tasks.cancel()
         for shared in self._followers.values():
             shared.follower.close()
 
@@ -253,7 +254,7 @@ class ProxySnapshots:
             return
         self._pending[proxy] = None
         if self._compose_task is None or self._compose_task.done():
-            self._compose_task = asyncio.get_running_loop().create_task(self._compose_all())
+            self._compose_task = self._tasks.run("composing the snapshots of proxies", self._compose_all())
 
     async def _compose_all(self) -> None:
         if self._synced is not None:

@@ -23,6 +23,7 @@ from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from eventloop.fairness import checkpoint, defer
+from eventloop.tasks import Tasks
 from mesh import naming
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
@@ -186,6 +187,7 @@ class DeltaXdsStream:
         self._xds_server = xds_server
         self._call = call
         self._unread: list[bytes] = []
+        self._tasks = Tasks(log)
         self._open_task: asyncio.Task[None] | None = None
         self._discovery_pb2: ModuleType
         self._translator: Translator
@@ -236,7 +238,7 @@ class DeltaXdsStream:
             raise CallError(Code.RESOURCE_EXHAUSTED, "too many requests before the first response")
         self._unread.append(message)
         if self._open_task is None:
-            self._open_task = asyncio.get_running_loop().create_task(self._open())
+            self._open_task = self._tasks.run("opening an xDS stream", self._open())
 
     def on_half_close(self) -> None:
         """Finish the call when Envoy has closed its side."""
@@ -244,8 +246,7 @@ class DeltaXdsStream:
 
     def on_close(self) -> None:
         """Release the stream's resources."""
-        if self._open_task is not None:
-            self._open_task.cancel()
+        self._tasks.cancel()
         for timer in (self._ack_timer, self._retry_timer):
             if timer is not None:
                 timer.cancel()

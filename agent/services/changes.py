@@ -10,6 +10,7 @@ from functools import cached_property, partial
 
 from agent.services.file_updates import FileUpdate, apply_updates, is_applied
 from agent.services.registration_store import RegistrationStore
+from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
 from model.durable_files import StorageError
 from model.go.errors import system_text
@@ -86,6 +87,7 @@ class ChangeQueue:
         self._apply = apply
         self._waiting: deque[tuple[Plan, asyncio.Future[None]]] = deque()
         self._batch: list[tuple[Change, asyncio.Future[None]]] = []
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
 
     def pending_services(self) -> Iterator[NodeService]:
@@ -104,13 +106,12 @@ class ChangeQueue:
         done = loop.create_future()
         self._waiting.append((plan, done))
         if self._task is None:
-            self._task = loop.create_task(self._run())
+            self._task = self._tasks.run("storing registrations", self._run())
         await done
 
     async def drain(self) -> None:
         """Wait until all changes are made."""
-        if self._task is not None:
-            await asyncio.shield(self._task)
+        await self._tasks.wait()
 
     async def _run(self) -> None:
         try:

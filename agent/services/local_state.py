@@ -18,7 +18,7 @@ from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
 from eventloop.offload import run_or_offload
-from eventloop.supervisor import supervise
+from eventloop.tasks import Tasks
 from eventloop.versioned import Versioned
 from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import WireError
@@ -129,7 +129,7 @@ class LocalState:
         """Whether the next sync reads the catalog; true for the first sync, after a failure, and periodically."""
         self._dirty = asyncio.Event()
         self._revisions = Versioned()
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks(log)
         self.on_change: list[Callable[[str], None]] = []
         self.on_catalog_read: list[Callable[[list[HealthCheck]], None]] = []
         """Called with the catalog's checks of this node, before a full sync compares them."""
@@ -319,14 +319,14 @@ class LocalState:
     def start(self) -> None:
         """Start syncing to the catalog."""
         self._dirty.set()
-        self._task = supervise("the sync with the catalog", self._run)
+        self._tasks.keep("the sync with the catalog", self._run)
 
     async def wait_for_sync(self) -> None:
         """Return once all changes made so far have been synced, or rejected.
 
         Clients often query the catalog right after registering with an agent.
         """
-        if self._task is None or self._task.done():
+        if not self._tasks:
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(MAX_HOLD_WAIT):
@@ -351,9 +351,7 @@ class LocalState:
         """Stop."""
         for check_id in list(self._output_timers):
             self._cancel_output_timer(check_id)
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await self._tasks.close()
         self._wake_waiters(self._change_count)
 
     async def announce_stop(self) -> None:

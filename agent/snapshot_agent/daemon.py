@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import signal
 import socket
 import sys
 import tempfile
@@ -34,6 +33,7 @@ from agent.snapshot_agent.storage import (
 )
 from agent.telemetry.log_files import SyslogHandler
 from agent.telemetry.logs import LEVELS
+from eventloop.tasks import Tasks, run_until_signal
 from eventloop.threads import run_detached
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -228,25 +228,24 @@ class _SnapshotDaemon:
         self._api = api
         self._saver = saver
         self._registration = _Registration(settings, api)
+        self._tasks = Tasks(log)
         self._jobs: dict[str, _Job] = {}
         """At most one for each store. A job outlasts the loss of the lock, as its thread cannot be stopped."""
 
     async def run(self) -> int:
         """Run until SIGINT or SIGTERM."""
-        loop = asyncio.get_running_loop()
-        work = loop.create_task(self._contend_forever())
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, work.cancel)
-        log.info("Snapshot agent running")
-        heartbeat = loop.create_task(self._registration.keep())
         try:
-            await work
-        except asyncio.CancelledError:
+            await run_until_signal(self._serve())
             log.info("Snapshot agent stopped")
         finally:
-            heartbeat.cancel()
+            await self._tasks.close()
             await self._registration.remove()
         return 0
+
+    async def _serve(self) -> None:
+        log.info("Snapshot agent running")
+        self._tasks.run("renewing the registration", self._registration.keep())
+        await self._contend_forever()
 
     async def _contend_forever(self) -> None:
         retries = 3
@@ -278,7 +277,7 @@ class _SnapshotDaemon:
         schedule = Schedule(self._saver.stores, round(self._settings.interval * SECOND), round(RETRY_INTERVAL * SECOND))
         schedule.load(lock.value)
         recorded, is_first = schedule.dump(), True
-        lost = asyncio.ensure_future(lock.lost.wait())
+        lost = self._tasks.start(lock.lost.wait())
         try:
             while not lock.lost.is_set():
                 self._collect_jobs()
@@ -329,14 +328,14 @@ class _SnapshotDaemon:
         now = time.time_ns()
         if unlisted := [key for key in schedule.find_unlisted(now) if key not in self._jobs]:
             for key in unlisted:
-                self._jobs[key] = _Job(asyncio.create_task(self._list(schedule, key)), time.monotonic(), True)
+                self._jobs[key] = _Job(self._tasks.start(self._list(schedule, key)), time.monotonic(), True)
             await asyncio.wait([self._jobs[key].task for key in unlisted], timeout=LISTING_WAIT)
             self._collect_jobs()
         now = time.time_ns()
         waiting = {*self._jobs, *schedule.find_unlisted(now)}
         if (due := [key for key in schedule.find_due(now) if key not in waiting]) and not lock.lost.is_set():
             for key, saving in zip(due, self._saver.save(now, due), strict=True):
-                task = asyncio.create_task(self._finish(schedule, key, now, saving))
+                task = self._tasks.start(self._finish(schedule, key, now, saving))
                 self._jobs[key] = _Job(task, time.monotonic(), False)
 
     async def _list(self, schedule: Schedule, key: str) -> None:

@@ -14,6 +14,7 @@ from agent.config.definitions.watches import HttpHandler, ScriptHandler, WatchDe
 from agent.config.urls import strip_credentials
 from eventloop.backoff import Backoff, quadratic
 from eventloop.programs import Program, run_program
+from eventloop.tasks import Tasks
 from http_client.client import send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
@@ -39,28 +40,18 @@ class WatchRunner:
 
     def __init__(self, ask: SendQuery) -> None:
         self._send_query = ask
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
 
     def reload(self, definitions: list[dict[str, Any]]) -> None:
         """Replace the running watches. Raises InvalidWatch for an invalid definition."""
         parsed = [parse_watch(raw) for raw in definitions]
-        self.close()
-        loop = asyncio.get_running_loop()
+        self._tasks.cancel()
         for watch in parsed:
-            task = loop.create_task(self._run_watch(watch))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-
-    def close(self) -> None:
-        """Cancel all watches, and their running handlers."""
-        for task in list(self._tasks):
-            task.cancel()
+            self._tasks.run(f"the watch of type {watch.kind}", self._run_watch(watch))
 
     async def stop(self) -> None:
-        """Cancel all watches and wait until they have ended."""
-        tasks = list(self._tasks)
-        self.close()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        """Cancel all watches and their running handlers, and wait until they have ended."""
+        await self._tasks.close()
 
     async def _run_watch(self, watch: WatchDefinition) -> None:
         index, backoff = 0, Backoff(RETRY_INTERVAL, MAX_RETRY_INTERVAL, growth=quadratic)

@@ -4,9 +4,10 @@ import asyncio
 import datetime
 import logging
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
+from eventloop.tasks import Tasks
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 
 log = logging.getLogger("lictor.kubernetes")
@@ -33,9 +34,10 @@ class LeaderElector:
         self._observed: tuple[Any, float] = (None, 0.0)
         """The lease's last spec, and when it last changed, by our own clock."""
 
-    async def run(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run the work whenever this candidate is the leader, until cancelled."""
         clock = asyncio.get_running_loop().time
+        tasks = Tasks(log)
         task: asyncio.Task[None] | None = None
         renewed_at = 0.0
         try:
@@ -56,15 +58,15 @@ class LeaderElector:
                     await task  # It never returns, so this raises its error.
                 if is_leader and task is None:
                     log.info("leadership acquired: identity=%s", self._identity)
-                    task = asyncio.ensure_future(work())
+                    task = tasks.start(work())
                 elif not is_leader and task is not None:
                     log.warning("leadership lost: identity=%s", self._identity)
-                    await _cancel(task)
+                    await tasks.close()
                     task = None
                 await asyncio.sleep(RETRY_PERIOD * random.uniform(0.8, 1.0))
         finally:
             if task is not None:
-                await _cancel(task)
+                await tasks.close()
                 await self._release()
 
     async def _acquire_or_renew(self) -> bool:
@@ -121,8 +123,3 @@ class LeaderElector:
                 await self._api.replace(f"{self._collection}/{self._name}", lease)
         except KubernetesError as error:
             log.info("cannot release the lease: lease=%s error=%s", self._name, error)
-
-
-async def _cancel(task: "asyncio.Future[None]") -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)

@@ -13,6 +13,7 @@ from typing import Annotated, NamedTuple, Protocol
 import msgspec
 
 from eventloop.backoff import Backoff, exponential
+from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
 from mesh.pod_proxies import Network, PodProxy
 from model.durable_files import write_atomically
@@ -75,6 +76,7 @@ class PodRegistry:
         self._login = login
         self._records: dict[str, tuple[tuple[int, int], PodRecord]] = {}
         """Each record with the inode and modification time of its file."""
+        self._tasks = Tasks(log)
         self._join_tasks: dict[str, asyncio.Task[None]] = {}
 
     def register(self, network: str, request: JoinRequest) -> None:
@@ -111,7 +113,7 @@ class PodRegistry:
             self._cancel_join(name)
         for name, (_, member) in self._records.items():
             if not member.proxy_id and is_ours(name) and name not in self._join_tasks:
-                self._join_tasks[name] = asyncio.get_running_loop().create_task(self._join(name, member.visitor))
+                self._join_tasks[name] = self._tasks.run("adding a Pod", self._join(name, member.visitor))
         return [
             PodProxy(entry.proxy_id, self._node, entry.token, Network(str(self._netns_directory / name), self._ipv6))
             for name, (_, entry) in sorted(self._records.items())
@@ -151,6 +153,4 @@ class PodRegistry:
 
     async def close(self) -> None:
         """Cancel all logins; the next process continues them."""
-        for task in self._join_tasks.values():
-            task.cancel()
-        await asyncio.gather(*self._join_tasks.values(), return_exceptions=True)
+        await self._tasks.close()

@@ -5,6 +5,7 @@ import logging
 import ssl
 from collections.abc import Sequence
 
+from eventloop.tasks import Tasks
 from mesh import pod_proxies
 from mesh.pod_proxies import PodProxy
 from rpc.grpc import client
@@ -68,7 +69,8 @@ class _Stream:
         self._method = method
         self._server: client.ClientCall | None = None
         self._buffered: list[bytes] = []
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._tasks = Tasks(log)
+        self._tasks.run("relaying a stream", self._run())
 
     async def _run(self) -> None:
         relay = self._relay
@@ -112,7 +114,7 @@ class _Stream:
     def on_close(self) -> None:
         """Close the stream to the server."""
         self._relay.remove_stream(self)
-        self._task.cancel()
+        self._tasks.cancel()
         if self._server is not None:
             self._server.close()
 

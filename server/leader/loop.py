@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Protocol
 
-from eventloop.supervisor import supervise
+from eventloop.tasks import Tasks
 from gossip.core import EventKind, Member, MemberEvent, Status
 from model.errors import RpcError
 from model.metrics import METRICS
@@ -69,6 +69,7 @@ class LeaderLoop:
         self._context = context
         self._raft = raft
         self._members = members
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         self._events: asyncio.Queue[Member] = asyncio.Queue()
         self._established = asyncio.Event()
@@ -99,13 +100,18 @@ class LeaderLoop:
             log.info("cluster leadership acquired")
             self._events = asyncio.Queue()
             self._established, self._attempted = asyncio.Event(), asyncio.Event()
-            self._task = supervise("the leader's loop", self._run)
+            self._task = self._tasks.keep("the leader's loop", self._run)
 
     def stop(self) -> None:
         """End the tasks."""
         if self._task is not None:
             self._task.cancel()
             self._task = None
+
+    async def close(self) -> None:
+        """Stop, and wait until the leader's tasks have ended."""
+        self.stop()
+        await self._tasks.wait()
 
     def on_member_event(self, event: MemberEvent) -> None:
         """Queue an event of the gossip pool."""
@@ -115,10 +121,10 @@ class LeaderLoop:
 
     async def _run(self) -> None:
         reconciler = Reconciler(self._context, self._raft)
-        tasks: list[asyncio.Task[None]] = []
-        try:
+        async with Tasks(log) as tasks:
             await self._retry(self._establish)
-            tasks = [supervise(f"the leader's {name}", task(self._context).run) for name, task in LEADER_TASKS.items()]
+            for name, task in LEADER_TASKS.items():
+                tasks.keep(f"the leader's {name}", task(self._context).run)
             while True:
                 delay = RECONCILE_INTERVAL
                 try:
@@ -131,9 +137,6 @@ class LeaderLoop:
                     delay = RETRY
                 self._attempted.set()
                 await self._process_events(reconciler, delay)
-        finally:
-            for task in tasks:
-                task.cancel()
 
     async def _establish(self) -> None:
         started = time.perf_counter()

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
-from eventloop.tasks import Tasks
+from eventloop.tasks import Tasks, race
 from model.codec.protobuf import ProtobufError
 from model.commands import CommandType
 from model.errors import RpcError
@@ -192,12 +192,9 @@ class PeerStreams:
                 while True:
                     stream.receive(await call.receive())
 
-            running = asyncio.ensure_future(stream.run()), asyncio.ensure_future(listen())
             try:
-                await asyncio.gather(*running)
+                await race(stream.run(), listen())
             finally:
-                for task in running:
-                    task.cancel()
                 current = context.fsm.store.peerings.rows.get(row.id)
                 if current is None or current.state == DELETING:
                     stream.send(PeerMessage(terminated=Nothing()))
@@ -285,6 +282,7 @@ class _InboundStream:
         self.stream: PeerStream | None = None
         self._buffered: list[bytes] = []
         """Messages that came before the peer was authenticated: Consul does not wait for that."""
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         self._timeout = asyncio.get_running_loop().call_later(
             OPEN_TIMEOUT, call.finish, Code.DEADLINE_EXCEEDED, "the peer does not identify itself"
@@ -306,7 +304,7 @@ class _InboundStream:
             raise CallError(Code.INVALID_ARGUMENT, "a stream must begin with the name of the peering")
         self._timeout.cancel()
         self.call.pause_reading()
-        self._task = asyncio.get_running_loop().create_task(self._run(opening))
+        self._task = self._tasks.run("a stream with a peer", self._run(opening))
 
     async def start(self, stream: PeerStream) -> None:
         """Run a stream whose peer has been authenticated."""

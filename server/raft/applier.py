@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from eventloop.tasks import Tasks
 from model.errors import RpcError, UnreadableCommand
 from model.metrics import METRICS
 from server.raft.chunking import ChunkReassembler
@@ -48,7 +49,7 @@ class Applier:
         self._reassembler = ChunkReassembler()
         self._queue: deque[tuple[Entry | SnapshotMeta, Proposal | None]] = deque()
         self._is_busy = False
-        self._slow_task: asyncio.Task[None] | None = None
+        self._tasks = Tasks(log)
         self._thread = DiskThread("raft-apply")
         """Runs slow steps. The event loop's own threads may all be waiting for an entry that is yet to be applied."""
         self.index = 0
@@ -87,7 +88,7 @@ class Applier:
                 or (self._fsm.is_slow(entry.data) if entry.kind == m.COMMAND else entry.kind == m.CHUNK)
             ):
                 self._is_busy = True
-                self._slow_task = asyncio.get_running_loop().create_task(self._apply_in_background(entry, proposal))
+                self._tasks.run("applying a large entry", self._apply_in_background(entry, proposal))
                 return
             if entry.index > self.index:  # A snapshot may cover more than was asked for.
                 try:
@@ -118,9 +119,7 @@ class Applier:
         """Stop."""
         self._is_busy = True
         self._queue.clear()
-        if self._slow_task is not None:
-            self._slow_task.cancel()
-            await asyncio.gather(self._slow_task, return_exceptions=True)
+        await self._tasks.close()
         self._thread.close()
 
     def _apply(self, entry: Entry, proposal: Proposal | None) -> None:

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
+from eventloop.tasks import Tasks
 from server.raft import link
 from server.raft.errors import (
     CannotBootstrap,
@@ -102,7 +103,7 @@ class Engine:
         self._unwritten: Ready | None = None
         self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
-        self._background: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
         self._next_pulse = 0.0
         self._commit_timer: asyncio.TimerHandle | None = None
         self._foreign_servers: set[str] = set()
@@ -174,9 +175,7 @@ class Engine:
     async def stop(self) -> None:
         """Stop without leaving the cluster; pending disk writes are completed."""
         self._halt()
-        for task in self._background:
-            task.cancel()
-        await asyncio.gather(*self._background, return_exceptions=True)
+        await self._tasks.close()
         await self._transport.close()
         await self._writer.close()
         await self._exchange.close()
@@ -214,9 +213,7 @@ class Engine:
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine until it is done or the engine stops."""
-        task = self._loop.create_task(coroutine)
-        self._background.add(task)
-        task.add_done_callback(self._background.discard)
+        self._tasks.run("a task of the Raft engine", coroutine)
 
     # Requests from the server
 

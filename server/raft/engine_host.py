@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
+from eventloop.tasks import Tasks
 from rpc.dial import Dialer
 from rpc.security import TlsRules
 from rpc.serialized_rules import serialize_rules
@@ -120,7 +121,7 @@ class SubprocessEngine:
         self._start_message: link.StartEngine
         self._on_event: Callable[[link.EngineEvent], None]
         self._stopping = False
-        self._restart_task: asyncio.Task[None] | None = None
+        self._tasks = Tasks(log)
         self._started_at = 0.0
 
     async def start(
@@ -174,7 +175,7 @@ class SubprocessEngine:
             return
         log.error("the Raft process has ended, restarting it")
         self._on_event(link.EngineRestarted())
-        self._restart_task = asyncio.get_running_loop().create_task(self._restart_process())
+        self._tasks.run("restarting the Raft process", self._restart_process())
 
     async def _restart_process(self) -> None:
         try:
@@ -193,8 +194,7 @@ class SubprocessEngine:
     async def stop(self) -> None:
         """See `EngineHost`."""
         self._stopping = True
-        if self._restart_task is not None:
-            self._restart_task.cancel()
+        await self._tasks.close()
         if self._process is None:
             return
         self._pipe.send(link.StopEngine())

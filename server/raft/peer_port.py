@@ -8,6 +8,7 @@ import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
+from eventloop.tasks import Tasks
 from rpc.incoming_connection import RAFT, IncomingConnection
 from rpc.security import Security
 
@@ -40,14 +41,14 @@ class PeerPort:
     def __init__(self, security: Security, accept: Accept) -> None:
         self._security = security
         self._accept = accept
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
         self._connections: Counter[str] = Counter()
         """How many connections each address has."""
 
     def accept(self, connection: socket.socket, data: bytes) -> None:
         """Serve a connection from which `data` was read already; one on a Unix socket was checked by the server."""
         if connection.family == socket.AF_UNIX:
-            self._spawn(self._serve_relayed(connection))
+            self._tasks.run("serving a Raft connection", self._serve_relayed(connection))
             return
         try:
             client = str(connection.getpeername()[0])
@@ -59,7 +60,7 @@ class PeerPort:
             connection.close()
             return
         self._connections[client] += 1
-        self._spawn(self._open_connection(connection, client, data))
+        self._tasks.run("serving a Raft connection", self._open_connection(connection, client, data))
 
     async def _serve_relayed(self, connection: socket.socket) -> None:
         """Serve a connection that the server decrypts, and has checked; its first byte is known."""
@@ -88,7 +89,7 @@ class PeerPort:
     def _begin(
         self, incoming: IncomingConnection, first: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        self._spawn(self._serve(incoming, first, reader, writer))
+        self._tasks.run("serving a Raft connection", self._serve(incoming, first, reader, writer))
 
     async def _serve(
         self, incoming: IncomingConnection, first: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -105,13 +106,6 @@ class PeerPort:
             incoming.on_close()
             writer.close()
 
-    def _spawn(self, coroutine: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
     async def close(self) -> None:
         """Close every connection."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()

@@ -16,10 +16,10 @@ import random
 import signal
 import socket
 import sys
-from collections.abc import Coroutine
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from eventloop.tasks import Tasks
 from rpc.dial import Dialer
 from rpc.security import Security
 from rpc.serialized_rules import SerializedRules, load_rules
@@ -70,18 +70,18 @@ class _EngineProcess:
         self._security = Security()
         self._engine: Engine
         self._port: PeerPort
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(log)
 
     def _on_message(self, message: ServerMessage) -> None:
         match message:
             case link.Propose() if self._queued is None:
                 self._engine.propose(message)
             case link.StartEngine():
-                self._spawn(self._start(message))
+                self._tasks.run("starting the engine", self._start(message))
             case link.UpdateTls():
                 self._update_tls(message.rules)
             case link.StopEngine():
-                self._spawn(self._stop())
+                self._tasks.run("stopping the engine", self._stop())
             case _ if self._queued is not None:
                 self._queued.append(message)
             case _:
@@ -94,11 +94,6 @@ class _EngineProcess:
     def _on_server_gone(self) -> None:
         if not self._server_gone.done():
             self._server_gone.set_result(None)
-
-    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     def _update_tls(self, recipe: SerializedRules) -> None:
         try:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from eventloop.tasks import Tasks
 from model.metrics import METRICS
 from server.raft.applier import Applier
 from server.raft.node_config import RaftConfig, StateMachine
@@ -30,6 +31,7 @@ class SnapshotScheduler:
         self._applier = applier
         self._on_snapshot = on_snapshot
         self._threads = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshots")
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         self._last_time = float("-inf")
         self._last_applied_bytes = 0
@@ -40,8 +42,7 @@ class SnapshotScheduler:
 
     async def close(self) -> None:
         """Wait until a snapshot that is being written is done: the directory may be reopened afterwards."""
-        if self._task is not None:
-            self._task.cancel()
+        await self._tasks.close()
         await asyncio.get_running_loop().run_in_executor(None, self._threads.shutdown)
 
     def set_latest(self, index: int, term: int) -> None:
@@ -59,7 +60,7 @@ class SnapshotScheduler:
             config.snapshot_bytes, self._last_size // 2
         )
         if by_entries or by_bytes:
-            self._task = asyncio.get_running_loop().create_task(self._take_in_background())
+            self._task = self._tasks.run("taking a snapshot", self._take_in_background())
 
     async def _take_in_background(self) -> None:
         try:

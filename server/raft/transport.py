@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from eventloop.backoff import Backoff
+from eventloop.tasks import Tasks
 from rpc.dial import Dialer
 from rpc.streams import send, set_acknowledgement_timeout
 from server.raft.hashicorp.connections import FIRST_BYTES
@@ -80,6 +81,7 @@ class Transport:
         """Serves connections from Consul's servers, given the bytes already read from them."""
         self._dial_timeout = dial_timeout
         self.dialer = dialer or Dialer()
+        self._tasks = Tasks(log)
         self._peers: dict[str, _Peer] = {}
         self._incoming: set[asyncio.StreamWriter] = set()
         self._refused: set[tuple[str, str]] = set()
@@ -198,9 +200,8 @@ class Transport:
             peer.close()
         for writer in list(self._incoming):
             writer.close()
-        tasks = [peer.task for peer in self._peers.values() if peer.task is not None]
         self._peers.clear()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.wait()
 
 
 async def _wait_for_end(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, wake: asyncio.Event) -> None:
@@ -222,7 +223,7 @@ class _Peer:
         self._wake = asyncio.Event()
         self._writer: asyncio.StreamWriter | None = None
         """The connection while it has space; otherwise None."""
-        self.task: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._run())
+        self._task = transport._tasks.run(f"sending to {peer_id}", self._run())
 
     def enqueue(self, message: Message) -> None:
         if len(self.queue) >= QUEUE_LENGTH:
@@ -256,8 +257,7 @@ class _Peer:
             self._transport.on_unreachable(self.id)
 
     def close(self) -> None:
-        if self.task is not None:
-            self.task.cancel()
+        self._task.cancel()
 
     async def _run(self) -> None:
         backoff, failures = Backoff(0.05, 1.0), 0
@@ -269,7 +269,7 @@ class _Peer:
                 reader, writer = connection
                 # The other side never sends on this connection, so a read only returns at its end. Waiting for that
                 # lets an idle sender detect a restarted peer before it loses a message to it.
-                watcher = asyncio.get_running_loop().create_task(_wait_for_end(reader, writer, self._wake))
+                watcher = self._transport._tasks.run("watching a connection", _wait_for_end(reader, writer, self._wake))
                 try:
                     await self._write_until_closed(writer)
                 except (OSError, TimeoutError):

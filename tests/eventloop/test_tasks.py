@@ -1,13 +1,19 @@
 """Background tasks: failures are logged, long-lived tasks are restarted, and none outlives its owner."""
 
 import asyncio
+import gc
 import logging
 import sys
+from typing import Any
 
 import pytest
 
-from eventloop import supervisor, tasks
-from eventloop.tasks import Tasks
+from eventloop import tasks
+from eventloop.tasks import Tasks, race
+from model.load import USAGE
+from server.leader import housekeeping
+from server.leader.housekeeping import Housekeeping
+from tests.server.endpoints.fake import FakeServer
 
 log = logging.getLogger("lictor.test")
 
@@ -33,7 +39,7 @@ async def test_a_failure_is_logged_with_its_name_and_its_traceback(caplog: pytes
 async def test_a_supervised_task_is_restarted_until_it_completes(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervisor, "FIRST_PAUSE", 0.001)
+    monkeypatch.setattr(tasks, "FIRST_PAUSE", 0.001)
     begun = 0
 
     async def third_time_lucky() -> None:
@@ -95,3 +101,81 @@ async def test_thousands_of_tasks_are_counted_without_scanning_them(monkeypatch:
     assert tasks.count_tasks() >= before + 20
     monkeypatch.undo()
     await own.close()
+
+
+async def test_cancelled_work_is_not_restarted() -> None:
+    task = Tasks().keep("the chore", asyncio.Event().wait)  # type: ignore[arg-type]
+    await asyncio.sleep(0)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def test_leader_tasks_continue_after_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tasks, "FIRST_PAUSE", 0.001)
+    monkeypatch.setattr(housekeeping, "SESSION_PERIOD", 0.001)
+    server = FakeServer()
+    expired, again = server.session_timers.find_expired, asyncio.Event()
+
+    def fail_once() -> list[str]:
+        monkeypatch.setattr(server.session_timers, "find_expired", lambda: (again.set(), expired())[1])
+        raise TypeError("a bug")
+
+    monkeypatch.setattr(server.session_timers, "find_expired", fail_once)
+    task = Tasks().keep("housekeeping", Housekeeping(server).run)
+    try:
+        async with asyncio.timeout(60):
+            await again.wait()
+    finally:
+        task.cancel()
+
+
+async def test_background_work_is_not_charged_to_the_request_that_starts_it() -> None:
+    async def find_usage() -> object:
+        return USAGE.get()
+
+    usage: Any = object()
+    USAGE.set(usage)
+    async with Tasks() as own:
+        assert await own.run("background work", find_usage()) is None
+        assert await own.start(find_usage()) is usage
+
+
+async def test_an_exception_that_the_caller_leaves_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async def fail_when_cancelled() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise LookupError("in the clean-up")
+
+    await race(fail_when_cancelled(), asyncio.sleep(0))
+    gc.collect()
+    assert "in the clean-up" in caplog.text
+
+
+async def test_a_race_ends_the_others_and_raises_the_winners_error() -> None:
+    ended = []
+
+    async def lose() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            ended.append(True)
+
+    async def fail() -> None:
+        raise LookupError
+
+    assert await race(lose(), asyncio.sleep(0, "first")) == "first"
+    with pytest.raises(LookupError):
+        await race(lose(), fail())
+    assert ended == [True, True]
+
+
+async def test_a_cancelled_wait_leaves_the_tasks_running() -> None:
+    async with Tasks() as own:
+        task = own.start(asyncio.Event().wait())
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(own.wait(), 0.001)
+        assert not task.cancelling()
+    assert task.cancelled()

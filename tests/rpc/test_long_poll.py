@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from eventloop.supervisor import supervise
+from eventloop.tasks import Tasks
 from model.codec.wire import Wire
 from model.errors import NoServers, PermissionDenied, RpcError
 from model.load import USAGE, Usage
@@ -190,7 +190,7 @@ async def test_queries_do_not_belong_to_the_request_that_starts_the_follower() -
     async def work() -> None:
         seen.append(USAGE.get())
 
-    await supervise("work", work)
+    await Tasks().keep("work", work)
     assert seen == [None, None] and USAGE.get() is not None
 
 

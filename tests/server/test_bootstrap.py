@@ -97,7 +97,7 @@ async def test_one_server_bootstraps_and_records_all_disks() -> None:
     await until_async(lambda: first.first)
     assert {server.id: server.disk for server in first.first} == {"s1": "disk1", "s2": "disk2", "s3": "disk3"}
     assert not second.first
-    waiting.stop()
+    await waiting.stop()
 
 
 @pytest.mark.parametrize("expect", [0, 3])
@@ -109,7 +109,7 @@ async def test_an_existing_cluster_prevents_bootstrap_and_is_remembered(expect: 
     asked = others.asked
     await until_async(lambda: others.asked > asked)  # It keeps polling until it is admitted.
     assert raft.is_new
-    looking.stop()
+    await looking.stop()
 
 
 async def test_a_server_that_joins_during_the_poll_is_not_overlooked() -> None:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
+from eventloop.tasks import Tasks
 from model.go.json import JsonError, parse_json
 from server.acl.login import jwt
 from server.acl.login.errors import LoginRefused
@@ -50,6 +51,7 @@ class KeySource:
         self._received_at = float("-inf")
         """When the keys were received."""
         self._fresh_until = float("-inf")
+        self._tasks = Tasks(log)
         self._fetch_task: asyncio.Task[IssuerKeys] | None = None
 
     async def current(self) -> tuple[IssuerKeys, float]:
@@ -80,14 +82,12 @@ class KeySource:
 
     async def close(self) -> None:
         """Cancel the request in flight."""
-        if self._fetch_task is not None:
-            self._fetch_task.cancel()
-            await asyncio.wait((self._fetch_task,))
+        await self._tasks.close()
 
     async def _fetch(self) -> None:
         """Fetch the keys, or wait for the request in flight."""
         if self._fetch_task is None:
-            self._fetch_task = asyncio.create_task(self._fetch_now())
+            self._fetch_task = self._tasks.start(self._fetch_now())
             self._fetch_task.add_done_callback(self._on_fetched)
         # A caller that stops waiting does not cancel the request for the others.
         await asyncio.shield(self._fetch_task)

@@ -76,7 +76,7 @@ async def test_without_servers_the_last_answer_is_given_with_its_age(gone: Excep
     assert (await read(reads)).entries[0].value == b"1"
     with pytest.raises((RpcError, ConnectionError)):
         await read(StaleReads(servers.router, servers.ask, 0.0))
-    reads.close()
+    await reads.close()
 
 
 async def test_an_uncached_read_is_retried_and_then_fails() -> None:

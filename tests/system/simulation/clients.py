@@ -167,8 +167,7 @@ class Holder:
                             lock, Tenure(lock.key, self._limit, requested, loop.now), dice.choice((0.1, 0.5, 3.0))
                         )
             finally:
-                for task in lock._tasks:  # As when the program ends.
-                    task.cancel()
+                lock._tasks.cancel()  # As when the program ends.
             await asyncio.sleep(dice.uniform(0.0, 0.2))
 
     async def _hold(self, lock: Lock | Semaphore, tenure: Tenure, seconds: float) -> None:

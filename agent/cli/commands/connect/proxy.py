@@ -78,17 +78,16 @@ async def _run_proxy(
     source: AgentSource, drain: float, metrics: tuple[str, int] | None, registration: ProxyRegistration | None
 ) -> int:
     """Run the proxy; if requested, an unregistered one is registered while it runs."""
-    import asyncio
-
     from connect_proxy.runner import run_proxy
+    from eventloop.tasks import Tasks
 
     if registration is None:
         return await run_proxy(source, drain, metrics)
-    registration_task = asyncio.get_running_loop().create_task(registration.keep_registered())
     try:
-        return await run_proxy(source, drain, metrics)
+        async with Tasks() as tasks:
+            tasks.run("registering the proxy", registration.keep_registered())
+            return await run_proxy(source, drain, metrics)
     finally:
-        registration_task.cancel()
         await registration.remove()
 
 

@@ -5,7 +5,6 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -14,6 +13,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
+from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiConfig
 from mesh import naming
 from model.go.errors import go_text
@@ -115,6 +115,8 @@ def inject(flags: Flags) -> int:
 
 def controller(flags: Flags) -> int:
     """Run the controller until SIGTERM."""
+    import uvloop
+
     from agent.telemetry.logs import configure_logging
     from http_client.request import Tls
     from kubernetes_controller.client.kubeconfig import AccessError, find_access
@@ -153,7 +155,9 @@ def controller(flags: Flags) -> int:
         token,
         load_tls=lambda: Tls(trusting_context(pem=ca), naming.servers_name(flags["datacenter"])),
     )
-    return _run_until_signal(_run_controller(access, config, settings))
+    uvloop.run(run_until_signal(_run_controller(access, config, settings)))
+    logging.getLogger("lictor.kubernetes").info("stopped")
+    return 0
 
 
 async def _run_controller(access: Any, config: ApiConfig, settings: Any) -> None:
@@ -162,25 +166,6 @@ async def _run_controller(access: Any, config: ApiConfig, settings: Any) -> None
     from kubernetes_controller.controller import Controller
 
     await Controller(KubernetesApi(access), AsyncApiClient(config), settings).run()
-
-
-def _run_until_signal(coroutine: Coroutine[Any, Any, None]) -> int:
-    """Run until the coroutine ends or a signal arrives."""
-    import signal
-
-    import uvloop
-
-    async def run_task() -> None:
-        task = asyncio.ensure_future(coroutine)
-        for number in (signal.SIGTERM, signal.SIGINT):
-            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        try:
-            await task
-        except asyncio.CancelledError:
-            logging.getLogger("lictor.kubernetes").info("stopped")
-
-    uvloop.run(run_task())
-    return 0
 
 
 def server(flags: Flags) -> int:

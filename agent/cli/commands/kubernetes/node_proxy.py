@@ -6,7 +6,6 @@ import functools
 import json
 import os
 import shutil
-import signal
 import socket
 import sys
 import tempfile
@@ -19,6 +18,7 @@ from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, curr
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiError
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
 from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, ProxyIdentity
@@ -91,13 +91,9 @@ async def _serve(flags: Flags, node: str, state: Path) -> int:
     with tempfile.TemporaryDirectory() as temporary_directory:
         command = _compose_command(flags, node, Path(temporary_directory))
         await relay.listen(f"{temporary_directory}/{XDS_SOCKET}")
-        proxy_task = asyncio.create_task(NodeProxy(networks, members, relay, EnvoyAdmin(ADMIN_PORT)).run(command))
-        for number in (signal.SIGTERM, signal.SIGINT):
-            asyncio.get_running_loop().add_signal_handler(number, proxy_task.cancel)
         try:
-            return await proxy_task or 1  # The proxy never ends by itself.
-        except asyncio.CancelledError:
-            return 0
+            code = await run_until_signal(NodeProxy(networks, members, relay, EnvoyAdmin(ADMIN_PORT)).run(command))
+            return 0 if code is None else code or 1  # The proxy never ends by itself.
         except OSError as error:
             return fail(f"Error: {go_text(error)}")
 

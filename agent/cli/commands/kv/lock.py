@@ -12,6 +12,7 @@ from agent.cli.child_process import build_command, extend_environment, guarded_g
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from eventloop.tasks import race
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from kv.client import Lock, LockError, Semaphore
@@ -78,26 +79,16 @@ class _LockedCommand:
             loop.add_signal_handler(number, self._stop.set)
         self._print_verbose("Attempting lock acquisition")
         limit = (self._flags["try"] or self._flags["timeout"]) / SECOND or None
-        acquire_task = loop.create_task(self._lock.acquire(limit))
-        await self._wait_or_stop(acquire_task)
-        if not acquire_task.done():
-            acquire_task.cancel()
-            await asyncio.wait({acquire_task})
-            return fail("Shutdown triggered or timeout during lock acquisition")
-        if not acquire_task.result():
+        if not await race(self._lock.acquire(limit), self._wait_for_stop()):
             return fail("Shutdown triggered or timeout during lock acquisition")
         try:
             return await self._run_child()
         finally:
             await self._release_lock()
 
-    async def _wait_or_stop(self, task: "asyncio.Task[bool]") -> None:
-        """Wait for a task, or for a stop signal."""
-        stop_task = asyncio.get_running_loop().create_task(self._stop.wait())
-        try:
-            await asyncio.wait({task, stop_task}, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            stop_task.cancel()
+    async def _wait_for_stop(self) -> bool:
+        await self._stop.wait()
+        return False
 
     async def _run_child(self) -> int:
         # A process group of its own lets the command's child processes end with it. A command that reads the terminal
@@ -122,19 +113,14 @@ class _LockedCommand:
 
     async def _wait_for_child(self, child: Process, group: int | None) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
-        loop = asyncio.get_running_loop()
-        exit_task = loop.create_task(child.wait())
-        stop_tasks = [loop.create_task(event.wait()) for event in (self._lock.lost, self._stop)]
-        await asyncio.wait({exit_task, *stop_tasks}, return_when=asyncio.FIRST_COMPLETED)
-        for task in stop_tasks:
-            task.cancel()
-        if exit_task.done():
+        await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
+        if child.returncode is not None:
             return self._report_exit(child)
         if self._lock.lost.is_set():
             print("Lock lost, killing child", file=sys.stderr)
         else:
             self._print_verbose("Shutdown triggered, killing child")
-        await _terminate(child, exit_task, group)
+        await _terminate(child, group)
         return 1 if self._lock.lost.is_set() else 0
 
     def _report_exit(self, child: Process) -> int:
@@ -157,7 +143,7 @@ class _LockedCommand:
             print(f"Lock release failed: {go_text(error)}", file=sys.stderr)
 
 
-async def _terminate(child: Process, exit_task: "asyncio.Task[int]", group: int | None) -> None:
+async def _terminate(child: Process, group: int | None) -> None:
     """Terminate the child and its process group (None if it shares ours); kill it after a timeout."""
 
     def send(number: int) -> None:
@@ -168,7 +154,8 @@ async def _terminate(child: Process, exit_task: "asyncio.Task[int]", group: int 
                 os.killpg(group or child.pid, number)
 
     send(signal.SIGTERM)
-    done, _ = await asyncio.wait({exit_task}, timeout=KILL_AFTER)
-    if not done:
+    try:
+        await asyncio.wait_for(child.wait(), KILL_AFTER)
+    except TimeoutError:
         send(signal.SIGKILL)
-        await exit_task
+        await child.wait()
