@@ -13,7 +13,7 @@ import msgspec
 from eventloop.backoff import Backoff
 from http_client.api.client import AsyncApiClient, UnreachableError
 from http_client.api.protocol import ApiConfig, ApiError, ApiResponse, join_path
-from mesh.snapshot.document import parse_snapshot
+from mesh.snapshot.compat import parse_snapshot
 from mesh.snapshot.parts import Snapshot
 
 log = logging.getLogger("lictor.connect.proxy")

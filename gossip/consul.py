@@ -16,7 +16,7 @@ LOG_FORMAT, _LOG_FORMAT_TAG = 6, "ft_log"
 """The log format that this release may write. Increment it for anything that older servers would drop:
 
 - 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
-- 3 (0.3.0): the fields marked 3 in `model/compat/log_formats.py`, feature gates;
+- 3 (0.3.0): the fields marked 3 in `model/compat/newer_fields.py`, feature gates;
 - 4 (0.4.0): the fields marked 4 there, checks of the type `session`, the kind `rate-limit`;
 - 5 (0.5.0): the fields marked 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks;
 - 6 (0.7.0): documents with denials that an older leader would recompile into weaker rules.

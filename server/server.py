@@ -22,7 +22,7 @@ from gossip.options import PoolOptions
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
-from model.compat.log_formats import check_receiver
+from model.compat.newer_fields import check_receiver
 from model.durable_files import sync_directory
 from model.errors import FORWARDED, NoLeader, NoPathToDatacenter, RpcError
 from model.load import USAGE

@@ -19,7 +19,7 @@ from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from model.codec.wire import Wire
-from model.compat.log_formats import check_receiver
+from model.compat.newer_fields import check_receiver
 from model.errors import FORWARDED, NoServers, RateLimited, RpcError
 from model.metrics import METRICS
 from model.structs.base import Query

@@ -14,7 +14,7 @@ from agent.config.addresses import (
     parse_optional_address,
     render_template,
 )
-from agent.config.data_path import locate_data_dir
+from agent.config.compat import locate_data_dir
 from agent.config.settings import NO_DATA_DIR, Config, ConfigError, DnsConfig, HttpConfig, Ports, Soa
 from agent.config.settings_reader import SettingsReader
 from agent.config.stanzas import sections

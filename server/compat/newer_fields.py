@@ -1,12 +1,12 @@
 """The leader's check for fields that the servers of earlier releases drop from the log.
 
 While there is such a server, a row must not have them: replicas would diverge, and the fields would be lost here too
-once that server had led or sent its snapshot. `model.compat.log_formats` lists the fields.
+once that server had led or sent its snapshot. `model.compat.newer_fields` lists the fields.
 """
 
 from typing import Any
 
-from model.compat.log_formats import find_requirement
+from model.compat.newer_fields import find_requirement
 from server.compat.older_servers import require_current_servers
 from server.query.context import Context
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.config.addresses import parse_address, parse_join_addresses
-from agent.config.data_path import locate_data_dir
+from agent.config.compat import locate_data_dir
 from agent.config.gossip_settings import GossipConfig
 from agent.config.settings import ConfigError
 from agent.config.settings_reader import SettingsReader

@@ -4,17 +4,17 @@ import msgspec
 import pytest
 
 from agent.http.schemas import Schemas
-from mesh.snapshot import document
+from mesh.snapshot import compat
 from model.structs import catalog
 
 
-@pytest.mark.parametrize("kinds", [(catalog.Upstream, document.Upstream), (document.Upstream, catalog.Upstream)])
+@pytest.mark.parametrize("kinds", [(catalog.Upstream, compat.Upstream), (compat.Upstream, catalog.Upstream)])
 def test_the_upstreams_of_registrations_and_of_snapshots_have_their_own_schemas(kinds: tuple[type, type]) -> None:
     schemas = Schemas()
     names = {kind: schemas.of(kind)["$ref"].rpartition("/")[2] for kind in kinds}
     assert names[catalog.Upstream] == "Upstream"
     assert "DestinationName" in schemas.components["Upstream"]["properties"]
-    assert "bind_address" in schemas.components[names[document.Upstream]]["properties"]
+    assert "bind_address" in schemas.components[names[compat.Upstream]]["properties"]
 
 
 @pytest.mark.parametrize("step", [1, -1])

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from model.compat.log_formats import newer_fields
+from model.compat.newer_fields import newer_fields
 from model.errors import RpcError
 from model.parsers.config_entry_input import parse_entry
 from tests.mesh.snapshot.world import World

@@ -7,7 +7,7 @@ import pytest
 
 from agent.cluster.client import Client, ClientConfig
 from model.codec.wire import Wire
-from model.compat.log_formats import check_receiver
+from model.compat.newer_fields import check_receiver
 from model.errors import RpcError
 from model.parsers.config_entry_input import parse_entry
 from model.structs import acl

@@ -14,7 +14,7 @@ import pytest
 from model.codec.wire import Wire, fields_of, from_wire, pack_builtins, to_wire
 from model.commands import CommandType
 from model.compat.consul_support import ENTRY_KINDS, RECORD_TYPES, UNSUPPORTED_FIELDS, find_unsupported, without_dropped
-from model.compat.log_formats import _NEWER
+from model.compat.newer_fields import _NEWER
 from model.parsers.config_entry_input import parse_entry
 from model.structs.acl import (
     ACLAuthMethod,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.config.data_path import locate_data_dir
+from agent.config.compat import locate_data_dir
 from tests.support.process import Agent, dev_agent, free_ports
 
 ROOT = Path(__file__).parents[3]

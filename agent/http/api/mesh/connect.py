@@ -13,7 +13,7 @@ from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from mesh.explain.facts import ProxyState
 from mesh.intentions import decide
 from mesh.naming import DEFAULT_NAMESPACE, ServiceIdentity, SpiffeError, parse_identity
-from mesh.snapshot.document import Document, compose_document
+from mesh.snapshot.compat import Document, compose_document
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, Wire
 from model.go.json import encode_json, to_json

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from mesh.snapshot.document import compose_document, parse_snapshot
+from mesh.snapshot.compat import compose_document, parse_snapshot
 from mesh.snapshot.parts import Snapshot
 from tests.mesh.snapshot.world import TAIL, TRUST, World
 
