@@ -7,20 +7,13 @@ from dataclasses import dataclass
 from gossip.core import Member, Status
 from gossip.interface import SERVER_ROLE as SERVER_ROLE
 from gossip.serf.intents import RECONNECT_TIMEOUT_TAG
+from model.compat.log_formats import CURRENT_FORMAT, LogFormat
 
 CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
 """Consul has had templated policies since 1.17; lictor reports 1.16, so it advertises them with a feature tag."""
 RELEASE_PREFIX = "lictor-"
-LOG_FORMAT, _LOG_FORMAT_TAG = 6, "ft_log"
-"""The log format that this release may write. Increment it for anything that older servers would drop:
-
-- 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
-- 3 (0.3.0): the fields marked 3 in `model/compat/newer_fields.py`, feature gates;
-- 4 (0.4.0): the fields marked 4 there, checks of the type `session`, the kind `rate-limit`;
-- 5 (0.5.0): the fields marked 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks;
-- 6 (0.7.0): documents with denials that an older leader would recompile into weaker rules.
-"""
+_LOG_FORMAT_TAG = "ft_log"
 _BUILD = re.compile(r"(\d+\.\d+\.\d+)(?:-?([0-9A-Za-z.]+))?(?::.*)?")
 
 
@@ -40,8 +33,8 @@ class ServerInfo:
     status: Status
     grpc_tls: str = ""
     """`ip:port` of its gRPC TLS listener, if any."""
-    log_format: int = LOG_FORMAT
-    """The newest `LOG_FORMAT` that it supports."""
+    log_format: int = CURRENT_FORMAT
+    """The newest `LogFormat` that it supports."""
     release: str = ""
 
 
@@ -73,6 +66,7 @@ def parse_server(member: Member) -> ServerInfo | None:
     host = f"[{member.address}]" if ":" in member.address else member.address
     grpc_port = _integer_tag(tags, "grpc_tls_port")
     has_templated_policies = TEMPLATED_POLICIES_TAG in tags or [*map(int, build[1].split("."))] >= [1, 17]
+    untagged_format = LogFormat.RELEASE_0_2 if has_templated_policies else LogFormat.RELEASE_0_1
     return ServerInfo(
         id=tags.get("id", ""),
         name=member.name,
@@ -85,13 +79,13 @@ def parse_server(member: Member) -> ServerInfo | None:
         voter="read_replica" not in tags and "nonvoter" not in tags,
         status=member.status,
         grpc_tls=f"{host}:{grpc_port}" if grpc_port else "",
-        log_format=_integer_tag(tags, _LOG_FORMAT_TAG) or (1 + has_templated_policies),
+        log_format=_integer_tag(tags, _LOG_FORMAT_TAG) or untagged_format,
         release=read_release(member),
     )
 
 
 def find_log_format(members: Iterable[Member], address: str) -> int | None:
-    """Return the `LOG_FORMAT` of the live server whose RPC is at `ip:port`; None if there is none among the members."""
+    """Return the `LogFormat` of the live server whose RPC is at `ip:port`; None if there is none among the members."""
     servers = (parse_server(member) for member in members if member.status in (Status.ALIVE, Status.LEAVING))
     return min((info.log_format for info in servers if info is not None and info.address == address), default=None)
 
@@ -139,7 +133,7 @@ def server_tags(
         "ft_fs": "1",
         "ft_si": "1",
         TEMPLATED_POLICIES_TAG: "1",
-        _LOG_FORMAT_TAG: str(LOG_FORMAT),
+        _LOG_FORMAT_TAG: str(CURRENT_FORMAT),
     }
     if wan_port > 0:
         tags["wan_join_port"] = str(wan_port)

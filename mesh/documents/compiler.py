@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.documents import compat
 from mesh.documents.access import Baseline, keep_denials
 from mesh.documents.document import UNSAFE
 from mesh.documents.draft import ConflictingFields, merge_parts
@@ -36,6 +37,7 @@ from mesh.documents.translation import Entry
 from mesh.entries.plan import (
     Change,
     PlanError,
+    are_equivalent,
     plan_changes,
     plan_without_routes,
     strip_server_fields,
@@ -180,7 +182,7 @@ class _Compilation:
                 row.name != "*" for row in self._manual[key].sources or ()
             ):
                 continue  # No release generated it from documents.
-            if _are_equivalent(item.entry, self._manual[key]):
+            if are_equivalent(item.entry, self._manual[key]):
                 del self._manual[key]
                 result.add(key)
             else:
@@ -244,7 +246,8 @@ class _Compilation:
     def _take_over_entries(self, generated: GeneratedEntries, affected: AbstractSet[EntryKey]) -> bool:
         """Drop manual parts that documents replace now; returns whether that changes anything."""
         changed = False
-        earlier = self._from_earlier_releases(affected & generated.entries.keys())
+        keys = affected & generated.entries.keys()
+        earlier = compat.find_generated_intentions(keys, self._manual, self._documents, self._state, self._submission)
         for key in affected & generated.entries.keys() & self._manual.keys() - self._submission.entries.keys():
             by_hand = self._manual[key]
             remaining = None if key in earlier else self._remaining_manual_part(generated.entries[key], by_hand)
@@ -256,30 +259,6 @@ class _Compilation:
             else:
                 self._manual[key] = remaining
         return changed
-
-    def _from_earlier_releases(self, keys: AbstractSet[EntryKey]) -> set[EntryKey]:
-        """Return the intentions that an earlier release must have generated from the same documents.
-
-        That release always added one for all callers, which manual entries seldom have.
-        """
-        if self._submission.takeover == Takeover.NEVER:
-            return set()
-        candidates = {
-            key
-            for key in keys & self._manual.keys() - self._state.records.keys() - self._submission.entries.keys()
-            if key.kind == EntryKind.SERVICE_INTENTIONS
-            and key.name != "*"
-            and any(source.name == "*" for source in self._manual[key].sources or ())
-            and keep_denials(self._manual[key]) is not self._manual[key]  # Denials may be manual: keep them.
-        }
-        if not candidates:
-            return candidates
-        # With all other manual entries: an entry that is taken over must keep its meaning.
-        others = {key: entry for key, entry in self._manual.items() if key not in candidates}
-        generated = generate_entries(self._documents, Baseline(others, self._state.default_allow)).entries
-        return {
-            key for key in candidates if key in generated and _are_equivalent(generated[key].entry, self._manual[key])
-        }
 
     def _remaining_manual_part(self, generated: Entry, by_hand: Any) -> Any | None:
         """Return the manual part that remains of an entry that documents generate now."""
@@ -295,7 +274,7 @@ class _Compilation:
                     if any(find_conflicts(generated.entry, by_hand))
                     else by_hand
                 )
-            return _without_equal_extensions(generated.entry, by_hand) if is_new and takeover else by_hand
+            return compat.without_equal_extensions(generated.entry, by_hand) if is_new and takeover else by_hand
         if takeover == Takeover.ALWAYS:
             return None
         if generated.key.kind == EntryKind.SERVICE_INTENTIONS:  # The manual part must survive the document's removal.
@@ -303,7 +282,7 @@ class _Compilation:
         if takeover == Takeover.SHOWN:
             return None
         is_taken = takeover == Takeover.SAME or self._submission.migrated.issuperset(generated.documents)
-        return None if is_taken and _are_equivalent(generated.entry, by_hand) else by_hand
+        return None if is_taken and are_equivalent(generated.entry, by_hand) else by_hand
 
     # The merged result
 
@@ -559,24 +538,6 @@ def _cluster_name(source: str) -> str:
     return source.partition("/")[2]
 
 
-def _are_equivalent(first: Any, second: Any) -> bool:
-    return bool(
-        strip_server_fields(msgspec.structs.replace(first, meta=None))
-        == strip_server_fields(msgspec.structs.replace(second, meta=None))
-    )
-
-
 def _is_empty(entry: Any) -> bool:
     identity = {name: getattr(entry, name) for name in ("kind", "name") if name in entry.__struct_fields__}
     return bool(strip_server_fields(entry) == strip_server_fields(type(entry)(**identity)))
-
-
-def _without_equal_extensions(part: Any, present: Any) -> Any:
-    """Return a manual part without the extensions that an earlier release may have generated from the documents."""
-    documented = getattr(part, "envoy_extensions", None) or ()
-    manual = getattr(present, "envoy_extensions", None) or ()
-    if not any(extension in documented for extension in manual):
-        return present
-    return msgspec.structs.replace(
-        present, envoy_extensions=[extension for extension in manual if extension not in documented] or None
-    )

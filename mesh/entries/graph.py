@@ -83,7 +83,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
         check_protocols(lookup_after, after, (name,))
     elif kind == EntryKind.PROXY_DEFAULTS:
         # An intention may already be invalid, after a change to a service that its own service redirects to. Always
-        # check, as servers at e5ce09d do: they still validate log entries while a cluster is being upgraded.
+        # check, as servers of 0.1.0 do: they still validate log entries while a cluster is being upgraded.
         check_protocols(lookup_after, after, {getattr(item, "name", "") for item in after})
         if common_protocol(lookup_after) == common_protocol(lookup):
             return  # Nothing else in proxy-defaults can invalidate a chain, and they touch every chain.

@@ -94,6 +94,14 @@ def format_entry(entry: Any) -> dict[str, Any]:
     }
 
 
+def are_equivalent(first: Any, second: Any) -> bool:
+    """Return whether two entries differ at most in their metadata and in what the servers set."""
+    return bool(
+        strip_server_fields(msgspec.structs.replace(first, meta=None))
+        == strip_server_fields(msgspec.structs.replace(second, meta=None))
+    )
+
+
 def _simplify_numbers(value: Any) -> Any:
     """Turn whole floats into integers: 90, not 90.0."""
     if isinstance(value, dict):

@@ -1,1 +1,1 @@
-"""What earlier releases, and Consul, can store and read."""
+"""What earlier releases, and Consul, can store and read. `server.compat` lists all such code."""

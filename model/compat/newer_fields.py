@@ -1,4 +1,4 @@
-"""Which writes need which `gossip.consul.LOG_FORMAT`: older servers would silently drop their new fields.
+"""Which writes need which `LogFormat`: older servers would silently drop their new fields.
 
 The leader refuses such a write while any server is older (`server.compat.newer_fields`). An older server cannot do
 that, so every agent also checks the server to which it sends a write.
@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from model.codec.wire import Wire, fields_of
 from model.compat.consul_support import find_dropped
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.acl import (
     ACLAuthMethod,
@@ -58,43 +59,59 @@ from model.structs.routing import (
 )
 from model.structs.txn import TxnRequest
 
-_NEWER: dict[type[Wire], dict[str, int]] = {
-    MeshDirectionalTLSConfig: {"ecdh_curves": 3},
-    MeshHTTPConfig: {"incoming": 3},
-    PassiveHealthCheck: dict.fromkeys(
-        ("consecutive_5xx", "consecutive_gateway_failure", "enforcing_consecutive_gateway_failure"), 3
-    ),
-    APIGatewayConfigEntry: {"tls": 3, "defaults": 3, "client_certificate": 5},
-    APIGatewayListener: {"max_request_headers_kb": 3, "default": 5, "override": 5},
-    HTTPHeaderMatch: {"invert": 3},
-    ServiceRouteHTTPMatch: {"case_insensitive": 3},
-    HTTPService: {"limits": 3, "tls": 5},
-    TCPService: {"limits": 3},
-    HTTPFilters: {"cors": 4, "jwt": 5, "fault": 5, "session_persistence": 5},
-    IntentionHTTPHeaderPermission: {"contains": 4, "ignore_case": 4},
-    LinkedService: {"disable_auto_host_rewrite": 4},
-    MeshConfigEntry: {"validate_clusters": 4},
-    RemoteJWKS: {"use_sni": 4},
-    ServiceConfigEntry: {"max_request_headers_kb": 4},
-    APIGatewayTLSConfiguration: {"client_validation": 5},
-    HTTPMirror: {"tls": 5},
-    HTTPRouteConfigEntry: {"ordered": 5},
-    RetryFilter: {"backoff": 5},
-    ServiceRouteDestination: dict.fromkeys(("fault", "port", "retry_backoff", "session_persistence"), 5),
-    ServiceRouteMatch: {"port": 5, "dialed_port": 5},
-    ServiceSplit: {"port": 5},
-    TCPRouteConfigEntry: {"protocol": 5},
-    UpstreamConfiguration: {"routers": 5},
+_FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
+    LogFormat.RELEASE_0_3: {
+        MeshDirectionalTLSConfig: ("ecdh_curves",),
+        MeshHTTPConfig: ("incoming",),
+        PassiveHealthCheck: ("consecutive_5xx", "consecutive_gateway_failure", "enforcing_consecutive_gateway_failure"),
+        APIGatewayConfigEntry: ("tls", "defaults"),
+        APIGatewayListener: ("max_request_headers_kb",),
+        HTTPHeaderMatch: ("invert",),
+        ServiceRouteHTTPMatch: ("case_insensitive",),
+        HTTPService: ("limits",),
+        TCPService: ("limits",),
+    },
+    LogFormat.RELEASE_0_4: {
+        HTTPFilters: ("cors",),
+        IntentionHTTPHeaderPermission: ("contains", "ignore_case"),
+        LinkedService: ("disable_auto_host_rewrite",),
+        MeshConfigEntry: ("validate_clusters",),
+        RemoteJWKS: ("use_sni",),
+        ServiceConfigEntry: ("max_request_headers_kb",),
+    },
+    LogFormat.RELEASE_0_5: {
+        APIGatewayConfigEntry: ("client_certificate",),
+        APIGatewayListener: ("default", "override"),
+        HTTPService: ("tls",),
+        HTTPFilters: ("jwt", "fault", "session_persistence"),
+        APIGatewayTLSConfiguration: ("client_validation",),
+        HTTPMirror: ("tls",),
+        HTTPRouteConfigEntry: ("ordered",),
+        RetryFilter: ("backoff",),
+        ServiceRouteDestination: ("fault", "port", "retry_backoff", "session_persistence"),
+        ServiceRouteMatch: ("port", "dialed_port"),
+        ServiceSplit: ("port",),
+        TCPRouteConfigEntry: ("protocol",),
+        UpstreamConfiguration: ("routers",),
+    },
 }
-"""By type and field, the first `gossip.consul.LOG_FORMAT` that has it."""
-_NEWER_PROTOCOLS = {"http2": 3, "grpc": 3, "udp": 5}
+"""The fields that each format has added."""
+_NEWER = {
+    cls: {name: log_format for log_format, added in _FIELDS.items() for name in added.get(cls, ())}
+    for cls in {cls for added in _FIELDS.values() for cls in added}
+}
+"""By type and field, the first format that has it."""
+_NEWER_PROTOCOLS = {"http2": LogFormat.RELEASE_0_3, "grpc": LogFormat.RELEASE_0_3, "udp": LogFormat.RELEASE_0_5}
 """The same for the listeners of API gateways."""
-_NEWER_KINDS: dict[type[Wire], int] = {FileSystemCertificateConfigEntry: 2, GlobalRateLimitConfigEntry: 4}
+_NEWER_KINDS: dict[type[Wire], LogFormat] = {
+    FileSystemCertificateConfigEntry: LogFormat.RELEASE_0_2,
+    GlobalRateLimitConfigEntry: LogFormat.RELEASE_0_4,
+}
 _NEWER_OIDC_KEYS = (
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", "JWKSURL"),
     *("JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"),
 )
-"""Settings of `oidc` auth methods that make servers before `LOG_FORMAT` 5 refuse all logins."""
+"""Settings of `oidc` auth methods that make servers before 0.5 refuse all logins."""
 _WRITTEN_ROWS: dict[type[Wire], Callable[[Any], Iterable[Any]]] = {
     ACLAuthMethodSetRequest: lambda args: (args.auth_method,),
     ACLBindingRuleSetRequest: lambda args: (args.binding_rule,),
@@ -109,37 +126,37 @@ _WRITTEN_ROWS: dict[type[Wire], Callable[[Any], Iterable[Any]]] = {
 
 
 class Requirement(NamedTuple):
-    """The first `LOG_FORMAT` that has a feature; `what` names the feature, in the plural."""
+    """The first format that has a feature; `what` names the feature, in the plural."""
 
     what: str
-    log_format: int
+    log_format: LogFormat
 
 
 class NewerField(NamedTuple):
-    """A field that is set, and the first `LOG_FORMAT` that has it."""
+    """A field that is set, and the first format that has it."""
 
     name: str
-    log_format: int
+    log_format: LogFormat
 
 
 def find_requirement(row: Any) -> Requirement | None:
     """Return the format that a row needs; None if every release stores it intact."""
     if isinstance(row, HealthCheck):
-        return Requirement("checks of the type session", 4) if row.definition.session_name else None
+        return Requirement("checks of the type session", LogFormat.RELEASE_0_4) if row.definition.session_name else None
     if isinstance(row, ACLToken | ACLRole):
-        return Requirement("templated policies", 2) if row.templated_policies else None
+        return Requirement("templated policies", LogFormat.RELEASE_0_2) if row.templated_policies else None
     if isinstance(row, ACLBindingRule):
         is_newer = row.bind_type in ("policy", "templated-policy")
-        return Requirement(f'binding rules of type "{row.bind_type}"', 2) if is_newer else None
+        return Requirement(f'binding rules of type "{row.bind_type}"', LogFormat.RELEASE_0_2) if is_newer else None
     if isinstance(row, ACLAuthMethod):
         present = {key.lower() for key in row.config or ()} if row.type == "oidc" else set()
         keys = [key for key in _NEWER_OIDC_KEYS if key.lower() in present]
-        return Requirement(f"auth methods with {', '.join(keys)}", 5) if keys else None
-    kind_format = _NEWER_KINDS.get(type(row), 0)
+        return Requirement(f"auth methods with {', '.join(keys)}", LogFormat.RELEASE_0_5) if keys else None
+    kind_format = _NEWER_KINDS.get(type(row), LogFormat.RELEASE_0_1)
     newer = list(newer_fields(row))
-    if (log_format := max((field.log_format for field in newer), default=0)) > kind_format:
+    if (log_format := max((field.log_format for field in newer), default=kind_format)) > kind_format:
         return Requirement(f"entries with {', '.join(dict.fromkeys(field.name for field in newer))}", log_format)
-    return Requirement(f"entries of the kind {kind_of(row)}", kind_format) if kind_format else None
+    return Requirement(f"entries of the kind {kind_of(row)}", kind_format) if type(row) in _NEWER_KINDS else None
 
 
 def check_receiver(args: Wire, find_format: Callable[[], int | None]) -> None:
@@ -153,7 +170,7 @@ def check_receiver(args: Wire, find_format: Callable[[], int | None]) -> None:
         requirement = find_requirement(row)
         # Tags do not distinguish Consul's servers from those of the first format.
         if requirement is None and isinstance(row, ConfigEntry | Intention) and (dropped := find_dropped(row)):
-            requirement = Requirement(f"entries with {dropped[0]}", 2)
+            requirement = Requirement(f"entries with {dropped[0]}", LogFormat.RELEASE_0_2)
         if requirement is not None and (find_format() or requirement.log_format) < requirement.log_format:
             raise RpcError(f"{requirement.what} need newer servers: upgrade all servers first")
 
@@ -167,7 +184,7 @@ def newer_fields(value: Any) -> Iterator[NewerField]:
         if isinstance(value, APIGatewayListener) and value.protocol in _NEWER_PROTOCOLS:
             yield NewerField(f"listeners for {value.protocol}", _NEWER_PROTOCOLS[value.protocol])
         if isinstance(value, PortConfig) and value.protocol == "udp":
-            yield NewerField("ports for udp", 5)
+            yield NewerField("ports for udp", LogFormat.RELEASE_0_5)
         newer = _NEWER.get(type(value), {})
         for field in fields_of(type(value)):
             item = getattr(value, field.attribute)

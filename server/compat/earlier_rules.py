@@ -50,7 +50,7 @@ def check_change(
     """
     if kind in _GATEWAY_KINDS and entry is not None:
         _require(all(other == kind or lookup(other, name) is None for other in _GATEWAY_KINDS), "gateways share a name")
-    if release >= Release.SECOND:
+    if release >= Release.LIKE_CONSUL_1_16:
         _check_providers(lookup, entries, kind, name, entry)
         _check_plain_connections(lookup, kind, name, entry)
     elif kind == EntryKind.SERVICE_INTENTIONS:
@@ -68,7 +68,7 @@ def check_change(
     def lookup_after(wanted_kind: str, wanted_name: str) -> Any:
         return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
 
-    if release >= Release.SECOND:
+    if release >= Release.LIKE_CONSUL_1_16:
         if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_DEFAULTS):
             _check_permitted(lookup_after, after, (name,))
         elif kind == EntryKind.PROXY_DEFAULTS:
@@ -81,7 +81,7 @@ def check_change(
     for service in _affected_services(kind, name, after):
         chain = _Chain(release, service, lookup_after, datacenter)
         protocols[service] = chain.protocol
-        if release >= Release.SECOND and not chain.is_default:
+        if release >= Release.LIKE_CONSUL_1_16 and not chain.is_default:
             for port in _ports(lookup_after, service):
                 _Chain(release, service, lookup_after, datacenter, port.name)
     for gateway in after:
@@ -210,7 +210,7 @@ def _check_listeners(
         for service in listener.services or ():
             if service.name == "*" or not (every or service.name in protocols):
                 continue
-            port = service.port if release >= Release.SECOND else ""
+            port = service.port if release >= Release.LIKE_CONSUL_1_16 else ""
             known_protocol = "" if port else protocols.get(service.name)
             protocol = known_protocol or _Chain(release, service.name, lookup, datacenter, port).protocol
             _require(protocol == listener.protocol, "a listener of another protocol")
@@ -246,10 +246,10 @@ def _affected_services(kind: str, name: str, entries: list[Any]) -> set[str]:
     return services
 
 
-def _protocol_of(lookup: Lookup, service: str, port: str = "", release: Release = Release.SECOND) -> str:
+def _protocol_of(lookup: Lookup, service: str, port: str = "", release: Release = Release.LIKE_CONSUL_1_16) -> str:
     """Return a service's protocol; in the second release, a service that is only redirected inherits its target's."""
     seen = {service}
-    while release >= Release.SECOND and lookup(EntryKind.SERVICE_DEFAULTS, service) is None:
+    while release >= Release.LIKE_CONSUL_1_16 and lookup(EntryKind.SERVICE_DEFAULTS, service) is None:
         entry = lookup(EntryKind.SERVICE_RESOLVER, service)
         redirect = entry.redirect if isinstance(entry, ServiceResolverConfigEntry) else None
         if redirect is None or redirect.peer or redirect.service in ("", *seen):
@@ -380,7 +380,7 @@ class _Chain:
         if redirect is None:
             return place
         service = redirect.service or place.service
-        if redirect.peer and self.release >= Release.SECOND:
+        if redirect.peer and self.release >= Release.LIKE_CONSUL_1_16:
             return place._replace(service=service, subset="", peer=redirect.peer)
         subset = redirect.service_subset or (place.subset if service == place.service else "")
         return place._replace(service=service, subset=subset, datacenter=redirect.datacenter or place.datacenter)

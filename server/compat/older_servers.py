@@ -1,10 +1,11 @@
 """Version gates: features that have to wait until all servers of the datacenter are upgraded."""
 
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from server.query.context import Context
 
 
-def find_older_servers(context: Context, log_format: int) -> list[str]:
+def find_older_servers(context: Context, log_format: LogFormat) -> list[str]:
     """Return the names of the servers that do not support `log_format`."""
     return [
         member.name
@@ -13,7 +14,7 @@ def find_older_servers(context: Context, log_format: int) -> list[str]:
     ]
 
 
-def require_current_servers(context: Context, what: str, log_format: int) -> None:
+def require_current_servers(context: Context, what: str, log_format: LogFormat) -> None:
     """Raise RpcError while a server lacks `log_format`: it would drop `what` from the log, or stop at it."""
     if older := find_older_servers(context, log_format):
         raise RpcError(f"{what} need newer servers: upgrade {', '.join(sorted(older))} first")

@@ -9,12 +9,12 @@ from enum import IntEnum
 
 
 class Release(IntEnum):
-    """Releases that differ in what a command does."""
+    """Releases that differ in what a command does, named for the Consul by whose rules they validate entries."""
 
-    FIRST = 1
-    """69b4e61. Only services in the mesh have virtual addresses; entries are validated by the rules of Consul 1.14."""
-    SECOND = 2
-    """e5ce09d. Services that configuration entries describe have addresses, too; the rules are those of Consul 1.16."""
+    LIKE_CONSUL_1_14 = 1
+    """The first release: only services in the mesh have virtual addresses."""
+    LIKE_CONSUL_1_16 = 2
+    """All later ones: services that configuration entries describe have virtual addresses, too."""
 
 
 SERVERS = "consul"

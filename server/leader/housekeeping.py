@@ -10,6 +10,7 @@ from collections import deque
 
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.go.time import GoTime
 from model.metrics import METRICS
@@ -110,7 +111,7 @@ class Housekeeping:
             if second is None or second > now.seconds:
                 return
             # Such keys may also have come with a snapshot.
-            require_current_servers(context, "keys with a TTL", 5)
+            require_current_servers(context, "keys with a TTL", LogFormat.RELEASE_0_5)
             await propose(context, CommandType.KV_EXPIRY, ExpireKeysRequest(time=now, limit=EXPIRY_BATCH))
 
     async def write_coordinates(self) -> None:

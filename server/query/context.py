@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Collection, Iterable, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from gossip.consul import LOG_FORMAT
 from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
+from model.compat.log_formats import CURRENT_FORMAT
 from model.store.row_keys import (
     CoordinateKey,
 )
@@ -54,7 +54,7 @@ class ServerMember(NamedTuple):
     read_replica: bool = False
     grpc_tls: str = ""
     """`ip:port` of its gRPC with TLS, if it has that."""
-    log_format: int = LOG_FORMAT
+    log_format: int = CURRENT_FORMAT
     """The newest format of the log that it supports; see `gossip.consul`."""
     release: str = ""
     """Its version of lictor; "" for Consul."""

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, cast
 
 from eventloop.fairness import checkpoint
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.base import Query
 from model.structs.operator import AppliedIndex
@@ -62,7 +63,7 @@ class FollowerReads:
         if raft.is_leader or not method.startswith(_SERVICES) or method in FOLLOW_UPS:
             return False
         if now >= self._recheck_at:
-            self._can_ask, self._recheck_at = not find_older_servers(context, 5), now + RECHECK
+            self._can_ask, self._recheck_at = not find_older_servers(context, LogFormat.RELEASE_0_5), now + RECHECK
         return self._can_ask and raft.staleness <= MAX_LAG and context.acl.ready and not was_restored_lately(context)
 
     @property

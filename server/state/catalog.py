@@ -242,9 +242,9 @@ class Catalog(CatalogTables):
     def release(self) -> Release:
         """Return the release whose rules apply to the log now: the first release until a server is registered."""
         if self.peer:
-            return Release.SECOND  # The first one had no peers.
+            return Release.LIKE_CONSUL_1_16  # The first one had no peers.
         is_known = self.has_instances("", SERVERS)
-        return Release.SECOND if is_known and not self.has_first_release else Release.FIRST
+        return Release.LIKE_CONSUL_1_16 if is_known and not self.has_first_release else Release.LIKE_CONSUL_1_14
 
     @property
     def has_first_release(self) -> bool:
@@ -335,7 +335,7 @@ class Catalog(CatalogTables):
             if (
                 unused
                 and not self.keeps_virtual_ip(unused)
-                and (unused == served_name or self.release() > Release.FIRST)
+                and (unused == served_name or self.release() > Release.LIKE_CONSUL_1_14)
             ):
                 self.virtual_ips.release(index, unused, self.peer)
 

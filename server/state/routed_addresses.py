@@ -30,7 +30,7 @@ class RoutedAddresses:
         catalog.on_server_change.append(self._on_server_change)
 
     def _is_enabled(self) -> bool:
-        return self._virtual_ips_enabled() and self._catalog.release() > Release.FIRST
+        return self._virtual_ips_enabled() and self._catalog.release() > Release.LIKE_CONSUL_1_14
 
     def has_entries(self, service: str) -> bool:
         """Return whether any entry describes a service."""
@@ -38,7 +38,7 @@ class RoutedAddresses:
 
     def needs_address(self, service: str) -> bool:
         """Return whether a service keeps its address because of an entry."""
-        return self.has_entries(service) and self._catalog.release() > Release.FIRST
+        return self.has_entries(service) and self._catalog.release() > Release.LIKE_CONSUL_1_14
 
     def _on_entry_change(self, index: int, kind: str, name: str) -> None:
         if kind not in SERVICE_ENTRY_KINDS or "*" in name or not self._is_enabled():

@@ -89,6 +89,6 @@ class TerminatingAddresses:
                 self._virtual_ips.release(index, service)
 
     def _needs_address(self, service: str) -> bool:
-        if self._catalog.release() > Release.FIRST:
+        if self._catalog.release() > Release.LIKE_CONSUL_1_14:
             return self._catalog.keeps_virtual_ip(service)
         return self._catalog.is_in_mesh(service) or self.is_listed(service)

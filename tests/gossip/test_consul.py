@@ -2,8 +2,9 @@
 
 import pytest
 
-from gossip.consul import LOG_FORMAT, parse_server, server_tags
+from gossip.consul import parse_server, server_tags
 from gossip.core import Member, Status
+from model.compat.log_formats import CURRENT_FORMAT
 
 TAGS = server_tags("an-id", "dc1", "1.16.4", 8300, -1, False, 3)
 V0_2_0 = {name: value for name, value in TAGS.items() if name != "ft_log"}
@@ -12,7 +13,7 @@ V0_2_0 = {name: value for name, value in TAGS.items() if name != "ft_log"}
 @pytest.mark.parametrize(
     ("tags", "log_format"),
     [
-        (TAGS, LOG_FORMAT),
+        (TAGS, CURRENT_FORMAT),
         ({**TAGS, "ft_log": "3"}, 3),
         (V0_2_0, 2),
         ({name: value for name, value in V0_2_0.items() if name != "ft_tp"}, 1),

@@ -5,6 +5,7 @@ import contextlib
 import msgspec
 
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError, StaleCommand
 from model.go.durations import SECOND
 from model.go.time import GoTime
@@ -59,14 +60,16 @@ async def _lock(context: Context, args: KVSRequest) -> bool:
 
 def judged_at(context: Context) -> int:
     """Return the `judged_at` value for a command that locks keys; 0 while any server would ignore it."""
-    return 0 if find_older_servers(context, 5) else context.raft.applied_index + context.fsm.index_offset + 1
+    if find_older_servers(context, LogFormat.RELEASE_0_5):
+        return 0
+    return context.raft.applied_index + context.fsm.index_offset + 1
 
 
 def _with_expiration(context: Context, args: KVSRequest) -> KVSRequest:
     """Return a write with the time at which its key expires, by this server's clock and in whole seconds."""
     if args.ttl <= 0:
         raise RpcError("a key that expires needs a TTL above 0")
-    require_current_servers(context, "keys with a TTL", 5)
+    require_current_servers(context, "keys with a TTL", LogFormat.RELEASE_0_5)
     expiration = GoTime(-(-(context.now_nanoseconds() + args.ttl) // SECOND))
     entry = msgspec.structs.replace(args.dir_ent, expiration_time=expiration)
     return msgspec.structs.replace(args, dir_ent=entry, ttl=0)

@@ -30,6 +30,7 @@ from mesh.documents.submissions import (
 from mesh.entries.plan import Change, format_entry, key_of
 from model.acl.authorizer import Access
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey
@@ -98,7 +99,9 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
             if submitted.body.dry_run:
                 return await _reply(submitted, outcome, problems)
             if not submitted.submission.partly and any(map(_has_newer_denials, _submitted_entries(outcome))):
-                require_current_servers(context, "policies that deny by patterns, negations or ports", 6)
+                require_current_servers(
+                    context, "policies that deny by patterns, negations or ports", LogFormat.RELEASE_0_7
+                )
             try:
                 rejections = await _write_outcome(context, args.token, submitted, outcome, rows, written)
             except _ConcurrentChange:

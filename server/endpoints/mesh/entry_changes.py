@@ -111,6 +111,8 @@ def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) ->
     check_change(entries.lookup, entries, kind, name, entry, change.datacenter)
     if has_first_release:
         try:
-            earlier_rules.check_change(Release.FIRST, entries.lookup, entries, kind, name, entry, change.datacenter)
+            earlier_rules.check_change(
+                Release.LIKE_CONSUL_1_14, entries.lookup, entries, kind, name, entry, change.datacenter
+            )
         except RpcError as error:
             raise error.prefixed("not possible until all servers are upgraded: ") from None

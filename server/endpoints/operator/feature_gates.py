@@ -7,6 +7,7 @@ import json
 from typing import Final
 
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import FEATURES
 from model.store.watches import Watch
@@ -120,7 +121,7 @@ async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGate
         return FeatureGateSetResponse(applied=False, feature=gate)
     reason = f"{'bootstrap' if args.bootstrap else 'operator'}-{'enabled' if args.enabled else 'disabled'}"
     if gate.reason != reason:
-        require_current_servers(context, "feature gates", 3)
+        require_current_servers(context, "feature gates", LogFormat.RELEASE_0_3)
         policy = json.dumps({**_load_policy(store), args.name: reason}, sort_keys=True)
         entry = SystemMetadataEntry(key=POLICY, value=policy)
         await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))

@@ -3,6 +3,7 @@
 import msgspec
 
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import InvalidHistorySetting, InvalidReapingSetting
 from model.go.durations import SECOND, format_duration
 from model.go.json import encode_json
@@ -45,7 +46,7 @@ async def set_retention(context: Context, args: RetentionSetRequest) -> bool:
     """Replace the settings; False when a check-and-set did not match."""
     authorizer(context, args).require("operator", "write")
     _validate(args.retention)
-    require_current_servers(context, "retention settings", 5)
+    require_current_servers(context, "retention settings", LogFormat.RELEASE_0_5)
     if args.cas and args.retention.modify_index != context.fsm.store.metadata.retention().modify_index:
         return False
     value = encode_json(msgspec.structs.replace(args.retention, modify_index=0), False).decode()

@@ -10,7 +10,7 @@ import io
 import logging
 from typing import IO, BinaryIO, cast
 
-from gossip.consul import LOG_FORMAT
+from model.compat.log_formats import CURRENT_FORMAT
 from model.errors import RpcError
 from model.go.errors import go_text
 from model.structs.base import Query
@@ -105,7 +105,7 @@ def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tu
 
 async def _restore(context: Context, archive: IO[bytes]) -> None:
     # Older servers may not read what the stash holds: then `server.leader.stash_recovery` waits for their upgrade.
-    can_unstash = not find_older_servers(context, LOG_FORMAT)
+    can_unstash = not find_older_servers(context, CURRENT_FORMAT)
     index, records = await asyncio.to_thread(_read_archive, context, archive, can_unstash)
     try:
         async with context.edits:  # What was validated against the old state must not be applied to the new one.

@@ -6,6 +6,7 @@ import pytest
 from model.acl.authorizer import Access, Resource
 from model.acl.templates import TEMPLATES
 from model.codec.wire import to_wire
+from model.compat.log_formats import LogFormat
 from model.structs.acl import (
     ACLLink,
     ACLRole,
@@ -123,7 +124,7 @@ async def test_templates_survive_the_log_and_are_omitted_when_unset() -> None:
 
 async def test_templates_require_all_servers_to_be_upgraded() -> None:
     server = await acl_server()
-    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "failed", log_format=1))
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "failed", log_format=LogFormat.RELEASE_0_1))
     token = ACLToken(templated_policies=[templated("builtin/dns")])
     assert "upgrade old first" in await refusal(server.call("ACL.TokenSet", acl_token=token, token=ROOT))
     await server.token()

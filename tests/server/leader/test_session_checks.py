@@ -2,6 +2,7 @@
 
 import pytest
 
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.catalog import HealthCheck, HealthCheckDefinition
 from model.structs.session import Session
@@ -54,6 +55,6 @@ async def test_a_session_that_cannot_be_created_leaves_the_check_as_it_was() -> 
 
 async def test_session_checks_require_upgraded_servers() -> None:
     server = FakeServer()
-    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=3)]
+    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=LogFormat.RELEASE_0_3)]
     with pytest.raises(RpcError, match="checks of the type session need newer servers: upgrade old first"):
         await register(server)

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.kv import DirEntry
 from server.query import follower_reads
@@ -156,7 +157,7 @@ async def test_without_a_leader_a_follower_does_not_answer_by_itself(pair: Pair)
 
 
 async def test_reads_wait_at_the_leader_while_there_are_older_servers(pair: Pair) -> None:
-    pair.follower.members = [pair.follower.members[0]._replace(log_format=4)]
+    pair.follower.members = [pair.follower.members[0]._replace(log_format=LogFormat.RELEASE_0_4)]
     watcher = await pair.watch(pair.leader.raft.index)
     await pair.write(b"second")
     assert (await watcher).endswith(b"second") and pair.forwarded == ["KVS.Get"]

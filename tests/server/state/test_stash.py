@@ -14,6 +14,7 @@ import pytest
 from model.codec.wire import Wire, fields_of, from_wire, pack_builtins, to_wire
 from model.commands import CommandType
 from model.compat.consul_support import ENTRY_KINDS, RECORD_TYPES, UNSUPPORTED_FIELDS, find_unsupported, without_dropped
+from model.compat.log_formats import LogFormat
 from model.compat.newer_fields import _NEWER
 from model.parsers.config_entry_input import parse_entry
 from model.structs.acl import (
@@ -237,7 +238,7 @@ async def test_a_gateway_with_a_new_status_still_gets_its_fields_back() -> None:
 
 async def test_the_leader_empties_the_stash_once_all_servers_can_store_its_rows() -> None:
     original, server = await filled_server(), FakeServer()
-    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=3))
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=LogFormat.RELEASE_0_3))
     await restore(through_consul(export(original)), server)
     recovery = StashRecovery(server)
     assert not await recovery.recover_all()

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from model.codec.wire import pack_builtins, unpack
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.store.watches import Watch
@@ -431,7 +432,7 @@ async def test_a_private_key_needs_upgraded_servers_and_is_redacted() -> None:
     page = "https://consul.example/"
     config = provider.config(page, OIDCClientSecret="", oidcclientassertion=[{"privatekey": [{"PEMKEY": key}]}])
     try:
-        server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=4)]
+        server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=LogFormat.RELEASE_0_4)]
         await server.method("corp", type="oidc", config=provider.config(page))
         text = await refusal(server.method("corp", type="oidc", config=config))
         assert "auth methods with OIDCClientAssertion need newer servers: upgrade old first" in text

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kv.history import ROW_BYTES
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.go.time import GoTime
 from model.structs.kv import Author, DirEntry
@@ -160,7 +161,7 @@ async def test_a_write_replaces_the_time_to_live(monkeypatch: pytest.MonkeyPatch
 
 async def test_history_and_ttls_are_rejected_while_an_older_server_is_present() -> None:
     server = FakeServer()
-    server.members[0] = server.members[0]._replace(log_format=4)
+    server.members[0] = server.members[0]._replace(log_format=LogFormat.RELEASE_0_4)
     for call in (configure(server, 1000), write(server, "a", ttl=SECOND)):
         with pytest.raises(RpcError, match="upgrade node1 first"):
             await call

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.structs.kv import DirEntry
@@ -60,7 +61,7 @@ async def test_a_lock_released_concurrently_is_acquired(server: FakeServer, acqu
 async def test_servers_of_earlier_releases_get_no_condition_that_they_would_ignore(server: FakeServer) -> None:
     session = await create(server)
     assert await lock(server, session) and b"JudgedAt" in server.raft.commands[-1][1]
-    server.members.append(server.members[0]._replace(name="old", log_format=4))
+    server.members.append(server.members[0]._replace(name="old", log_format=LogFormat.RELEASE_0_4))
     assert await lock(server, session) and b"JudgedAt" not in server.raft.commands[-1][1]
 
 

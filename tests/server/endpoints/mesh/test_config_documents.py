@@ -9,6 +9,7 @@ import pytest
 
 from mesh.documents.submissions import MAX_DOCUMENT
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.config_entries import ServiceConfigEntry
 from server.query.context import ServerMember
@@ -261,7 +262,7 @@ async def test_a_refusal_does_not_name_the_hidden_service_of_a_replaced_document
 
 async def test_a_denial_that_an_older_leader_would_weaken_waits_for_the_upgrade() -> None:
     server = FakeServer()
-    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=5))
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=LogFormat.RELEASE_0_5))
     await submit(server, policy("a", action="DENY", rules=[{"to": [{"operation": {"methods": ["POST"]}}]}]))
     negated = policy("b", action="DENY", rules=[{"to": [{"operation": {"notMethods": ["GET"]}}]}])
     with pytest.raises(RpcError, match="upgrade old first"):

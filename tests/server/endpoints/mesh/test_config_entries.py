@@ -8,6 +8,7 @@ import pytest
 
 from mesh.entries import graph
 from model.commands import CommandType, encode_command
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.catalog import NodeService
 from model.structs.config_entries import ServiceConfigEntry
@@ -496,7 +497,7 @@ async def test_a_denial_holds_for_a_service_whose_name_has_capitals(server: Fake
 )
 async def test_new_features_wait_for_the_upgrade_of_all_servers(server: FakeServer, newer: dict[str, Any]) -> None:
     """Such a server stops at a command that it cannot read, and drops fields that it does not have."""
-    old = ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=1)
+    old = ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=LogFormat.RELEASE_0_1)
     server.members.append(old)
     assert "upgrade old first" in await refused(put(server, **newer))
     server.members.remove(old)
@@ -504,11 +505,11 @@ async def test_new_features_wait_for_the_upgrade_of_all_servers(server: FakeServ
 
 
 async def test_a_server_of_the_last_release_blocks_only_what_it_lacks(server: FakeServer) -> None:
-    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=2))
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=LogFormat.RELEASE_0_2))
     files = {"Kind": "file-system-certificate", "Name": "shop", "Certificate": "/c.pem", "PrivateKey": "/k.pem"}
     assert await put(server, **files)
     normalization = {"Incoming": {"RequestNormalization": {"MergeSlashes": True}}}
     assert "upgrade old first" in await refused(put(server, Kind="mesh", HTTP=normalization))
-    server.members[-1] = server.members[-1]._replace(log_format=3)
+    server.members[-1] = server.members[-1]._replace(log_format=LogFormat.RELEASE_0_3)
     assert await put(server, Kind="mesh", HTTP=normalization)
     assert "ValidateClusters" in await refused(put(server, Kind="mesh", HTTP=normalization, ValidateClusters=True))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import FEATURES, LOCALIZED_DNS, PEERED_PORTS, RESTRICT_PROXY_CODE
 from model.structs.operator import FeatureGate
@@ -49,7 +50,7 @@ async def test_invalid_requests_are_rejected() -> None:
     with pytest.raises(RpcError, match="cannot be disabled"):
         await server.call("Operator.FeatureGateSet", name=FIXED, enabled=False)
     assert (await server.call("Operator.FeatureGateSet", name=FIXED, enabled=True)).applied
-    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=1)]
+    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=LogFormat.RELEASE_0_1)]
     with pytest.raises(RpcError, match="feature gates need newer servers: upgrade old first"):
         await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
     assert is_enabled(server.store, PEERED_PORTS)

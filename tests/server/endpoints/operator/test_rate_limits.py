@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.load import LOAD, USAGE, Usage
 from model.structs.catalog_rpc import ServiceSpecificRequest
@@ -109,7 +110,7 @@ async def test_requests_are_counted_on_entry_except_an_agents_own_calls() -> Non
 
 async def test_servers_of_an_earlier_release_must_be_upgraded_first() -> None:
     server = FakeServer()
-    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=3)]
+    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=LogFormat.RELEASE_0_3)]
     assert "need newer servers: upgrade old first" in await refused(put(server, **FROM_CONSUL))
 
 

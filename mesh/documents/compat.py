@@ -1,0 +1,54 @@
+"""Recognizes what earlier releases generated from documents: they kept no record, so it looks like manual work."""
+
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from typing import Any
+
+import msgspec
+
+from mesh.documents.access import Baseline, keep_denials
+from mesh.documents.generated_entries import generate_entries
+from mesh.documents.state import DocumentId, State, Submission, Takeover
+from mesh.entries.plan import are_equivalent
+from model.kinds import EntryKind
+from model.names import EntryKey
+
+
+def find_generated_intentions(
+    keys: AbstractSet[EntryKey],
+    manual: Mapping[EntryKey, Any],
+    documents: Mapping[DocumentId, Any],
+    state: State,
+    submission: Submission,
+) -> set[EntryKey]:
+    """Return the manual intentions among `keys` that an earlier release must have generated from the same documents.
+
+    That release always added one for all callers, which manual entries seldom have.
+    """
+    if submission.takeover == Takeover.NEVER:
+        return set()
+    candidates = {
+        key
+        for key in keys & manual.keys() - state.records.keys() - submission.entries.keys()
+        if key.kind == EntryKind.SERVICE_INTENTIONS
+        and key.name != "*"
+        and any(source.name == "*" for source in manual[key].sources or ())
+        and keep_denials(manual[key]) is not manual[key]  # Denials may be manual: keep them.
+    }
+    if not candidates:
+        return candidates
+    # With all other manual entries: an entry that is taken over must keep its meaning.
+    others = {key: entry for key, entry in manual.items() if key not in candidates}
+    generated = generate_entries(documents, Baseline(others, state.default_allow)).entries
+    return {key for key in candidates if key in generated and are_equivalent(generated[key].entry, manual[key])}
+
+
+def without_equal_extensions(part: Any, present: Any) -> Any:
+    """Return a manual part without the extensions that an earlier release may have generated from the documents."""
+    documented = getattr(part, "envoy_extensions", None) or ()
+    manual = getattr(present, "envoy_extensions", None) or ()
+    if not any(extension in documented for extension in manual):
+        return present
+    return msgspec.structs.replace(
+        present, envoy_extensions=[extension for extension in manual if extension not in documented] or None
+    )

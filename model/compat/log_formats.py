@@ -1,0 +1,27 @@
+"""The formats of the Raft log. A server advertises the newest one that it supports in a gossip tag."""
+
+from enum import IntEnum
+
+
+class LogFormat(IntEnum):
+    """A format, named for the release that introduced it. Add one for anything that older servers would drop.
+
+    `model.compat.newer_fields` lists the fields of each format. What a server advertises stays a plain number, since it
+    may be newer than all of these.
+    """
+
+    RELEASE_0_1 = 1
+    """Also what Consul's servers before 1.17 count as."""
+    RELEASE_0_2 = 2
+    """Templated policies, binding rules for policies, and the kind `file-system-certificate`."""
+    RELEASE_0_3 = 3
+    """Feature gates."""
+    RELEASE_0_4 = 4
+    """Checks of the type `session`, and the kind `rate-limit`."""
+    RELEASE_0_5 = 5
+    """Keys with a time to live, the history of keys, `JudgedAt` of locks, and the call behind reads at followers."""
+    RELEASE_0_7 = 6
+    """Documents with denials that an older leader would recompile into weaker rules."""
+
+
+CURRENT_FORMAT = max(LogFormat)
