@@ -1,6 +1,8 @@
 """How a proxy polls its agent, and how it serves metrics to Prometheus."""
 
 import asyncio
+import sys
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
@@ -8,9 +10,12 @@ import pytest
 
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import compose_response
+from connect_proxy.runner import run_proxy
 from connect_proxy.source import MAX_INVALID_RESPONSES, AgentSource, SourceError
 from http_client.api.protocol import Agents, ApiConfig, parse_address
+from mesh.snapshot.parts import Snapshot
 from tests.connect_proxy.mesh import Authority, snapshot_of
+from tests.support.process import free_ports
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nX-Consul-ContentHash: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n"
 
@@ -92,3 +97,20 @@ async def test_only_get_metrics_is_served() -> None:
     assert compose_response(b"GET / HTTP/1.1\r\n\r\n", listeners).startswith(b"HTTP/1.1 404 ")
     assert compose_response(b"POST /metrics HTTP/1.1\r\n\r\n", listeners).startswith(b"HTTP/1.1 405 ")
     assert compose_response(b"\r\n\r\n", listeners).startswith(b"HTTP/1.1 404 ")
+
+
+async def test_a_running_proxy_serves_metrics_at_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)  # The proxy replaces it.
+    [port] = free_ports(1)
+    responses = []
+
+    class Source:
+        async def snapshots(self) -> AsyncIterator[Snapshot]:
+            yield snapshot_of(Authority(), f"web-{port}")
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(b"GET /metrics HTTP/1.1\r\n\r\n")
+            responses.append(await reader.read())
+            writer.close()
+
+    assert await run_proxy(Source(), drain=0, metrics=("127.0.0.1", port)) == 0
+    assert b'lictor_proxy_bytes_total{direction="sent",service="web-%d"} 0.0\n' % port in responses[0]
