@@ -33,15 +33,17 @@ def parse_addresses(packet: bytes) -> list[Record]:
         for _ in range(header.q):
             DNSQuestion.parse(buffer)
         for _ in range(header.a):
+            data_start = parse_name(packet, buffer.offset)[1] + 10
             answer = RR.parse(buffer)
+            if buffer.offset - data_start != int.from_bytes(packet[data_start - 2 : data_start]):
+                raise Malformed("a record has the wrong length")  # dnslib reads by the type alone.
             record = Record(answer.rname.label, answer.rtype, answer.ttl)
             if record.kind in (A, AAAA):
                 records.append(record._replace(data=bytes(answer.rdata.data)))
             elif record.kind == CNAME:
                 records.append(record._replace(targets=(answer.rdata.label.label,)))
             elif record.kind == DNAME:  # dnslib leaves its data as bytes.
-                target, _ = parse_name(packet, buffer.offset - len(answer.rdata.data))
-                records.append(record._replace(targets=(target,)))
+                records.append(record._replace(targets=(parse_name(packet, data_start)[0],)))
     except (DNSError, IndexError, ValueError) as error:
         raise Malformed(str(error)) from None
     return records

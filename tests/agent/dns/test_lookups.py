@@ -52,6 +52,12 @@ def test_invalid_names_are_rejected(target: bytes) -> None:
         parse_addresses(response(RR("www.example.com", QTYPE.CNAME, rdata=RD(target))))
 
 
+@pytest.mark.parametrize("length", [0, 3, 16])
+def test_an_address_of_the_wrong_length_is_rejected(length: int) -> None:
+    with pytest.raises(Malformed):
+        parse_addresses(response(RR("www.example.com", QTYPE.A, rdata=RD(bytes(length)))) + bytes(4))
+
+
 def test_the_server_starts_without_dnslib() -> None:
     code = "import sys, agent.dns.server; sys.exit('dnslib' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code]).returncode == 0

@@ -25,7 +25,7 @@ def answers(data: bytes, tcp: bool) -> list[bytes]:
     if kind == "AAAA":
         reply.add_answer(RR(name, QTYPE.AAAA, rdata=AAAA("2001:db8::9")))
     elif name != "six.example.":
-        reply.add_answer(RR(name, rdata=A("10.0.0.9")))
+        reply.add_answer(*[RR(name, rdata=A("10.0.0.9"))] * (300 if name == "big.example." else 1))
     stray = DNSRecord(DNSHeader(id=question.header.id, qr=1), q=DNSQuestion("other.example"))
     stray.add_answer(RR("other.example", rdata=A("10.6.6.6")))
     return [stray.pack(), reply.pack()] if name == "late.example." else [reply.pack()]
@@ -65,7 +65,7 @@ async def config() -> AsyncIterator[Config]:
         ("web", "SRV", ["10.0.0.9"]),
         ("six", "SRV", ["2001:db8::9"]),
         ("six", "A", []),
-        ("big", "A", ["10.0.0.9"]),
+        ("big", "A", ["10.0.0.9"] * 300),
         ("late", "A", ["10.0.0.9"]),
     ],
 )
