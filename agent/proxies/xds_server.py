@@ -179,7 +179,7 @@ class DeltaXdsStream:
             "_known_as",
             "_discovery_pb2",
         ),
-        *("_open_task", "_ack_timer", "_retry_timer", "_source", "_translator", "_unread", "_version"),
+        *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("due", "problems", "proxy_id", "snapshots"),
     )
 
