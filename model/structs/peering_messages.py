@@ -87,6 +87,6 @@ SECRETS_STEP = Message(
 )
 WRITE = Message(ConsulWrite, peering=(1, PEERING), secrets=(2, SECRETS_STEP))
 BUNDLE_WRITE = Message(ConsulBundleWrite, bundle=(1, BUNDLE))
+# The commands that only name a peer.
 BY_ID = Message(Peering, id=1)
 BY_NAME = Message(Peering, name=1)
-"""The commands and calls that only name a peer."""
