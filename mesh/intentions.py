@@ -13,6 +13,7 @@ import msgspec
 from mesh.naming import DEFAULT_NAMESPACE
 from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
 from model.kinds import EntryKind
+from model.names import ServiceName
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission, SourceIntention
 
@@ -80,11 +81,11 @@ def for_destination(intentions: Iterable[Intention], name: str) -> list[Intentio
     unless there is one for that exact name. It is returned under that name, which is what proxies of every version look
     for.
     """
-    folded = name.lower()
+    destination = ServiceName(name)
     matches = [
         intention
         for intention in intentions
-        if intention.destination_name == WILDCARD or intention.destination_name.lower() == folded
+        if intention.destination_name == WILDCARD or ServiceName(intention.destination_name) == destination
     ]
     if any(intention.destination_name == name for intention in matches):
         return [intention for intention in matches if intention.destination_name in (name, WILDCARD)]

@@ -20,6 +20,7 @@ from mesh.snapshot.datagrams import find_outbound_obstacle
 from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS, EntryKind, ServiceKind
+from model.names import ServiceName
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
@@ -61,7 +62,7 @@ def _is_sidecar(row: CheckServiceNode, service: str) -> bool:
     return (
         row.service is not None
         and row.service.kind == CONNECT_PROXY
-        and row.service.proxy.destination_service_name.lower() == service.lower()
+        and ServiceName(row.service.proxy.destination_service_name) == ServiceName(service)
     )
 
 
@@ -172,7 +173,7 @@ class _ProxyCheck:
         upstreams = [
             item
             for item in proxy.upstreams or ()
-            if item.destination_name.lower() == name.lower() and item.destination_type != PREPARED_QUERY
+            if ServiceName(item.destination_name) == ServiceName(name) and item.destination_type != PREPARED_QUERY
             if self._call.peer in ("", item.destination_peer)
         ]
         # By default a call goes to the default port of this cluster's own service.

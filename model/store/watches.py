@@ -10,12 +10,11 @@ from model.store.topics import Topic
 class Watch:
     """Collects the topics that a read depends on, then fires once when one of them changes."""
 
-    __slots__ = ("_future", "_registry", "topics")
+    __slots__ = ("_future", "topics")
 
     def __init__(self) -> None:
         self.topics: set[Topic] = set()
         self._future: asyncio.Future[None] | None = None
-        self._registry: WatchRegistry | None = None
 
     def track(self, *tracked: Topic) -> None:
         """Add topics that the read depends on."""

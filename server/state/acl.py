@@ -96,7 +96,7 @@ class Acl:
         self._tokens_by_method = self.tokens.add_index(
             lambda row: (AclName(row.auth_method),) if row.auth_method else ()
         )
-        self._tokens_by_expires = self.tokens.add_index(lambda row: (True,) if row.expiration_time is not None else ())
+        self._expiring_tokens = self.tokens.add_index(lambda row: (True,) if row.expiration_time is not None else ())
         self._policies_by_name = self.policies.add_index(lambda row: (AclName(row.name),))
         self._roles_by_name = self.roles.add_index(lambda row: (AclName(row.name),))
         self._rules_by_method = self.rules.add_index(lambda row: (AclName(row.auth_method),))
@@ -244,7 +244,7 @@ class Acl:
 
     def expired_tokens(self, now: int) -> list[ACLToken]:
         """Return the tokens that have expired at `now` (nanoseconds since the epoch)."""
-        return [row for row in self._tokens_by_expires.find(True) if is_expired(row, now)]
+        return [row for row in self._expiring_tokens.find(True) if is_expired(row, now)]
 
     def _resolve_links(self, token: ACLToken) -> ACLToken:
         policies = _current_links(token.policies, self.policies)

@@ -106,7 +106,8 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     catalog = store.catalog.for_peer(args.peer_name)
     rows: list[Instance]
     if args.ingress and args.peer_name:
-        rows, index = [], catalog.service_index(cast(ServiceName, args.service_name))  # As spelled, like the rule.
+        # Peers export no gateways. The name is not folded: with capitals, the index is that of an unknown service.
+        rows, index = [], catalog.service_index(cast(ServiceName, args.service_name))
     elif args.ingress:
         find_gateways = api_gateway_instances if args.service_kind == EntryKind.API_GATEWAY else ingress_instances
         rows, index = find_gateways(store, args.service_name, watch)
