@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import msgspec
 
 from eventloop.fairness import checkpoint
-from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
-from eventloop.offload import Unanswered as Unanswerable
+from eventloop.offload import BudgetExceeded, Unanswered, run_or_offload, run_within_budget
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -32,7 +31,7 @@ SETTLING = 10.0
 _CONSISTENT_READ_TIMES = METRICS.sample("rpc.consistentRead")
 
 
-class Unanswered(NamedTuple):
+class Refusal(NamedTuple):
     """The result of a read that refused its arguments before it read the state: the reply keeps zero metadata."""
 
     reply: Meta
@@ -132,7 +131,7 @@ async def compute(question: Callable[[], T]) -> T:
     """Run a query against the state. Raises RpcError, including when it takes too much time or memory."""
     try:
         return await run_or_offload(question)
-    except Unanswerable as error:
+    except Unanswered as error:
         raise RpcError(f"the answer cannot be made: {error}") from None
 
 
@@ -163,7 +162,7 @@ def with_meta(context: Context, args: Query, reply: Any, as_leader: bool = False
 
     `as_leader`: this follower has made sure that the reply is as good as the leader's.
     """
-    if isinstance(reply, Unanswered):
+    if isinstance(reply, Refusal):
         return reply.reply
     if not isinstance(reply, Meta):
         return reply

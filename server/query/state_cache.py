@@ -34,7 +34,7 @@ from server.query.barrier import SharedReadBarrier
 from server.query.context import Context
 from server.query.follower_reads import FollowerReads
 from server.query.reads import (
-    Unanswered,
+    Refusal,
     can_serve_reads,
     compute,
     compute_now,
@@ -135,7 +135,7 @@ class StateReply(Watch):
 
 
 def _unwrap(reply: Any) -> Any:
-    return reply.reply if isinstance(reply, Unanswered) else reply
+    return reply.reply if isinstance(reply, Refusal) else reply
 
 
 class StateQuery:

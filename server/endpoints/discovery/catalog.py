@@ -43,7 +43,7 @@ from server.endpoints.kv.session_checks import require_known_check
 from server.endpoints.mesh.gateways import connect_instances, services_behind
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
-from server.query.reads import Unanswered
+from server.query.reads import Refusal
 from server.query.registry import local, read, write
 from server.query.selection import (
     Selection,
@@ -194,7 +194,7 @@ def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None)
 
 
 @read("Catalog.ServiceNodes")
-def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Unanswered:
+def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     """Return the instances of a service, or of its proxies."""
     store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name and not args.service_address:
@@ -202,7 +202,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     catalog = store.catalog.for_peer(args.peer_name)
     rows: list[Instance]
     if args.connect and not authz.service_read(args.service_name):
-        return Unanswered(IndexedServiceNodes(service_nodes=[]))
+        return Refusal(IndexedServiceNodes(service_nodes=[]))
     if args.connect:
         rows, index = connect_instances(store, args.service_name, watch, args.peer_name)
     elif args.service_name:

@@ -20,7 +20,7 @@ from server.endpoints.discovery.health_filter import filter_by_health
 from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
-from server.query.reads import Unanswered
+from server.query.reads import Refusal
 from server.query.registry import read
 from server.query.selection import (
     Selection,
@@ -96,13 +96,13 @@ def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch 
 
 
 @read("Health.ServiceNodes")
-def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Unanswered:
+def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     """Return the instances of a service (or its proxies) with all their checks."""
     store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide service name")
     if (args.ingress or args.connect) and not authz.service_read(args.service_name):
-        return Unanswered(IndexedCheckServiceNodes(nodes=[]))
+        return Refusal(IndexedCheckServiceNodes(nodes=[]))
     catalog = store.catalog.for_peer(args.peer_name)
     rows: list[Instance]
     if args.ingress and args.peer_name:

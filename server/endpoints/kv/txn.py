@@ -30,7 +30,7 @@ from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at
 from server.endpoints.kv.session_checks import require_known_check
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
-from server.query.reads import Unanswered
+from server.query.reads import Refusal
 from server.query.registry import read, write
 from server.query.writes import propose
 from server.state import txn
@@ -188,12 +188,12 @@ def _can_read_result(row: TxnResult, authz: Authorizer) -> bool:
 
 
 @read("Txn.Read")
-def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None) -> TxnReadResponse | Unanswered:
+def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None) -> TxnReadResponse | Refusal:
     """Run operations that only read. It never blocks: there is no common index for them."""
     authz = authorizer(context, args)
     ops, errors = _prepare_all(context, args.ops or [], authz)
     if errors:
-        return Unanswered(TxnReadResponse(errors=errors))
+        return Refusal(TxnReadResponse(errors=errors))
     if any(is_write(op) for op in ops):
         raise RpcError("Transaction contains writes")
     results, failed = txn.apply_operations(context.fsm.store, 0, ops, MAX_ROWS)
