@@ -31,10 +31,13 @@ class WouldBlock(Exception):
 class CachedReply(Protocol):
     """A reply that may be used again while it is valid; its users set `used`, which keeps it in the cache."""
 
-    value: Any
     encoded: dict[Any, Any]
     """Encodings derived from the value, which are discarded with it."""
     used: bool
+
+    @property
+    def value(self) -> Any:
+        """The reply itself."""
 
     @property
     def is_valid(self) -> bool:

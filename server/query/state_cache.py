@@ -14,9 +14,11 @@ query share one watch and one read.
 
 import asyncio
 import contextlib
+import enum
+import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -28,7 +30,7 @@ from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
 from model.store.topics import RIGHTS, Topic, token_rights
 from model.store.watches import ChangesDuringRead, Watch
-from model.structs.base import Meta, Query, index_of
+from model.structs.base import Meta, Query
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.query.barrier import SharedReadBarrier
 from server.query.context import Context
@@ -58,44 +60,67 @@ RETRY = 30.0
 """Seconds until a read that was too slow twice is retried on the event loop; the first time, caches may be cold."""
 
 
+class ReplyState(enum.Enum):
+    """The life of a `StateReply`; it only moves down this list.
+
+    In the three states in the middle it is its query's `reply`, and the store watches its topics.
+    """
+
+    NEW = enum.auto()
+    """Just read. Unless it is cached now, it is good for this loop iteration only."""
+    CACHED = enum.auto()
+    """The cache holds its value and its encoded forms."""
+    ENCODED_ONLY = enum.auto()
+    """The cache holds its encoded forms; the value stayed in the child process that read it."""
+    WATCH_ONLY = enum.auto()
+    """Evicted or not cacheable, but still needed to wake the query's waiters."""
+    CLOSED = enum.auto()
+    """Outdated, replaced, or no longer needed."""
+
+
+NEW, CACHED, ENCODED_ONLY, WATCH_ONLY, CLOSED = ReplyState  # A global is faster than an attribute of an enum.
+
+
 class StateReply(Watch):
     """A reply, its encoded forms, and the watch that invalidates it."""
 
-    __slots__ = (
-        *("blocks", "encoded", "has_meta", "has_value", "index", "is_kept", "is_valid", "looked_up", "query", "size"),
-        *("used", "value", "verified"),
-    )
+    __slots__ = ("encoded", "index", "looked_up", "query", "result", "size", "state", "used", "verified")
 
-    def __init__(self, query: "StateQuery", reply: Any, topics: Iterable[Topic]) -> None:
+    def __init__(
+        self, query: "StateQuery", result: Any, topics: Collection[Topic], looked_up: list[IndexRead] | None
+    ) -> None:
         super().__init__()
+        self.track(*topics, RIGHTS, token_rights(query.args.token))
         self.query = query
-        if isinstance(reply, Meta) and not reply.index:
-            reply = msgspec.structs.replace(reply, index=1)  # Only refusals have none.
-        self.value = _unwrap(reply)
-        self.has_meta = isinstance(reply, Meta)
-        self.has_value = True
-        """False if it was read by a child process, so that only encoded forms are here."""
-        self.index = index_of(reply, 1)
-        self.track(*topics)
-        self.blocks = bool(self.topics) and self.has_meta
-        """Whether the read depends on anything that can be waited for."""
-        self.track(RIGHTS, token_rights(query.args.token))
+        self.state = NEW
+        if isinstance(result, Meta) and not result.index:
+            result = msgspec.structs.replace(result, index=1)  # Callers recognize a refusal by its index of 0.
+        self.result = result
+        """What the endpoint returned: a reply without metadata, or a Refusal."""
+        self.index: float = result.index if topics and isinstance(result, Meta) else math.inf
+        """Blocking reads with a lower index return at once; infinite if there is no change to wait for."""
         self.encoded: dict[Any, Any] = {}
-        self.looked_up: list[IndexRead] | None = None
+        self.looked_up = looked_up
         """Index values that the read looked up; None if unknown."""
         self.verified = -1
         """The value of `Indexes.changes` when `looked_up` was last verified."""
-        self.is_valid = False
-        """Whether the rows are still those that were read."""
-        self.is_kept = False
-        """Whether the value, or an encoded form of it, is still cached."""
         self.size = 0
         self.used = False
 
     @property
+    def value(self) -> Any:
+        """The reply, without metadata."""
+        return self.result.reply if isinstance(self.result, Refusal) else self.result
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the rows are known to be still those that were read."""
+        return self.state is not CLOSED and self.state is not NEW
+
+    @property
     def is_current(self) -> bool:
         """Whether the value may be used again."""
-        return self.is_kept and self.has_value and self.has_current_index
+        return self.state is CACHED and self.has_current_index
 
     @property
     def has_current_index(self) -> bool:
@@ -113,7 +138,7 @@ class StateReply(Watch):
     def with_meta(self, as_leader: bool = False) -> Any:
         """Return the value with the current metadata."""
         query = self.query
-        return with_meta(query.cache.context, query.args, self.value, as_leader) if self.has_meta else self.value
+        return with_meta(query.cache.context, query.args, self.result, as_leader)
 
     def fire(self) -> None:
         """Invalidate the reply. Called while a command is applied."""
@@ -122,20 +147,17 @@ class StateReply(Watch):
 
     def without_value(self) -> "StateReply":
         """Return a reply that only watches for changes."""
-        reply = StateReply(self.query, None, self.topics)
-        reply.index, reply.blocks, reply.looked_up = self.index, self.blocks, self.looked_up
-        reply.has_value = False
+        reply = StateReply(self.query, None, self.topics, self.looked_up)
+        reply.index = self.index
         return reply
 
     def close(self) -> None:
         """Free the value; waiters are still woken by changes."""
-        self.is_kept, self.value = False, None
+        if self.is_valid:
+            self.state = WATCH_ONLY
+        self.result = None
         self.encoded.clear()
         self.query.cache.unwatch_idle(self.query)
-
-
-def _unwrap(reply: Any) -> Any:
-    return reply.reply if isinstance(reply, Refusal) else reply
 
 
 class StateQuery:
@@ -206,7 +228,7 @@ class StateQuery:
         reply = self.reply
         if reply is None or not reply.has_current_index:
             reply = self.read()
-        if reply.index > index or not reply.blocks:
+        if reply.index > index:
             return None
         if reply.index < index:
             max_query_time = self.cache.limit_wait(index, max_query_time)
@@ -279,7 +301,7 @@ class StateCache:
         acl, query = self.context.acl, self.query(method, args)
         if query is None:
             return None
-        if query.reply is not None and query.reply.is_kept and query.reply.has_value:
+        if query.reply is not None and query.reply.state is CACHED:
             query.reply.used = True
             return query.reply
         if not self.kept.is_worth_it(query.key) or not acl.is_local(args.token) or not acl.never_expires(args.token):
@@ -296,7 +318,7 @@ class StateCache:
         bare = bare_query(args)
         query, index = self._query(method, bare, key_of(method, bare)), args.min_query_index
         reply = await self._read(query)
-        if reply.blocks and (reply.index == index or (reply.index < index and not index_is_foreign)):
+        if reply.index == index or (reply.index < index and not index_is_foreign):
             woken = asyncio.Event()
             waiter = self.hold(reply, index, args.max_query_time, woken.set)
             if on_hold is not None:
@@ -318,20 +340,19 @@ class StateCache:
         except WouldBlock:
             query.put_off()
             raise
-        reply = StateReply(query, value, topics)
-        reply.looked_up = looked_up
-        self._store_reply(reply)
+        reply = StateReply(query, value, topics, looked_up)
+        self._store_reply(reply, CACHED)
         return reply
 
     async def _read(self, query: StateQuery, with_value: bool = False) -> StateReply:
         """Return the current reply; an expensive one is read by a child process, and usually has no value."""
         with contextlib.suppress(WouldBlock):
             return query.read()
-        reply, value = await self._read_long(query, _unwrap if with_value else lambda _: None)
+        reply, result = await self._read_long(query, lambda result: result if with_value else None)
         if with_value:
-            reply.value, reply.has_value = value, True
-            if reply.blocks:
-                self._store_reply(reply)
+            reply.result = result
+            if reply.index < math.inf:
+                self._store_reply(reply, CACHED)
         return reply
 
     async def _read_long(self, query: StateQuery, convert: Callable[[Any], T]) -> tuple[StateReply, T]:
@@ -352,13 +373,12 @@ class StateCache:
             converted, meta, topics, looked_up = await compute(read_state)
         finally:
             changes.end()
-        reply = StateReply(query, meta, topics)
-        reply.has_value = False
+        reply = StateReply(query, meta, topics, None)
         numbers = store.journal.indexes
         if all(number in numbers for number, _, _ in looked_up):
             reply.looked_up = [(numbers[number], names, found) for number, names, found in looked_up]
         if changes.affects(reply):
-            reply.blocks = False
+            reply.index = math.inf
         return reply, converted
 
     def _read_state(self, query: StateQuery) -> tuple[Any, frozenset[Topic], list[IndexRead]]:
@@ -373,20 +393,16 @@ class StateCache:
             journal.index_reads = None
         return value, frozenset(watch.topics), list(dict.fromkeys(looked_up))
 
-    def _store_reply(self, reply: StateReply) -> None:
-        """Cache a reply that was read just now, if it may be used again."""
+    def _store_reply(self, reply: StateReply, state: ReplyState) -> None:
+        """Cache a new reply in the given state, if it may be used again."""
         query = reply.query
         self.reads += 1
-        never_expires = self.context.acl.never_expires(query.args.token)
-        reply.is_kept = never_expires and self.kept.put(query.key, reply, size_of(reply.value))
-        if query.reply is not None:
-            self._unwatch(query.reply)
-        if reply.is_kept:
-            self._watch(reply)
-            return
+        self._unwatch(query)
         self.kept.drop(query.key)
-        if query.waiters:
-            self._watch(reply.without_value())
+        if self.context.acl.never_expires(query.args.token) and self.kept.put(query.key, reply, size_of(reply.value)):
+            self._watch(reply, state)
+        elif query.waiters:
+            self._watch(reply.without_value(), WATCH_ONLY)
 
     def encode(self, reply: StateReply, encoder: Encoder[T], as_leader: bool) -> T:
         """Encode a reply, and cache the result with it.
@@ -426,10 +442,10 @@ class StateCache:
         reply, (encoded, size) = await self._read_long(
             query, lambda value: encoder.encode(with_meta(context, query.args, value))
         )
-        if reply.blocks:
+        if reply.index < math.inf:
             present = query.reply
-            if present is None or not present.is_kept or not present.has_current_index:
-                self._store_reply(reply)
+            if present is None or present.state is WATCH_ONLY or not present.has_current_index:
+                self._store_reply(reply, ENCODED_ONLY)
                 present = reply
             if can_serve_reads(context):
                 self._store_encoded(present, encoder, encoded, size)
@@ -437,35 +453,33 @@ class StateCache:
 
     def _store_encoded(self, reply: StateReply, encoder: Encoder[T], encoded: T, size: int) -> None:
         """Cache an encoded reply, which must have a leader's metadata: no other metadata stays valid."""
-        if reply.is_kept and self.kept.has_room_for(reply.query.key, size):
+        if reply.state in (CACHED, ENCODED_ONLY) and self.kept.has_room_for(reply.query.key, size):
             reply.encoded[encoder] = encoded
             self.kept.grow(reply, size + OVERHEAD)
 
     # Changes
 
-    def _watch(self, reply: StateReply) -> None:
-        reply.is_valid = True
+    def _watch(self, reply: StateReply, state: ReplyState) -> None:
+        reply.state = state
         reply.query.reply = reply
         self.context.fsm.store.watches.add(reply)
 
-    def _unwatch(self, reply: StateReply) -> None:
-        if reply.is_valid:
-            reply.is_valid = False
-            self.context.fsm.store.watches.discard(reply)
-        if reply.query.reply is reply:
-            reply.query.reply = None
+    def _unwatch(self, query: StateQuery) -> None:
+        if query.reply is not None:
+            query.reply.state = CLOSED
+            self.context.fsm.store.watches.discard(query.reply)
+            query.reply = None
 
     def unwatch_idle(self, query: StateQuery) -> None:
         """Stop the watch of a query that has no waiters and no cached reply."""
-        if query.reply is not None and not query.waiters and not query.reply.is_kept:
-            self._unwatch(query.reply)
+        if query.reply is not None and query.reply.state is WATCH_ONLY and not query.waiters:
+            self._unwatch(query)
 
     def invalidate(self, reply: StateReply) -> None:
         """Drop a reply after a change to what was read, and wake its waiters."""
-        reply.is_valid = False  # The watches are being iterated over, so it is removed later.
+        reply.state = CLOSED  # The watches are being iterated over, so it is removed from them later.
         reply.query.reply = None
-        if reply.is_kept:
-            self.kept.drop(reply.query.key)
+        self.kept.drop(reply.query.key)
         self._invalidated.append(reply)
         self._schedule_wake()
 
@@ -500,7 +514,7 @@ class StateCache:
         """Let a waiter be woken when a reply is no longer valid."""
         query = reply.query
         if query.reply is None:
-            self._watch(reply.without_value())
+            self._watch(reply.without_value(), WATCH_ONLY)
         query.waiters[waiter] = None
 
     def forget(self, waiter: ReadWaiter) -> None:
@@ -509,7 +523,7 @@ class StateCache:
         self._deadlines.discard(waiter)
         query = waiter.query
         query.waiters.pop(waiter, None)
-        if query.reply is not None and not query.reply.is_kept:
+        if not query.waiters:
             self.unwatch_idle(query)
 
     def _set_timer(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -576,7 +590,7 @@ class StateCache:
             reply = waiter.query.read()
         except Exception:
             return False  # It gets the same error when it reads again.
-        if reply.index > waiter.index or not reply.blocks:
+        if reply.index > waiter.index:
             return False
         self._attach(waiter, reply)
         return True
