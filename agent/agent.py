@@ -114,7 +114,6 @@ class Agent:
         self.access = self._create_access()
         self.cache = self._make_cache(self.default_caller)
         self.dns_cache = self._make_cache(self.as_dns)
-        replies = self.server.replies if self.server is not None else self.cache
 
         # Services, checks and proxies of this agent.
         self.local = LocalState(
@@ -145,8 +144,9 @@ class Agent:
         # Interfaces.
         LOAD.uses_tokens = config.acl.enabled
         slow_addresses = server.request_limits.slow_addresses if server is not None else ()
-        self.http = HttpServer(self, replies, open_ports, slow_addresses)
-        packets = PacketCache(replies, self.delegate, lambda: tokens.dns, config, self.dns_cache)
+        reader = server.reader if server is not None else None
+        self.http = HttpServer(self, reader, open_ports, slow_addresses)
+        packets = PacketCache(reader or self.cache, self.delegate, lambda: tokens.dns, config, self.dns_cache)
         self.dns = DnsServer(packets, config)
         self.xds_server = XdsServer(
             self.proxies,
@@ -280,7 +280,8 @@ class Agent:
         self.dns_cache.close()
         self.dns.reload(self.config)
         self.proxies.refresh()
-        self.http.responses.clear()
+        if self.http.responses is not None:
+            self.http.responses.clear()
         self.local.request_full_sync()
 
     def on_gossip(self, event: GossipEvent) -> None:

@@ -1,9 +1,11 @@
-"""The interface of cached replies, the same on servers and on client agents.
+"""The interfaces through which HTTP and DNS use cached replies.
 
 A server caches what it reads from its own state (`server.query.state_cache`), a client agent what it follows on its
-servers (`agent.cluster.cache`). Each detects on its own when a reply is no longer valid.
+servers (`agent.cluster.cache`). Both are a `ReplyCache`, and detect on their own when a reply is no longer valid. A
+server also offers `DirectReads`.
 """
 
+import enum
 import functools
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
@@ -26,6 +28,24 @@ ROW_BYTES = 1024
 
 class WouldBlock(Exception):
     """No reply is available in this loop iteration; make the call instead."""
+
+
+class ReadRoute(enum.Enum):
+    """Where a server answers a read; `server.query.routing` decides."""
+
+    HERE = enum.auto()
+    """From its own state, as the leader."""
+    AFTER_BARRIER = enum.auto()
+    """From its own state, once a quorum has confirmed that it leads."""
+    STALE = enum.auto()
+    """From its own state, which may be behind; the reply reports its age."""
+    AT_FOLLOWER = enum.auto()
+    """A blocking read waits on its own state, which is compared with the leader's before the reply."""
+    FORWARD = enum.auto()
+    """At the leader."""
+
+
+HERE, AFTER_BARRIER, STALE, AT_FOLLOWER, FORWARD = ReadRoute  # A global is faster than an attribute of an enum.
 
 
 class CachedReply(Protocol):
@@ -61,9 +81,11 @@ class Waiter(Protocol):
 class CachedQuery(Protocol):
     """A frequent read, which can be answered without a task."""
 
+    method: str
+
     @property
-    def is_answerable(self) -> bool:
-        """Whether this agent may answer at this moment."""
+    def is_cacheable(self) -> bool:
+        """Whether it may be answered without a call at this moment."""
 
     def encode(self, encoder: Encoder[T]) -> T:
         """Return the current reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
@@ -78,42 +100,32 @@ class CachedQuery(Protocol):
         """
 
 
-class ReadBarrier(Protocol):
-    """Lets consistent reads use cached replies."""
+class DirectReads(Protocol):
+    """The reads that a server can answer without a call or a task."""
 
-    def wait(self, wake: Callable[[bool], None]) -> Waiter:
-        """Call `wake(True)` once the cache reflects everything committed so far.
+    def query(self, method: str, args: Query) -> CachedQuery | None:
+        """Return the query of a call; None for one that has to be made each time."""
+
+    def route(self, method: str, args: Query) -> ReadRoute:
+        """Return where a read with the consistency mode and index of `args` is answered at this moment."""
+
+    def wait_for_barrier(self, wake: Callable[[bool], None]) -> Waiter:
+        """For AFTER_BARRIER: call `wake(True)` once the cache reflects everything committed so far.
 
         `wake(False)` means that the caller has to make the call.
         """
 
-
-class FollowerReads(Protocol):
-    """Lets a follower answer blocking reads in the default consistency mode."""
-
-    def serve(
+    def wait_at_follower(
         self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
-    ) -> Waiter | None:
-        """Wait as `CachedQuery.wait` does, then call `done` with the encoded reply.
+    ) -> Waiter:
+        """For AT_FOLLOWER: wait as `CachedQuery.wait` does, then call `done` with the encoded reply.
 
-        If `done` gets None, the caller has to make the call immediately. Returns None if the read cannot wait here.
-        Raises RpcError, WouldBlock.
+        `done(None)` means that the caller has to make the call, without an index. Raises RpcError, WouldBlock.
         """
 
 
 class ReplyCache(Protocol):
     """The cached replies of this agent."""
-
-    @property
-    def barrier(self) -> ReadBarrier | None:
-        """None if consistent reads must be made as calls."""
-
-    @property
-    def follower(self) -> FollowerReads | None:
-        """None on a client agent."""
-
-    def query(self, method: str, args: Query) -> CachedQuery | None:
-        """Return the query of a call; None for one that has to be made each time."""
 
     def is_current(self, max_stale: float) -> bool:
         """Return whether cached replies may be used now by a client that accepts replies of this age in seconds."""

@@ -60,7 +60,7 @@ from server.peering_port import PeerPort
 from server.pools import GossipPools
 from server.query.context import ServerMember
 from server.query.dispatch import MAX_DATACENTERS, dispatch
-from server.query.state_cache import StateCache
+from server.query.reader import Reader
 from server.raft.driver import RaftNode
 from server.raft.engine_host import EmbeddedEngine, SubprocessEngine
 from server.raft.errors import CannotBootstrap, ConfigurationError, RaftError
@@ -109,7 +109,7 @@ class Server(GossipPools):
         self.fsm = Fsm()
         self._limit_entries = EntryWatch(self.fsm, self.request_limits)
         self.acl = self._create_resolver()
-        self.replies = StateCache(self)
+        self.reader = Reader(self)
         self.edits = asyncio.Lock()
         self.document_edits = asyncio.Lock()
         self.entry_edits = asyncio.Lock()

@@ -142,8 +142,6 @@ class Cache:
     are disabled. `last_write` returns the time of the last catalog write through this agent.
     """
 
-    barrier = follower = None
-
     def __init__(
         self,
         call: Call,
@@ -233,9 +231,6 @@ class Cache:
         return CacheResult(entry.reply, hit, age, entry.followed)
 
     # For frequent reads: see `rpc.replies.ReplyCache`
-
-    def query(self, method: str, args: Query) -> None:
-        """Return None: the call must be made every time."""
 
     def is_current(self, max_stale: float) -> bool:
         """Return whether a reply from the last blocking query is fresh enough, and followers have seen local writes."""

@@ -50,7 +50,7 @@ from model.durable_files import StorageError
 from model.errors import ClusterUnavailable, RpcError
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
-from rpc.replies import ReplyCache
+from rpc.replies import DirectReads
 from ui.static import serve_file
 
 log = logging.getLogger("lictor.agent.http")
@@ -80,11 +80,14 @@ class HttpServer:
     def __init__(
         self,
         agent: AgentContext,
-        replies: ReplyCache,
+        reads: DirectReads | None,
         early: Ports | None = None,
         slow_addresses: Container[str] = frozenset(),
     ) -> None:
-        """`slow_addresses` are clients whose requests must be counted, and therefore never take the fast path."""
+        """`reads` is None on a client agent, which caches no responses.
+
+        `slow_addresses` are clients whose requests must be counted, and therefore never take the fast path.
+        """
         self._agent = agent
         limit = agent.config.http.max_header_bytes
         self._max_head = (limit if limit > 0 else MAX_HEADER_BYTES) + HEADER_SLACK
@@ -101,8 +104,8 @@ class HttpServer:
         self._connections = Connections(
             respond, _within_limit, self._fallback, self._max_head, self.clients, bodies=bodies
         )
-        self.responses = ResponseCache(agent, replies, self)
-        if self.audit_log is None:  # Cached responses are not recorded.
+        self.responses = ResponseCache(agent, reads, self) if reads is not None else None
+        if self.responses is not None and self.audit_log is None:  # Cached responses are not recorded.
             self._connections.respond_at_once = self.responses.respond
         self._connections.slow_addresses = slow_addresses
         self._listening = Listening(self._connections, agent.config.unix_sockets, early or {})

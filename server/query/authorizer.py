@@ -1,11 +1,9 @@
 """The interface by which endpoints check the permissions of a token."""
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from model.acl.authorizer import ALLOW_ALL, Authorizer
-
-if TYPE_CHECKING:
-    from server.query.context import Context
+from server.query.context import Context
 
 __all__ = ["Authorizer", "CallArgs", "authorizer"]
 
@@ -18,7 +16,7 @@ class CallArgs(Protocol):
         """The secret of the caller's token."""
 
 
-def authorizer(context: "Context", args: CallArgs) -> Authorizer:
+def authorizer(context: Context, args: CallArgs) -> Authorizer:
     """Return the permissions of a call. Every endpoint starts here, so its checks name only resources.
 
     Raises RpcError when access control is enabled and no token has this secret.

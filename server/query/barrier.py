@@ -26,7 +26,7 @@ class _Waiter:
 
 
 class SharedReadBarrier:
-    """Runs one round after the other while reads wait. Implements `rpc.replies.ReadBarrier`."""
+    """Runs one round after the other while reads wait."""
 
     def __init__(self, confirm: Callable[[], Awaitable[bool]]) -> None:
         self._confirm = confirm

@@ -25,7 +25,6 @@ from server.request_limits import RequestLimits
 
 if TYPE_CHECKING:
     from server.acl.login.verifier import Verifier
-    from server.query.state_cache import StateCache
 
 
 class Limits(NamedTuple):
@@ -183,10 +182,6 @@ class Context(Protocol):
     @property
     def peer_streams(self) -> MutableMapping[str, StreamStatus]:
         """The status of the streams with peers, by the IDs of the peerings; filled while this server leads."""
-
-    @property
-    def replies(self) -> "StateCache":
-        """The cache of replies, on which blocking reads wait."""
 
     @property
     def acl(self) -> Resolver:

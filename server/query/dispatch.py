@@ -1,8 +1,9 @@
 """Dispatch calls to endpoints: here, on the leader, or in another datacenter."""
 
+import functools
 import time
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -17,9 +18,12 @@ from model.structs.base import Query
 from model.targets import describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
+from rpc.replies import AT_FOLLOWER, FORWARD, ReadRoute
 from server.query.context import Context
-from server.query.reads import Deposed, Finished, can_serve_reads, run_read
+from server.query.reader import Deposed, Reader
+from server.query.reads import Finished, can_serve_reads
 from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
+from server.query.routing import route_read
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 
 _WRITE_TIMES = {
@@ -52,8 +56,21 @@ _MESH_PREFIXES = ("ConnectCA.", "Intention.", "DiscoveryChain.")
 """Endpoints that reject calls while `connect.enabled` is false."""
 
 
+class Dispatcher(Context, Protocol):
+    """A server as the query path sees it."""
+
+    @property
+    def reader(self) -> Reader:
+        """Its reads."""
+
+
 def dispatch(
-    context: Context, method: str, args: Wire, *, passed: ForwardingInfo = NOT_FORWARDED, finish: Finish | None = None
+    context: Dispatcher,
+    method: str,
+    args: Wire,
+    *,
+    passed: ForwardingInfo = NOT_FORWARDED,
+    finish: Finish | None = None,
 ) -> Coroutine[Any, Any, Any]:
     """Run a call here or on the leader and return its reply, of the type that `model.methods` names.
 
@@ -67,7 +84,7 @@ def dispatch(
 
 
 async def _dispatch_and_finish(
-    context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish
+    context: Dispatcher, method: str, args: Wire, passed: ForwardingInfo, finish: Finish
 ) -> Any:
     reply = await _dispatch(context, method, args, passed, finish)
     if reply.__class__ is Finished:
@@ -75,7 +92,7 @@ async def _dispatch_and_finish(
     return await run_or_offload(lambda: finish(reply))
 
 
-async def _dispatch(context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None) -> Any:
+async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None) -> Any:
     """Return the reply, or a Finished if this server read its own state."""
     usage = USAGE.get()
     if usage is not None and not usage.is_settled:
@@ -104,27 +121,30 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
         await context.acl.prepare(getattr(args, "token", ""))
     if context.acl.has_long_rules:
         await context.acl.parse_long_rules(getattr(args, "token", ""))
-    function = READS.get(method)
-    if function is not None:
+    if method in READS:
         if not isinstance(args, Query):
             raise RpcError(f"rpc: {method} takes the options of a query")
-        raft = context.raft
-        is_stale = args.allow_stale and not args.require_consistent
-        # Even without a leader: stale reads still work after the quorum is lost.
-        if can_serve_reads(context) or (is_stale and await _is_current(context)):
+        route = context.reader.route(method, args, passed.final)
+        if route is FORWARD and args.allow_stale and not args.require_consistent:
+            route = await _route_after_restart(context, method, args)
+            if (
+                route is FORWARD
+                and context.raft.leader is None
+                and not passed.final
+                and (survivors := context.survivors())
+            ):
+                return await _forward_stale_read(context, method, args, survivors, passed)
+        if route is AT_FOLLOWER:
+            return await context.reader.follower.run(
+                method, args, finish, functools.partial(_run_on_leader, context, method, passed=passed, finish=finish)
+            )
+        if route is not FORWARD:
             try:
-                return await _execute_read(context, method, args, finish)
-            except NotLeader:  # Leadership was lost during a read barrier: the next leader answers.
-                return await _run_on_leader(context, method, args, passed, finish)
+                return await _execute_read(context, route, method, args, finish)
+            except NotLeader:
+                pass  # Leadership was lost during a read barrier: the next leader answers.
             except RaftError as error:
                 raise _apply_error(error) from None
-        if is_stale and raft.leader is None and not passed.final and (survivors := context.survivors()):
-            return await _forward_stale_read(context, method, args, survivors, passed)
-        follower = context.replies.follower
-        if not passed.final and await follower.wait(method, args):
-            if (reply := await follower.read(method, args, finish)) is not None:
-                return reply
-            args = msgspec.structs.replace(args, min_query_index=0)
         return await _run_on_leader(context, method, args, passed, finish)
     local_call = LOCAL.get(method)
     if local_call is not None:
@@ -146,7 +166,7 @@ _PRIMARY_ACL_METHODS = frozenset(
 )
 
 
-def _is_for_primary(context: Context, method: str, args: Wire) -> bool:
+def _is_for_primary(context: Dispatcher, method: str, args: Wire) -> bool:
     """Return whether a call changes what the primary datacenter owns: policies, roles, and all but local tokens."""
     if isinstance(args, ACLTokenSetRequest) and method == "ACL.TokenSet":
         return not args.acl_token.local
@@ -162,7 +182,7 @@ def _is_for_primary(context: Context, method: str, args: Wire) -> bool:
 
 
 async def _forward_to_datacenter(
-    context: Context, datacenter: str, method: str, args: Wire, passed: ForwardingInfo
+    context: Dispatcher, datacenter: str, method: str, args: Wire, passed: ForwardingInfo
 ) -> Any:
     """Forward a call to a server of another datacenter."""
     if passed.final or passed.datacenters >= MAX_DATACENTERS:
@@ -191,21 +211,17 @@ def _unknown_method_error(method: str) -> RpcError:
     return UnknownMethod.with_text(f"{UnknownMethod.TEXT}{'method' if known else 'service'} {method}")
 
 
-async def _is_current(context: Context) -> bool:
-    """Return whether this server may answer stale reads: not from pre-restart state if other servers are ahead.
-
-    Waits briefly to find out whether there is a leader.
-    """
-    raft = context.raft
-    while not raft.has_caught_up:
-        if not raft.applied_index or raft.leader is not None:
-            return False
+async def _route_after_restart(context: Dispatcher, method: str, args: Query) -> ReadRoute:
+    """Return the route of a stale read once a restarted server has found a leader, or has given up after a moment."""
+    raft, route = context.raft, FORWARD
+    while route is FORWARD and raft.applied_index and raft.leader is None:
         await pause_before_retry(0.02)
-    return True
+        route = context.reader.route(method, args)
+    return route
 
 
 async def _forward_stale_read(
-    context: Context, method: str, args: Wire, addresses: list[str], passed: ForwardingInfo
+    context: Dispatcher, method: str, args: Wire, addresses: list[str], passed: ForwardingInfo
 ) -> Any:
     """Forward a stale read to a server that has the state, while this one has none yet."""
     for address in addresses:
@@ -220,7 +236,7 @@ async def _forward_stale_read(
 
 
 async def _run_on_leader(
-    context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None = None
+    context: Dispatcher, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None = None
 ) -> Any:
     """Run a call on the leader, wherever it is; wait for a new one for a while when there is none."""
     deadline = time.monotonic() + context.limits.hold_timeout
@@ -231,7 +247,9 @@ async def _run_on_leader(
             try:
                 if (write := WRITES.get(method)) is not None:
                     return await write(context, args)
-                return await _execute_read(context, method, args, finish)
+                assert isinstance(args, Query)
+                route = route_read(method, args, True, context.reader.follower)
+                return await _execute_read(context, route, method, args, finish)
             except (NotLeader, LeadershipTransferInProgress):
                 pass  # Nothing was proposed.
             except RaftError as error:
@@ -259,13 +277,13 @@ async def _run_on_leader(
         await pause_before_retry(context.limits.hold_timeout / 64 * (0.5 + context.random()), time_left)
 
 
-async def _execute_read(context: Context, method: str, args: Wire, finish: Finish | None) -> Any:
+async def _execute_read(context: Dispatcher, route: ReadRoute, method: str, args: Query, finish: Finish | None) -> Any:
     """Run a read on this server, and the step that follows it."""
     next_step = FOLLOW_UPS.get(method)
     try:
         if next_step is None:
-            return await run_read(context, method, args, finish)  # type: ignore[arg-type]
-        return await next_step(context, args, await run_read(context, method, args))  # type: ignore[arg-type]
+            return await context.reader.run(route, method, args, finish)
+        return await next_step(context, args, await context.reader.run(route, method, args))
     except Deposed:
         at_once = msgspec.structs.replace(args, min_query_index=0)
         return await _run_on_leader(context, method, at_once, NOT_FORWARDED, finish)

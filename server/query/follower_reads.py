@@ -11,11 +11,13 @@ Whenever that cannot be shown, the leader answers.
 
 from __future__ import annotations
 
+import abc
 import asyncio
-import contextlib
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, cast
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic
+
+import msgspec
 
 from eventloop.fairness import checkpoint
 from model.compat.log_formats import LogFormat
@@ -23,32 +25,24 @@ from model.errors import RpcError
 from model.structs.base import Query
 from model.structs.operator import AppliedIndex
 from rpc.caller import Finish
-from rpc.replies import QUERIES, CachedQuery, Encoder, T, Waiter
+from rpc.replies import QUERIES, Encoder, T, Waiter, WouldBlock
 from server.compat.older_servers import find_older_servers
 from server.query.barrier import SharedReadBarrier
-from server.query.context import Context
-from server.query.reads import can_serve_reads, make_reply, was_restored_lately
-from server.query.registry import FOLLOW_UPS
-from server.query.waiters import ReadWaiter
+from server.query.reads import can_serve_reads, has_reached, was_restored_lately
+from server.query.routing import MAX_LAG
+from server.query.state_cache import ReadWaiter, StateCache, StateQuery, StateReply
 from server.raft.errors import RaftError
 
-if TYPE_CHECKING:
-    from server.query.state_cache import StateCache, StateQuery
-
-MAX_LAG = 3.0
-"""Seconds by which a follower may be behind before it leaves its waiting reads to the leader."""
 RECHECK = 1.0
 """Seconds between checks of the lag, and of whether the leader is reachable."""
-_SERVICES = ("Catalog.", "Health.", "KVS.")
-"""Endpoints whose reads need no leader-only state."""
 
 
 class FollowerReads:
-    """Implements `rpc.replies.FollowerReads`."""
+    """The blocking reads that wait at this server while it follows. Implements `routing.FollowerStatus`."""
 
     def __init__(self, cache: StateCache) -> None:
-        self._cache = cache
-        self._context: Context = cache.context
+        self.cache = cache
+        self._context = cache.context
         self.barrier = SharedReadBarrier(self._catch_up)
         self._leader_index = 0
         """What the leader had applied in the last round."""
@@ -56,23 +50,25 @@ class FollowerReads:
         self._recheck_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
-    def _can_serve(self, method: str) -> bool:
-        """Return whether a blocking read may wait here."""
+    def is_fresh(self, max_stale: float) -> bool:
+        """Return whether the state has caught up since the start, and is at most `max_stale` seconds old."""
+        raft = self._context.raft
+        return raft.has_caught_up and raft.staleness <= max_stale
+
+    def can_compare(self, max_lag: float) -> bool:
+        """Return whether the state can be compared with a leader's, which is at most `max_lag` seconds ahead."""
         context, now = self._context, time.monotonic()
         raft = context.raft
-        if raft.is_leader or not method.startswith(_SERVICES) or method in FOLLOW_UPS:
+        if raft.is_leader:
             return False
         if now >= self._recheck_at:
             self._can_ask, self._recheck_at = not find_older_servers(context, LogFormat.RELEASE_0_5), now + RECHECK
-        return self._can_ask and raft.staleness <= MAX_LAG and context.acl.ready and not was_restored_lately(context)
+        return self._can_ask and raft.staleness <= max_lag and context.acl.ready and not was_restored_lately(context)
 
     @property
     def is_ahead(self) -> bool:
         """Whether the state here has entries that the leader may not have applied yet."""
         return self._context.raft.applied_index > self._leader_index
-
-    def _has_reached(self, index: int) -> bool:
-        return index <= self._context.raft.applied_index + self._context.fsm.index_offset
 
     # Comparing with the leader
 
@@ -115,68 +111,70 @@ class FollowerReads:
     def _check_lag(self) -> None:
         self._timer = None
         if self._context.raft.staleness > MAX_LAG:
-            self._cache.release_waiters()
+            self.cache.release_waiters()
         elif self._context.fsm.store.watches.waiting_reads:
             self._timer = asyncio.get_running_loop().call_later(RECHECK, self._check_lag)
 
-    def serve(
-        self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
-    ) -> Waiter | None:
-        """Start a blocking read; returns None if the caller has to make the call. Raises RpcError, WouldBlock."""
-        own = cast("StateQuery", query)
-        if not self._can_serve(own.method) or not own.is_cacheable or not self._has_reached(index):
-            return None
-        return _EncodedRead(self, own, encoder, done).begin(index, max_query_time)
+    def start(
+        self, query: StateQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
+    ) -> Waiter:
+        """Start a read without a task; `done` gets the encoded reply, or None if the leader has to answer now.
 
-    async def wait(self, method: str, args: Query) -> bool:
-        """Wait until a blocking read should return; False if it cannot wait here and must go to the leader."""
-        index = args.min_query_index
-        if index <= 0 or args.allow_stale or args.require_consistent or not self._can_serve(method):
-            return False
+        Raises RpcError, and WouldBlock for a read that needs `run`.
+        """
+        if not has_reached(self._context, index):
+            raise WouldBlock
+        read = _EncodedRead(self, query, encoder, done)
+        read.start(query.read_index(), index, max_query_time)
+        return read
+
+    async def run(
+        self, method: str, args: Query, finish: Finish | None, ask_leader: Callable[[Query], Awaitable[Any]]
+    ) -> Any:
+        """Run a read as a call; returns its reply as `Reader.run` does, or that of `ask_leader`. Raises RpcError."""
+        context, cache, index = self._context, self.cache, args.min_query_index
         # A client that has just read from the leader is ahead of this server.
-        if not self._has_reached(index) and not (await self._pass_barrier() and self._has_reached(index)):
-            return False
+        if not has_reached(context, index) and not (await self._pass_barrier() and has_reached(context, index)):
+            return await ask_leader(args)
         await checkpoint()
+        query, read = cache.find_query(method, args), _AwaitedRead(self)
         try:
-            await self._cache.wait(method, args, index_is_foreign=False, on_hold=self.supervise)
+            read.start(await cache.read_query(query), index, args.max_query_time)
         except RpcError:
-            return False  # Its token may not have been replicated here yet.
-        return True
+            return await ask_leader(args)  # Its token may not have been replicated here yet.
+        try:
+            if await read.step:
+                await checkpoint()
+                await context.acl.prepare(args.token)
+                read.submit(await cache.make_reply(method, args, query.reply, finish, as_leader=True))
+                if (reply := await read.step) is not None:
+                    return reply
+        finally:
+            read.cancel()
+        return await ask_leader(msgspec.structs.replace(args, min_query_index=0))
 
-    async def read(self, method: str, args: Query, finish: Finish | None) -> Any:
-        """Return the reply to a read that has waited, as `run_read` does; None if the leader has to answer."""
-        if not await self._pass_barrier():
-            return None
-        QUERIES.add()
-        await checkpoint()
-        await self._context.acl.prepare(args.token)
-        reply = await make_reply(self._context, method, args, self._cache.find(method, args), finish, as_leader=True)
-        return reply if not self.is_ahead or await self._pass_barrier() else None
 
+class _FollowerRead(abc.ABC, Generic[T]):
+    """The steps of a read: wait for a change, compare with the leader, make the reply, and compare again if needed.
 
-class _EncodedRead(Generic[T]):
-    """The steps of `FollowerReads.wait` and `read` without a task: thousands run them at once."""
+    They are callbacks, because thousands of reads take them at once.
+    """
 
-    __slots__ = ("_done", "_encoded", "_encoder", "_query", "_reads", "_waiter")
+    __slots__ = ("_reads", "_reply", "_waiter")
 
-    def __init__(
-        self, reads: FollowerReads, query: StateQuery, encoder: Encoder[T], done: Callable[[T | None], None]
-    ) -> None:
+    def __init__(self, reads: FollowerReads) -> None:
         self._reads = reads
-        self._query = query
-        self._encoder = encoder
-        self._done = done
-        self._encoded: T | None = None
+        self._reply: T | None = None
         self._waiter: Waiter | None = None
 
-    def begin(self, index: int, max_query_time: int) -> _EncodedRead[T]:
-        waiter = self._waiter = self._query.wait(index, max_query_time, self._compare)
-        if waiter is None:
-            QUERIES.add()
+    def start(self, reply: StateReply, index: int, max_query_time: int) -> None:
+        """Wait until there is a reply with a later index, given the current one."""
+        QUERIES.add()
+        if reply.index > index:
             self._compare()
         else:
+            self._waiter = waiter = self._reads.cache.hold(reply, index, max_query_time, self._compare)
             self._reads.supervise(waiter)
-        return self
 
     def cancel(self) -> None:
         """Stop waiting."""
@@ -184,17 +182,76 @@ class _EncodedRead(Generic[T]):
             self._waiter.cancel()
 
     def _compare(self) -> None:
-        self._waiter = self._reads.barrier.wait(self._read)
+        self._waiter = self._reads.barrier.wait(self._on_compared)
 
-    def _read(self, is_confirmed: bool) -> None:
+    def _on_compared(self, is_confirmed: bool) -> None:
         if is_confirmed:
-            with contextlib.suppress(Exception):  # The fallback call will hit the same error, or do the slow work.
-                self._encoded = self._query.encode(self._encoder, as_leader=True)
-        if self._encoded is not None and self._reads.is_ahead:
-            self._waiter = self._reads.barrier.wait(self._finish)
+            self._make_reply()
         else:
-            self._finish(is_confirmed)
+            self._end(False)
 
-    def _finish(self, is_confirmed: bool) -> None:
+    def submit(self, reply: T) -> None:
+        """Deliver a reply once the leader has applied all that it may show."""
+        self._reply = reply
+        if self._reads.is_ahead:
+            self._waiter = self._reads.barrier.wait(self._end)
+        else:
+            self._end(True)
+
+    def _end(self, is_confirmed: bool) -> None:
         self._waiter = None  # It refers to this object.
-        self._done(self._encoded if is_confirmed else None)
+        self._deliver(self._reply if is_confirmed else None)
+
+    @abc.abstractmethod
+    def _make_reply(self) -> None:
+        """Read the state, now or later, and pass the reply to `submit`."""
+
+    @abc.abstractmethod
+    def _deliver(self, reply: T | None) -> None:
+        """Return the reply to the client; None if the leader has to answer."""
+
+
+class _EncodedRead(_FollowerRead[T]):
+    """A read without a task, whose reply is encoded once for all clients."""
+
+    __slots__ = ("_done", "_encoder", "_query")
+
+    def __init__(
+        self, reads: FollowerReads, query: StateQuery, encoder: Encoder[T], done: Callable[[T | None], None]
+    ) -> None:
+        _FollowerRead.__init__(self, reads)
+        self._query = query
+        self._encoder = encoder
+        self._done = done
+
+    def _make_reply(self) -> None:
+        try:
+            encoded = self._query.encode(self._encoder, as_leader=True)
+        except Exception:  # The leader will hit the same error, or do the slow work.
+            self._end(False)
+        else:
+            self.submit(encoded)
+
+    def _deliver(self, reply: T | None) -> None:
+        self._done(reply)
+
+
+class _AwaitedRead(_FollowerRead[Any]):
+    """A read whose task makes the reply. Its `step` yields True when that is due, and then the reply; or else None."""
+
+    __slots__ = ("step",)
+
+    def __init__(self, reads: FollowerReads) -> None:
+        super().__init__(reads)
+        self.step: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    def _make_reply(self) -> None:
+        self._deliver(True)
+
+    def submit(self, reply: Any) -> None:
+        self.step = self.step.get_loop().create_future()
+        super().submit(reply)
+
+    def _deliver(self, reply: Any) -> None:
+        if not self.step.done():  # Otherwise the task was cancelled.
+            self.step.set_result(reply)

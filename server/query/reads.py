@@ -1,30 +1,24 @@
-"""The query path of all reads: consistency, blocking, and the metadata of replies.
+"""The steps that reads have in common: checking leadership, computing a reply, and adding its metadata.
 
 However long a read takes, it does not block the event loop: see `eventloop.offload`. The conversion of its reply
 (`Finish`: to JSON, say) runs in the same place, so that the reply need not be transferred row by row.
 """
 
 import time
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from eventloop.fairness import checkpoint
 from eventloop.offload import BudgetExceeded, Unanswered, run_or_offload, run_within_budget
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.structs.base import Meta, Query
-from rpc.caller import Finish
-from rpc.replies import QUERIES, WouldBlock
+from rpc.replies import WouldBlock
 from server.query.context import Context
-from server.query.registry import READS
 from server.query.writes import confirm_leadership
-
-if TYPE_CHECKING:
-    from server.query.state_cache import StateReply
 
 SETTLING = 10.0
 """Seconds after a restore during which clients may still send an older index, as they pause between queries."""
@@ -43,53 +37,7 @@ class Finished(NamedTuple):
     value: Any
 
 
-class Deposed(Exception):
-    """Another server became the leader while a read was waiting here; the new leader must answer it."""
-
-
 T = TypeVar("T")
-
-
-async def run_read(context: Context, method: str, args: Query, finish: Finish | None = None) -> Any:
-    """Run a read on this server, which leads or may return a stale reply.
-
-    Returns the reply, or with `finish` a Finished. Raises Deposed.
-
-    A blocking read (`min_query_index` above 0) returns when its index has passed that, or with the current reply when
-    its wait ends; up to a sixteenth of the wait is added as jitter, so that watchers do not return in step.
-    """
-    QUERIES.add()
-    await checkpoint()  # An agent with many proxies starts its queries all at once.
-    if args.require_consistent:
-        await run_read_barrier(context)
-    cached = None
-    if args.min_query_index > 0:
-        cached = await context.replies.wait(method, args, await _may_be_foreign_index(context, args.min_query_index))
-        await checkpoint()  # One change may wake thousands.
-        await context.acl.prepare(args.token)
-        if not args.allow_stale and has_other_leader(context):
-            raise Deposed
-    return await make_reply(context, method, args, cached, finish)
-
-
-def make_reply(
-    context: Context,
-    method: str,
-    args: Query,
-    cached: "StateReply | None",
-    finish: Finish | None,
-    as_leader: bool = False,
-) -> Awaitable[Any]:
-    """Return the current reply to a read, which may be `cached`; with `finish` a Finished. Raises RpcError."""
-
-    def compute_reply() -> Any:
-        if cached is not None and cached.is_current:
-            reply = cached.with_meta(as_leader)
-        else:
-            reply = with_meta(context, args, READS[method](context, args, None), as_leader)
-        return reply if finish is None else Finished(finish(reply))
-
-    return compute(compute_reply)
 
 
 async def run_read_barrier(context: Context) -> None:
@@ -104,19 +52,9 @@ def was_restored_lately(context: Context) -> bool:
     return context.fsm.store.clock() - context.fsm.replaced_at < SETTLING
 
 
-async def _may_be_foreign_index(context: Context, index: int) -> bool:
-    """Return whether a client's index may be from before a restore, or from servers that lost their disks.
-
-    Such a client gets the current index, and waits from there. Without a restore only the leader can determine this, as
-    followers may lag behind the commit index.
-    """
-    raft, fsm = context.raft, context.fsm
-    if was_restored_lately(context):
-        return True
-    if not can_serve_reads(context) or index <= raft.applied_index + fsm.index_offset:
-        return False
-    await run_read_barrier(context)
-    return index > raft.applied_index + fsm.index_offset
+def has_reached(context: Context, index: int) -> bool:
+    """Return whether the state here has reached an index that a client sent."""
+    return index <= context.raft.applied_index + context.fsm.index_offset
 
 
 def compute_now(question: Callable[[], T]) -> T:

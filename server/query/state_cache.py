@@ -6,7 +6,9 @@ Three rules, all implemented here, ensure that a cached reply is never wrong:
 
 - The watch covers the rows that were read; the index values that were looked up are compared at each use.
 - It also covers whatever can change the permissions of the query's token. Replies for expiring tokens are not cached.
-- Every use checks whether this server may serve reads at that moment.
+- Only a leader's metadata is cached with an encoded reply.
+
+Whether this server may answer at all is not decided here: see `routing`.
 
 A blocking read waits on the query. It is a small object without a task or a timer of its own, and all waiters of a
 query share one watch and one read.
@@ -18,37 +20,35 @@ import enum
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from model.errors import RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
 from model.store.topics import RIGHTS, Topic, token_rights
 from model.store.watches import ChangesDuringRead, Watch
 from model.structs.base import Meta, Query
+from rpc.caller import Finish
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
-from server.query.barrier import SharedReadBarrier
 from server.query.context import Context
-from server.query.follower_reads import FollowerReads
+from server.query.deadlines import Deadlines
 from server.query.reads import (
+    Finished,
     Refusal,
     can_serve_reads,
     compute,
     compute_now,
     has_other_leader,
-    run_read_barrier,
+    has_reached,
     seconds_to_wait,
     was_restored_lately,
     with_meta,
 )
 from server.query.registry import FOLLOW_UPS, READS
-from server.query.waiters import Deadlines, ReadWaiter
-from server.raft.errors import RaftError
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
@@ -160,6 +160,28 @@ class StateReply(Watch):
         self.query.cache.unwatch_idle(self.query)
 
 
+class ReadWaiter:
+    """A blocking read that waits for a later index; `store` is the state that it was made on."""
+
+    __slots__ = ("index", "is_due", "needs_leader", "query", "store", "tick", "wake")
+
+    def __init__(self, query: "StateQuery", index: int, wake: Callable[[], None], store: Any) -> None:
+        self.query = query
+        self.index = index
+        self.wake: Callable[[], None] | None = wake
+        self.store = store
+        self.tick = 0
+        self.is_due = False
+        self.needs_leader = False
+        """Whether it waits at a follower in the default mode."""
+
+    def cancel(self) -> None:
+        """Stop waiting."""
+        if self.wake is not None:
+            self.wake = None
+            self.query.cache.forget(self)
+
+
 class StateQuery:
     """A frequent read of the state, its last reply, and the waiters for the next one."""
 
@@ -174,11 +196,6 @@ class StateQuery:
         self.retry_at = 0.0
         """When to retry on the event loop after a reply took too long; 0 if none did."""
         self.waiters: dict[ReadWaiter, None] = {}
-
-    @property
-    def is_answerable(self) -> bool:
-        """Whether this server may answer at this moment."""
-        return can_serve_reads(self.cache.context) and self.is_cacheable
 
     @property
     def is_cacheable(self) -> bool:
@@ -220,14 +237,17 @@ class StateQuery:
         """Like `encode`, for replies that take longer than one loop iteration. Raises RpcError."""
         return await self.cache.encode_long(self, encoder)
 
-    def wait(self, index: int, max_query_time: int, wake: Callable[[], None]) -> "ReadWaiter | None":
+    def read_index(self) -> StateReply:
+        """Like `read`, but a reply without a value will do."""
+        reply = self.reply
+        return reply if reply is not None and reply.has_current_index else self.read()
+
+    def wait(self, index: int, max_query_time: int, wake: Callable[[], None]) -> ReadWaiter | None:
         """Call `wake` when there is a reply with a later index, or after `max_query_time` nanoseconds.
 
         Returns None when there is one already. Raises RpcError, WouldBlock.
         """
-        reply = self.reply
-        if reply is None or not reply.has_current_index:
-            reply = self.read()
+        reply = self.read_index()
         if reply.index > index:
             return None
         if reply.index < index:
@@ -241,8 +261,6 @@ class StateCache:
 
     def __init__(self, context: Context, max_bytes: int = MAX_BYTES) -> None:
         self.context = context
-        self.barrier = SharedReadBarrier(self._confirm_leadership)
-        self.follower = FollowerReads(self)
         self.kept: ClockCache[StateReply] = ClockCache(max_bytes)
         self.reads = 0
         """How many times the state was read for a reply."""
@@ -252,17 +270,10 @@ class StateCache:
         self._invalidated: list[StateReply] = []
         self._wake_queue: deque[ReadWaiter] = deque()
         self.is_waking = False
-        self._deadlines = Deadlines()
+        self._deadlines: Deadlines[ReadWaiter] = Deadlines()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._loop: asyncio.AbstractEventLoop | None = None
-
-    async def _confirm_leadership(self) -> bool:
-        try:
-            await run_read_barrier(self.context)
-        except (RaftError, RpcError):
-            return False
-        return True
 
     # Queries
 
@@ -275,31 +286,23 @@ class StateCache:
         is_local = (
             getattr(args, "datacenter", local_datacenter) or local_datacenter
         ).lower() == local_datacenter.lower()
-        if method not in READS or method in FOLLOW_UPS or args.require_consistent or not is_local:
+        if method not in READS or method in FOLLOW_UPS or not is_local:
             return None
-        bare = bare_query(args)
-        return self._query(method, bare, key_of(method, bare))
+        return self.find_query(method, args)
 
-    def _query(self, method: str, bare: Query, key: bytes) -> StateQuery:
+    def find_query(self, method: str, args: Query) -> StateQuery:
+        """Return the query that all reads with these arguments share, whatever their consistency mode and index."""
+        bare = bare_query(args)
+        key = key_of(method, bare)
         query = self._queries.get(key)
         if query is None:
             query = self._queries[key] = StateQuery(self, method, bare, key)
         return query
 
-    def find(self, method: str, args: Query) -> StateReply | None:
-        """Return the reply that is cached for a call."""
-        query = self._queries.get(key_of(method, bare_query(args)))
-        return query.reply if query is not None else None
-
-    def is_current(self, max_stale: float) -> bool:
-        """Return whether this server leads, or had contact with the leader within `max_stale` seconds."""
-        raft = self.context.raft
-        return (raft.has_caught_up and raft.staleness <= max_stale) or can_serve_reads(self.context)
-
     async def read(self, method: str, args: Query) -> StateReply | None:
         """Return the reply to a frequent call, however slow; None if the caller must make it. Raises RpcError."""
         acl, query = self.context.acl, self.query(method, args)
-        if query is None:
+        if query is None or args.require_consistent:
             return None
         if query.reply is not None and query.reply.state is CACHED:
             query.reply.used = True
@@ -309,25 +312,35 @@ class StateCache:
         if acl.has_long_rules:
             await acl.parse_long_rules(args.token)
         QUERIES.add()
-        return await self._read(query, with_value=True)
+        return await self.read_query(query, with_value=True)
 
-    async def wait(
-        self, method: str, args: Query, index_is_foreign: bool, on_hold: Callable[[ReadWaiter], None] | None = None
-    ) -> StateReply:
+    async def wait(self, method: str, args: Query, index_is_foreign: bool) -> StateReply:
         """Wait until a blocking read should return, and return its last reply. Raises RpcError."""
-        bare = bare_query(args)
-        query, index = self._query(method, bare, key_of(method, bare)), args.min_query_index
-        reply = await self._read(query)
+        query, index = self.find_query(method, args), args.min_query_index
+        reply = await self.read_query(query)
         if reply.index == index or (reply.index < index and not index_is_foreign):
             woken = asyncio.Event()
             waiter = self.hold(reply, index, args.max_query_time, woken.set)
-            if on_hold is not None:
-                on_hold(waiter)
             try:
                 await woken.wait()
             finally:
                 waiter.cancel()
         return query.reply or reply
+
+    def make_reply(
+        self, method: str, args: Query, cached: StateReply | None, finish: Finish | None, as_leader: bool = False
+    ) -> Awaitable[Any]:
+        """Return the current reply to a call, which may be `cached`; with `finish` a Finished. Raises RpcError."""
+        context = self.context
+
+        def compute_reply() -> Any:
+            if cached is not None and cached.is_current:
+                reply = cached.with_meta(as_leader)
+            else:
+                reply = with_meta(context, args, READS[method](context, args, None), as_leader)
+            return reply if finish is None else Finished(finish(reply))
+
+        return compute(compute_reply)
 
     # Reading
 
@@ -344,7 +357,7 @@ class StateCache:
         self._store_reply(reply, CACHED)
         return reply
 
-    async def _read(self, query: StateQuery, with_value: bool = False) -> StateReply:
+    async def read_query(self, query: StateQuery, with_value: bool = False) -> StateReply:
         """Return the current reply; an expensive one is read by a child process, and usually has no value."""
         with contextlib.suppress(WouldBlock):
             return query.read()
@@ -493,7 +506,7 @@ class StateCache:
         context = self.context
         if was_restored_lately(context):
             raise WouldBlock
-        if index <= context.raft.applied_index + context.fsm.index_offset:
+        if has_reached(context, index):
             return max_query_time
         return min(max_query_time or FOREIGN_WAIT, FOREIGN_WAIT)
 

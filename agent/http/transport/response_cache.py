@@ -1,8 +1,8 @@
-"""The fast path for frequent reads: it uses the agent's reply cache like all other code, only earlier.
+"""The fast path for frequent reads: it uses a server's reply cache like all other code, only earlier.
 
 Each request head is cached in parsed form: a query (`rpc.replies`), and how to turn its reply into a response. The
-response is attached to the reply and freed with it. The reply cache alone decides whether a reply is valid and which
-callers may use it. This module only ensures that requests share a response if they are equivalent:
+response is attached to the reply and freed with it. The server alone decides whether a reply is valid and where a read
+is answered. This module only ensures that requests share a response if they are equivalent:
 
 - Everything that a response may depend on is in its key: the path, the parameters, and the headers visible to handlers
   (`KEYED_HEADERS`, including the token; handlers see no others). `index` and `wait` are excluded, apart from whether an
@@ -33,8 +33,9 @@ from eventloop.cpu_time import account_for
 from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
+from model.structs.base import Query
 from model.targets import describe_target
-from rpc.replies import QUERIES, CachedQuery, FollowerReads, ReadBarrier, ReplyCache, WouldBlock
+from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, DirectReads, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
 
@@ -54,6 +55,7 @@ GZIP_THOROUGHLY = 32 << 10
 """Responses up to this many bytes get the best compression; larger ones get fast compression."""
 
 _INDEX = re.compile(rb"GET [^ ?]*\?(?:[^ ]*?&)??index=([0-9]{1,19})[& ]")
+_DEFAULT_MODE = Query()
 _KEYED = frozenset(name.title() for name in KEYED_HEADERS)
 
 
@@ -122,14 +124,11 @@ class ResponseEncoder:
 
 
 class ParsedRequest(NamedTuple):
-    """A parsed request head, and the client's wait time in nanoseconds."""
+    """A parsed request head."""
 
     encoder: ResponseEncoder
-    max_query_time: int
-    barrier: ReadBarrier | None = None
-    """The barrier that a consistent read waits for."""
-    follower: FollowerReads | None = None
-    """Where a blocking read in the default mode may wait while this server is not the leader."""
+    options: Query
+    """The consistency mode, whether there is an index, and the wait."""
 
 
 _SEEN_ONCE = object()
@@ -139,12 +138,12 @@ _UNCACHEABLE = object()
 
 
 class ResponseCache:
-    """Responds to requests whose heads were seen before, from the agent's cache of replies."""
+    """Responds to requests whose heads were seen before, from a server's cache of replies."""
 
-    def __init__(self, agent: AgentContext, replies: ReplyCache, responder: Responder) -> None:
-        self._agent = agent
+    def __init__(self, agent: AgentContext, reads: DirectReads, responder: Responder) -> None:
+        self.agent = agent
         self._config = agent.config
-        self._replies = replies
+        self.reads = reads
         self._responder = responder
         self._heads: dict[bytes, Any] = {}
         self._head_bytes = 0
@@ -165,7 +164,7 @@ class ResponseCache:
 
     def _respond(self, connection: HttpConnection, head: bytes) -> bool:
         started = time.perf_counter()
-        if self._agent.config is not self._config:
+        if self.agent.config is not self._config:
             self.clear()
         parsed = self._heads.get(head)
         index = 0
@@ -181,29 +180,30 @@ class ResponseCache:
             parsed = self._parse(head, head, 0)
         if parsed.__class__ is not ParsedRequest:
             return False
-        encoder = parsed.encoder
+        encoder, options = parsed
         query = encoder.query
-        if not query.is_answerable:
-            if parsed.follower is None:
-                return False
-            done = WaitingRequest(connection, encoder, self._agent, started).finish
-            served = parsed.follower.serve(query, encoder, index, parsed.max_query_time, done)
-            if served is not None:
-                connection.task = served
-            return served is not None
-        if parsed.barrier is not None:
-            connection.task = parsed.barrier.wait(WaitingRequest(connection, encoder, self._agent, started).confirm)
+        if not query.is_cacheable:
+            return False
+        route = self.reads.route(query.method, options)
+        if route is AFTER_BARRIER:
+            connection.task = self.reads.wait_for_barrier(WaitingRequest(connection, encoder, self, started).confirm)
             return True
+        if route is AT_FOLLOWER:
+            done = WaitingRequest(connection, encoder, self, started).finish
+            connection.task = self.reads.wait_at_follower(query, encoder, index, options.max_query_time, done)
+            return True
+        if route is not HERE:
+            return False  # A stale response reports its age, so it cannot be shared.
         if index:
-            waiting = WaitingRequest(connection, encoder, self._agent, started)
-            waiter = query.wait(index, parsed.max_query_time, waiting.wake)
+            waiting = WaitingRequest(connection, encoder, self, started)
+            waiter = query.wait(index, options.max_query_time, waiting.wake)
             if waiter is not None:
                 connection.task = waiter
                 return True
         try:
             response = query.encode(encoder)
         except WouldBlock:
-            WaitingRequest(connection, encoder, self._agent, started).encode_long()
+            WaitingRequest(connection, encoder, self, started).encode_long()
             return True
         connection.deliver(opening(response.status), response.rest)
         QUERIES.add()
@@ -214,7 +214,7 @@ class ResponseCache:
 
     def clear(self) -> None:
         """Drop all parsed heads, after a change of the configuration or the agent's tokens."""
-        self._config = self._agent.config
+        self._config = self.agent.config
         self._heads.clear()
         self._head_bytes = 0
         self._encoders.clear()
@@ -246,8 +246,7 @@ class ResponseCache:
         args = ask(request).args
         if bool(index) != bool(args.min_query_index) or (index and len(request.params["index"]) != 1):
             return None
-        barrier = self._replies.barrier if args.require_consistent else None
-        if args.require_consistent and (barrier is None or index):
+        if args.require_consistent and index:
             return None
         params = {name: values for name, values in request.params.items() if name not in ("index", "wait")}
         keyed_headers = [(name, value) for name, value in request.headers.items() if name.title() in _KEYED]
@@ -262,17 +261,22 @@ class ResponseCache:
             if index:
                 params["index"] = ["1"]
             headers = CIMultiDict(keyed_headers)
-            canonical = ApiRequest(self._agent, "GET", request.path, params, headers, request._read_body, "")
+            canonical = ApiRequest(self.agent, "GET", request.path, params, headers, request._read_body, "")
             canonical.rest = request.rest
             read = ask(canonical)
-            query = self._replies.query(read.method, msgspec.structs.replace(read.args, require_consistent=False))
+            query = self.reads.query(read.method, read.args)
             if query is None:
                 return None
             keyed = msgspec.structs.replace(incoming, headers=headers)
             encoder = ResponseEncoder(query, read, keyed, prepared.measured, self._responder)
             self._encoders[key] = encoder
-        follower = self._replies.follower if index and not args.allow_stale else None
-        return ParsedRequest(encoder, args.max_query_time, barrier, follower)
+        options = Query(
+            min_query_index=min(index, 1),
+            max_query_time=args.max_query_time,
+            allow_stale=args.allow_stale,
+            require_consistent=args.require_consistent,
+        )
+        return ParsedRequest(encoder, options)
 
     def _remember(self, key: bytes, meaning: Any) -> Any:
         if key not in self._heads:
@@ -287,17 +291,23 @@ class ResponseCache:
 class WaitingRequest:
     """A request that is waiting for a new reply to its query, or for a large response to be encoded."""
 
-    __slots__ = ("_agent", "_began", "_connection", "_encoder")
+    __slots__ = ("_began", "_cache", "_connection", "_encoder")
 
-    def __init__(self, connection: HttpConnection, encoder: ResponseEncoder, agent: AgentContext, began: float) -> None:
+    def __init__(
+        self, connection: HttpConnection, encoder: ResponseEncoder, cache: ResponseCache, began: float
+    ) -> None:
         self._connection = connection
         self._encoder = encoder
-        self._agent = agent
+        self._cache = cache
         self._began = began
+
+    def _is_answered_here(self) -> bool:
+        query = self._encoder.query
+        return query.is_cacheable and self._cache.reads.route(query.method, _DEFAULT_MODE) is HERE
 
     def confirm(self, is_confirmed: bool) -> None:
         """Respond to a consistent read; from the cache only if this server has confirmed its leadership."""
-        if is_confirmed and self._encoder.query.is_answerable:
+        if is_confirmed and self._is_answered_here():
             QUERIES.add()
             self.wake()
         else:
@@ -338,10 +348,10 @@ class WaitingRequest:
     async def _encode_long(self, may_use_cache: bool) -> None:
         encoder = self._encoder
         try:
-            if may_use_cache and encoder.query.is_answerable:
+            if may_use_cache and self._is_answered_here():
                 encoding = encoder.query.encode_long(encoder)
             else:
-                encoding = encoder.call(self._agent.delegate.call)
+                encoding = encoder.call(self._cache.agent.delegate.call)
             usage = encoder.source.usage(self._connection.remote)
             response = await account_for(usage, encoding, lambda response: len(response.rest))
             encoder.measured.count_success()

@@ -47,7 +47,7 @@ class World:
         """The DNS token."""
         self.caller = Direct(self.server)
         self.config = Config("node1", dns=DnsConfig(**dns))
-        self.kept = PacketCache(self.server.replies, self.caller, lambda: self.token, self.config)
+        self.kept = PacketCache(self.server.reader, self.caller, lambda: self.token, self.config)
 
     async def ask(self, packet: bytes) -> bytes:
         """Return a response, from the cache if possible."""
@@ -251,7 +251,7 @@ async def test_a_follower_uses_its_cache_only_within_the_allowed_staleness() -> 
 async def test_one_off_queries_do_not_evict_hot_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_BYTES", 40_000)
     world = World()
-    replies = world.server.replies.kept = ClockCache(100_000)
+    replies = world.server.reader.cache.kept = ClockCache(100_000)
     await world.register("n1", "web", "10.0.0.1")
     packet = question("web.service.consul")
     await world.ask_until_kept(packet)

@@ -22,7 +22,7 @@ from server.fsm import Fsm
 from server.peering_port import PeerPort
 from server.query.context import Limits, ServerMember
 from server.query.dispatch import dispatch
-from server.query.state_cache import StateCache
+from server.query.reader import Reader
 from server.raft.errors import ConfigurationError, NotLeader
 from server.raft.node_config import Server
 from server.request_limits import RequestLimits
@@ -43,6 +43,8 @@ class FakeRaft:
         self.known_leader: Server | None = Server("id-1", "127.0.0.1:8300")
         self.last_contact = 0.0
         self.barriers = 0
+        self.waiters = 0
+        """The calls of `wait_until_applied` that wait."""
         self.disk = "disk-1"
         self.commands: list[tuple[int, bytes]] = []
         self.servers = [Server("id-1", "127.0.0.1:8300")]
@@ -75,7 +77,11 @@ class FakeRaft:
     async def wait_until_applied(self, index: int) -> None:
         while self.index < index:
             self._waiting.append(changed := asyncio.Event())
-            await changed.wait()
+            self.waiters += 1
+            try:
+                await changed.wait()
+            finally:
+                self.waiters -= 1
 
     async def remove_server(self, server_id: str, timeout: float = 30.0) -> None:
         self.servers = [server for server in self.servers if server.id != server_id]
@@ -123,7 +129,7 @@ class FakeServer:
         self.peer_port = PeerPort()
         self.request_limits = RequestLimits()
         self.acl = Resolver(AclSettings(), "dc1", lambda: self.fsm.store, self.now_nanoseconds)
-        self.replies = StateCache(self)
+        self.reader = Reader(self)
         self.credentials = Verifier()
         self.edits = asyncio.Lock()
         self.document_edits = asyncio.Lock()

@@ -2,15 +2,25 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import NamedTuple
 
 import pytest
 
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.kv import DirEntry
-from server.query import follower_reads
+from server.query import follower_reads, routing
 from tests.agent.http.transport.world import World
 from tests.server.endpoints.fake import FakeServer
+from tests.support.waiting import until_async
+
+
+class Waits(NamedTuple):
+    """The reads that wait for a change at each server, and the follower's waits for entries of the leader."""
+
+    at_follower: int = 0
+    at_leader: int = 0
+    for_entries: int = 0
 
 
 class Pair:
@@ -34,7 +44,7 @@ class Pair:
                 self.follower.fsm.apply(index, 1, command)
 
     async def watch(self, index: int, wait: str = "1m") -> "asyncio.Task[bytes]":
-        """Begin a blocking read, and return once it has gone as far as it can."""
+        """Start a blocking read, and return once it has ended or waits for something that only the test can do."""
 
         async def read() -> bytes:
             target = f"/v1/kv/a?raw&index={index}&wait={wait}"
@@ -45,20 +55,18 @@ class Pair:
                 await line.delivered.wait()
             return line.answers[0]
 
-        task = asyncio.create_task(read())
-        await settle()
+        task, before = asyncio.create_task(read()), self.waits
+        await until_async(lambda: task.done() or self.waits != before)
         return task
+
+    @property
+    def waits(self) -> Waits:
+        follower, leader = self.follower, self.leader
+        return Waits(follower.store.watches.waiting_reads, leader.store.watches.waiting_reads, follower.raft.waiters)
 
     @property
     def forwarded(self) -> list[str]:
         return [method for method, _, _ in self.follower.forwarded]
-
-
-async def settle() -> None:
-    """Return when the loop has only timers left, so that anything still waiting is waiting for the test."""
-    await asyncio.sleep(0)
-    while asyncio.get_running_loop()._ready:
-        await asyncio.sleep(0)
 
 
 @pytest.fixture(params=["handler", "cached"])
@@ -75,7 +83,7 @@ async def pair(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 async def test_watchers_share_one_query_to_the_leader_and_get_its_response(pair: Pair) -> None:
     index = pair.leader.raft.index
     watchers = [await pair.watch(index) for _ in range(5)]
-    assert pair.forwarded == [] and pair.follower.store.watches.waiting_reads == 5
+    assert pair.forwarded == [] and pair.waits == Waits(at_follower=5)
     await pair.write(b"second")
     pair.replicate()
     responses = set(await asyncio.gather(*watchers))
@@ -87,7 +95,7 @@ async def test_watchers_share_one_query_to_the_leader_and_get_its_response(pair:
 async def test_a_response_has_every_write_that_was_acknowledged_before_the_request(pair: Pair) -> None:
     await pair.write(b"second")
     watcher = await pair.watch(1)
-    assert not watcher.done()
+    assert pair.waits == Waits(for_entries=1) and not watcher.done()
     pair.replicate()
     assert (await watcher).endswith(b"second")
 
@@ -95,8 +103,8 @@ async def test_a_response_has_every_write_that_was_acknowledged_before_the_reque
 async def test_a_client_that_has_read_from_the_leader_keeps_waiting(pair: Pair) -> None:
     watcher = await pair.watch(await pair.write(b"second"))
     pair.replicate()
-    await settle()
-    assert not watcher.done() and pair.follower.store.watches.waiting_reads == 1
+    await until_async(lambda: watcher.done() or pair.waits == Waits(at_follower=1))
+    assert not watcher.done()
     await pair.write(b"third")
     pair.replicate()
     assert (await watcher).endswith(b"third")
@@ -107,11 +115,12 @@ async def test_a_response_has_nothing_that_the_leader_has_not_applied(
 ) -> None:
     first = pair.leader.raft.index
     second = await pair.write(b"second")
-    watcher, applied = await pair.watch(1), asyncio.Event()
+    watcher, asked, applied = await pair.watch(1), asyncio.Event(), asyncio.Event()
     third = await pair.write(b"third")
     pair.leader.raft.index = second  # Committed, but its own state is behind.
 
     async def read_barrier(timeout: float) -> int:
+        asked.set()
         await applied.wait()
         pair.leader.raft.index = third
         return third
@@ -119,7 +128,7 @@ async def test_a_response_has_nothing_that_the_leader_has_not_applied(
     monkeypatch.setattr(pair.leader.raft, "read_barrier", read_barrier)
     assert pair.follower.raft.index == first
     pair.replicate()
-    await settle()
+    await until_async(lambda: watcher.done() or asked.is_set())
     assert not watcher.done()
     applied.set()
     assert (await watcher).endswith(b"third")
@@ -130,10 +139,10 @@ async def test_a_lagging_follower_hands_its_watchers_to_the_leader(pair: Pair, m
     monkeypatch.setattr(follower_reads, "MAX_LAG", 0.05)
     watcher = await pair.watch(pair.leader.raft.index)
     second = await pair.write(b"second")
-    pair.follower.raft.last_contact = 1.0
+    pair.follower.raft.last_contact = 2 * routing.MAX_LAG
     assert (await watcher).endswith(b"second")
     watcher = await pair.watch(second)
-    assert pair.leader.store.watches.waiting_reads == 1
+    assert pair.waits == Waits(at_leader=1)
     await pair.write(b"third")
     assert (await watcher).endswith(b"third")
 

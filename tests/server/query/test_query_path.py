@@ -93,7 +93,7 @@ async def test_an_abandoned_read_leaves_nothing_behind_but_its_cached_reply(serv
     with pytest.raises(asyncio.CancelledError):
         await task
     assert server.store.watches.waiting_reads == 0
-    server.replies.kept.clear()
+    server.reader.cache.kept.clear()
     assert not server.store.watches._by_topic
 
 

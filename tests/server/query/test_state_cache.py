@@ -40,12 +40,12 @@ async def test_a_hundred_identical_waiters_cost_one_watch_and_one_read() -> None
     server = FakeServer()
     await put(server, b"1")
     tasks = await blocked(server, 100)
-    reads = server.replies.reads
+    reads = server.reader.cache.reads
     assert len(server.store.watches._by_topic["kv", "k"]) == 1
     await put(server, b"2")
     replies = await asyncio.wait_for(asyncio.gather(*tasks), 60)
     assert {reply.entries[0].value for reply in replies} == {b"2"}
-    assert server.replies.reads == reads + 1 and server.store.watches.waiting_reads == 0
+    assert server.reader.cache.reads == reads + 1 and server.store.watches.waiting_reads == 0
 
 
 async def test_waiters_on_a_long_read_are_notified_of_changes_too(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -53,7 +53,7 @@ async def test_waiters_on_a_long_read_are_notified_of_changes_too(monkeypatch: p
     server = FakeServer()
     await put(server, b"1")
     tasks = await blocked(server, 3)
-    assert not server.replies.kept.entries
+    assert not server.reader.cache.kept.entries
     await put(server, b"2")
     replies = await asyncio.wait_for(asyncio.gather(*tasks), 60)
     assert {reply.entries[0].value for reply in replies} == {b"2"}
@@ -65,9 +65,9 @@ async def test_a_long_read_is_cached_when_requested_often(monkeypatch: pytest.Mo
     server = FakeServer()
     await put(server, b"1")
     args = KeyRequest(key="k")
-    assert await server.replies.read("KVS.Get", args) is None
-    reply = await server.replies.read("KVS.Get", args)
+    assert await server.reader.cache.read("KVS.Get", args) is None
+    reply = await server.reader.cache.read("KVS.Get", args)
     assert reply is not None and reply.is_valid and reply.value.entries[0].value == b"1"
-    assert await server.replies.read("KVS.Get", args) is reply
+    assert await server.reader.cache.read("KVS.Get", args) is reply
     await put(server, b"2")
     assert not reply.is_valid

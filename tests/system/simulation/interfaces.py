@@ -17,7 +17,7 @@ from agent.http.transport.heads import opening
 from agent.http.transport.response_cache import encode_response
 from agent.security.tokens import AgentTokens
 from model.acl.authorizer import ALLOW_ALL
-from rpc.replies import ReplyCache
+from server.query.reader import Reader
 
 _NXDOMAIN = 3
 _EDNS = b"\0" + struct.pack(">HHIH", 41, 4096, 0, 0)
@@ -55,9 +55,9 @@ class Response(NamedTuple):
 
 
 class Interfaces:
-    """The interfaces over a server, which has its own `replies`, or over a client agent; wired as in `agent.agent`."""
+    """The interfaces over a server, which has its own `reader`, or over a client agent; wired as in `agent.agent`."""
 
-    def __init__(self, delegate: Any, config: Config, replies: ReplyCache | None = None) -> None:
+    def __init__(self, delegate: Any, config: Config, reader: Reader | None = None) -> None:
         self.cache, dns_cache = (
             Cache(delegate.call, time.monotonic, last_write=lambda: getattr(delegate, "last_write", 0.0))
             for _ in range(2)
@@ -70,15 +70,15 @@ class Interfaces:
             access=SimpleNamespace(authorizer=_allow_all),
             explain_unavailability=lambda may_name: "",
         )
-        self._http = HttpServer(agent, replies or self.cache)
-        self._dns = PacketCache(replies or self.cache, delegate, lambda: "", config, dns_cache)
+        self._http = HttpServer(agent, reader)
+        self._dns = PacketCache(reader or self.cache, delegate, lambda: "", config, dns_cache)
 
     async def respond(self, request: Request) -> Response:
         """Respond to a client, by the fast path if possible."""
         method, target, body, cache_control = request
         if method == "DNS":
             return await self._resolve(target)
-        if method == "GET" and not cache_control:
+        if method == "GET" and not cache_control and self._http.responses is not None:
             connection: Any = _Connection()
             if self._http.responses.respond(connection, f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode()):
                 try:

@@ -71,7 +71,7 @@ class Machine:
         self.gossip = SimulatedGossip()
         delegate = await process.spawn(self._start_delegate())
         config = Config(self.name, dns=self.datacenter.dns)
-        self.interfaces = process.context.run(Interfaces, delegate, config, getattr(delegate, "replies", None))
+        self.interfaces = process.context.run(Interfaces, delegate, config, getattr(delegate, "reader", None))
         self.gossip.on_event(self._on_gossip)
         self.datacenter.network.listeners[self.name] = process
         self.datacenter.join(self)

@@ -19,8 +19,9 @@ from rpc.router import is_retryable
 from server.endpoints.kv import sessions
 from server.fsm import Fsm
 from server.leader.housekeeping import Housekeeping
-from server.query import dispatch, reads, writes
+from server.query import writes
 from server.query.follower_reads import FollowerReads
+from server.query.reader import Reader
 from server.query.state_cache import StateCache
 from server.raft.applier import Applier
 from server.raft.driver import RaftNode
@@ -109,9 +110,9 @@ MUTANTS = {
         "one holder", _SessionLock._keep_alive, "renewed_at + ttl", "None", "holders", "cut_client"
     ),
     # The age of responses
-    "no-read-barrier": Mutant("age", reads.run_read, "args.require_consistent", "False", "keys", "wake_alone"),
+    "no-read-barrier": Mutant("age", Reader.run, "route is AFTER_BARRIER", "False", "keys", "wake_alone"),
     "unconfirmed-cache": Mutant(
-        "age", StateCache._confirm_leadership, "await run_read_barrier(self.context)", "pass", "keys", "wake_alone"
+        "age", Reader._confirm_leadership, "await run_read_barrier(self._context)", "pass", "keys", "wake_alone"
     ),
     "follower-stays-behind": Mutant(
         "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys"
@@ -126,7 +127,7 @@ MUTANTS = {
     "dns-ignores-max-stale": Mutant("age", Resolver._read, "not args.allow_stale or", "True or", "DNS", "start_alone"),
     "cache-ignores-max-age": Mutant("age", Cache.plain, "limit is None or age < limit", "True", "queries"),
     "new-server-answers": Mutant(
-        "never emptier", dispatch._is_current, "not raft.has_caught_up", "False", "DNS", "lose_disk"
+        "never emptier", FollowerReads.is_fresh, "raft.has_caught_up", "True", "DNS", "lose_disk"
     ),
     # Blocking queries
     "no-tombstones": Mutant(

@@ -191,13 +191,13 @@ async def long_response(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[in
     """A server whose key `a` takes too long to compress, and the number of children that each response took."""
     world, children = World(), []
     monkeypatch.setattr(module, "GZIP_COST", 100.0)
-    compute = state_cache.compute
+    read_long = world.replies._read_long
 
-    async def counting(question: Callable[[], Any]) -> Any:
+    async def counting(*args: Any) -> Any:
         children.append(1)
-        return await compute(question)
+        return await read_long(*args)
 
-    monkeypatch.setattr(state_cache, "compute", counting)
+    monkeypatch.setattr(world.replies, "_read_long", counting)
     await put(world, "a", b"x" * 2000)
     return world, children
 

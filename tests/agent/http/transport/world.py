@@ -11,7 +11,8 @@ from agent.http.server import HttpServer
 from agent.http.transport import response_cache as module
 from agent.http.transport.fast_path import Incoming
 from agent.security.tokens import AgentTokens
-from server.query.state_cache import MAX_BYTES, StateCache
+from server.query.reader import Reader
+from server.query.state_cache import MAX_BYTES
 from tests.server.endpoints.fake import FakeServer
 
 
@@ -50,11 +51,13 @@ class World:
 
     def __init__(self, max_bytes: int = MAX_BYTES) -> None:
         self.server = FakeServer()
-        self.replies = self.server.replies = StateCache(self.server, max_bytes)
+        self.server.reader = Reader(self.server, max_bytes)
+        self.replies = self.server.reader.cache
         self.agent: Any = SimpleNamespace(
             config=Config("node1"), delegate=Delegate(self.server), tokens=AgentTokens(AclConfig(), None)
         )
-        self.http = HttpServer(self.agent, self.replies)
+        self.http = HttpServer(self.agent, self.server.reader)
+        assert self.http.responses is not None
         self.responses = self.http.responses
 
     def head(self, target: str, headers: dict[str, str] | None = None) -> bytes:

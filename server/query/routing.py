@@ -1,0 +1,50 @@
+"""Where a read is answered: the consistency modes of docs/consistency.md, as one pure function.
+
+RPC calls, HTTP's fast path and DNS's cache all follow its decision.
+"""
+
+import math
+from typing import Protocol
+
+from model.structs.base import Query
+from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, FORWARD, HERE, STALE, ReadRoute
+
+MAX_LAG = 3.0
+"""Seconds by which a follower may be behind before it leaves blocking reads to the leader."""
+FOLLOWER_SERVICES = ("Catalog.", "Health.", "KVS.")
+"""Endpoints whose reads need no leader-only state and have no follow-up."""
+
+
+class FollowerStatus(Protocol):
+    """The status of a server that cannot answer as the leader."""
+
+    def is_fresh(self, max_stale: float) -> bool:
+        """Return whether its state has caught up since it started, and is at most `max_stale` seconds old."""
+
+    def can_compare(self, max_lag: float) -> bool:
+        """Return whether it can compare its state with a leader's, which is at most `max_lag` seconds ahead."""
+
+
+def route_read(
+    method: str,
+    args: Query,
+    is_leading: bool,
+    follower: FollowerStatus,
+    is_forwarded: bool = False,
+    max_stale: float = math.inf,
+) -> ReadRoute:
+    """Return where a read of this datacenter is answered.
+
+    `is_leading`: this server leads and is ready for reads. `is_forwarded`: another server sent the read here, taking
+    this one for the leader. `max_stale`: the age in seconds that a stale read accepts.
+    """
+    if args.require_consistent:
+        return AFTER_BARRIER if is_leading else FORWARD
+    if is_leading:
+        return HERE
+    if args.allow_stale:  # Even without a leader: stale reads still work after the quorum is lost.
+        return STALE if follower.is_fresh(max_stale) else FORWARD
+    is_blocking = args.min_query_index > 0
+    if is_blocking and not is_forwarded and method.startswith(FOLLOWER_SERVICES) and follower.can_compare(MAX_LAG):
+        return AT_FOLLOWER
+    return FORWARD
