@@ -31,7 +31,7 @@ const TABS = {
       el("code", {}, one.Selector || "every login")] },
 };
 
-const off = (error) => (error.status === 401 ? el("div", { class: "empty" }, "Access control is off: everyone may do everything. To turn it on, add this to the configuration of all agents: ",
+const off = (error) => (error.status === 401 ? el("div", { class: "empty" }, "Access control is off: anyone can do anything. To turn it on, add this to the configuration of all agents: ",
   el("code", {}, 'acl { enabled = true, default_policy = "deny" }'), ", then run ", el("code", {}, "lictor acl bootstrap"), ".") : hidden('acl = "read"')(error));
 
 export function access(main, [tab = "tokens", id], signal) {

@@ -6,7 +6,7 @@ import { watch } from "./live.js";
 import { inDatacenter } from "./place.js";
 
 const SLOW_MS = 8000;
-const AWAY = "The agent does not respond. Check that it is running; this page continues once it responds.";
+const AWAY = "The agent is not responding. Check that it is running; this page resumes once it responds.";
 
 export class ApiError extends Error {
   /** @param {number} status @param {string} text */
@@ -63,7 +63,7 @@ export function complain(error) {
   if (error?.status >= 500 && !document.querySelector("nav a[data-page=overview][aria-current]")) problem.append(". ", link("overview", "See what is wrong with the cluster"));
 }
 /** What stands in place of something that the agent refuses to show. */
-export const unavailable = (error, what) => (error.status === 403 ? `Your token may not see ${what}.` : `The agent cannot show ${what} now.`);
+export const unavailable = (error, what) => (error.status === 403 ? `Your token may not see ${what}.` : `The agent cannot show ${what} right now.`);
 
 /** How often in a row the agent did not respond. One time is no news: it may have been restarted. */
 let misses = 0;

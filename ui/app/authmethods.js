@@ -6,7 +6,7 @@ import { enc } from "./place.js";
 import { field, record } from "./record.js";
 
 const select = (values, chosen, more = {}) => el("select", more, Object.entries(values).map(([value, text]) => el("option", { value, selected: value === chosen }, text)));
-const TYPES = { oidc: "OIDC: people log in in a browser", jwt: "JWT of an identity provider", kubernetes: "Kubernetes service accounts", "aws-iam": "AWS roles and users" };
+const TYPES = { oidc: "OIDC: login in a browser", jwt: "JWT of an identity provider", kubernetes: "Kubernetes service accounts", "aws-iam": "AWS roles and users" };
 const callback = () => new URL("oidc/callback", document.baseURI).href;
 const EXAMPLES = {
   oidc: () => ({ OIDCDiscoveryURL: "https://id.example.com", OIDCClientID: "", OIDCClientSecret: "", OIDCScopes: ["profile", "groups"], AllowedRedirectURIs: [callback(), "http://localhost:8550/oidc/callback"],

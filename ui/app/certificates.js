@@ -14,7 +14,7 @@ function root(one, domain) {
 export function certificates(main, parts, signal) {
   const [note, say] = notice(), roots = el("div"), area = el("textarea", { spellcheck: false }), save = el("button", { class: "main" }, "Save"), form = el("form", { class: "stack" });
   const agents = el("div");
-  main.append(el("h1", {}, "Certificates"), el("p", { class: "lead" }, "Services in the mesh identify themselves with certificates signed by this cluster's authority. They are renewed automatically, also when the root certificate changes."), note, roots,
+  main.append(el("h1", {}, "Certificates"), el("p", { class: "lead" }, "Services in the mesh identify themselves with certificates signed by this cluster's certificate authority. They are renewed automatically, including when the root certificate changes."), note, roots,
     el("h2", {}, "This agent"), agents, el("h2", {}, "Certificate authority"), form, command("lictor connect ca get-config"));
   follow("/v1/connect/ca/roots", signal, (found) => roots.replaceChildren(el("ul", { class: "cards" }, (found?.Roots || []).map((one) => root(one, found.TrustDomain)))), { into: roots, what: "the root certificates" });
   loading(agents, "this agent's certificates");

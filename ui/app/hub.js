@@ -65,7 +65,7 @@ class Line {
             this.tell(path, held.answer);
             pause = FIRST_PAUSE_MS;
           }
-          throw new Error("the agent has ended it");
+          throw new Error("the agent closed the connection");
         }
       } catch {
         if (signal.aborted) return;

@@ -59,7 +59,7 @@ export function intention(main, id, signal) {
   const parts = id.split(":"), destination = parts.at(-1), source = parts.length > 3 ? parts[2] : parts[0];
   const url = `/v1/connect/intentions/exact?source=${enc(source)}&destination=${enc(destination)}`;
   const [note, say] = notice();
-  const action = el("select", {}, options({ allow: "allow all", deny: "deny all", "": "decide by request" }, "allow"));
+  const action = el("select", {}, options({ allow: "allow all", deny: "deny all", "": "use HTTP rules" }, "allow"));
   const description = el("input", {}), cards = el("ul", { class: "stack" });
   const touched = () => edited(signal), add = (one) => cards.append(permissionCard(one, touched));
   const more = el("button", { type: "button", onclick: () => { add({ Action: "allow", HTTP: { PathPrefix: "/" } }); touched(); } }, "Add permission");

@@ -10,7 +10,7 @@ import { why } from "./why.js";
 function row(one, remove) {
   const verdict = { allow: "passing", deny: "critical" }[one.Action] || "warning";
   const names = [one.SourcePeer ? `${one.SourceName} of peer ${one.SourcePeer}` : one.SourceName, " → ", one.DestinationName];
-  return el("li", {}, state(verdict, one.Action || "by request"), el("span", { class: "name" }, one.SourcePeer ? names : link(pageOf(one.SourceName, one.DestinationName), names)),
+  return el("li", {}, state(verdict, one.Action || "HTTP rules"), el("span", { class: "name" }, one.SourcePeer ? names : link(pageOf(one.SourceName, one.DestinationName), names)),
     one.Description ? el("span", { class: "soft" }, one.Description) : null, el("span", { class: "number soft" }, `precedence ${one.Precedence}`),
     remove && !one.SourcePeer ? el("button", { class: "danger", onclick: () => remove(one), "aria-label": `Delete ${one.SourceName} to ${one.DestinationName}` }, "Delete") : null);
 }
@@ -55,9 +55,9 @@ export function intentions(main, [id], signal) {
   const rule = el("p", { class: "lead" });
   const form = el("form", { class: "stack three", onsubmit: save }, el("label", {}, "Source", source), el("label", {}, "Destination", destination),
     el("label", {}, "Action", action), serviceNames("services", signal), el("div", { class: "actions" }, el("button", { class: "main" }, "Save intention"),
-      el("button", { type: "button", onclick: ask }, "Can it call?"), el("button", { type: "button", onclick: () => {
+      el("button", { type: "button", onclick: ask }, "Test connection"), el("button", { type: "button", onclick: () => {
         if (form.reportValidity()) go(pageOf(source.value.trim(), destination.value.trim()));
-      } }, "Decide by request…")));
+      } }, "Add HTTP rules…")));
   main.append(el("h1", {}, "Intentions"), rule, form, note, holder);
   follow("/v1/connect/intentions", signal, (found) => {
     const verdict = deniesByDefault() ? "denied" : "allowed";

@@ -1,4 +1,4 @@
-// Who causes the load of the servers now, as `lictor top` shows it; also while there is no leader.
+// The clients that load the servers most, as `lictor top` shows them; even while there is no leader.
 
 import { complain, json } from "./api.js";
 import { command, count, el, empty, loading, reason, state } from "./dom.js";
@@ -23,7 +23,7 @@ function draw(body, load) {
     load.Callers.length ? el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Callers" }, el("table", {},
       el("thead", {}, el("tr", {}, NAMES.map((name) => el("th", { scope: "col" }, name)), NUMBERS.map((name) => el("th", { scope: "col", class: "number" }, name)))),
       el("tbody", {}, load.Callers.slice(0, MOST).map(row))))
-      : empty("Nobody has made a request in the last seconds."));
+      : empty("No requests in the last few seconds."));
 }
 
 export function load(main, parts, signal) {
@@ -44,8 +44,8 @@ export function load(main, parts, signal) {
     return undefined;
   };
   signal.addEventListener("abort", () => clearTimeout(timer));
-  main.append(el("p", { class: "lead" }, "Who causes the load of the servers, by their CPU time in the last seconds. Callers are named by the accessor ID of their token, or by their address."), body,
-    el("h2", {}, "Slow one down"), command("lictor limit -caller=CALLER"), command("lictor limit -key=PREFIX -rate=10 -for=10m"));
+  main.append(el("p", { class: "lead" }, "The clients that load the servers most, by CPU time in the last few seconds. Callers are identified by the accessor ID of their token, or by their address."), body,
+    el("h2", {}, "Rate-limit a caller"), command("lictor limit -caller=CALLER"), command("lictor limit -key=PREFIX -rate=10 -for=10m"));
   ask();
   return undefined;
 }

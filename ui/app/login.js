@@ -19,7 +19,7 @@ async function atProvider(method, say) {
     const { AuthURL: url } = await put("/v1/acl/oidc/auth-url", { AuthMethod: method, RedirectURI: callback(), ClientNonce: nonce }, "POST");
     localStorage.setItem(PENDING, JSON.stringify({ method, nonce, back: location.href }));
     if (opened) opened.location.href = url; else location.href = url;
-    say("Log in at the provider. This page then continues by itself.", "");
+    say("Log in at the provider. This page then continues automatically.", "");
   } catch (error) {
     opened?.close();
     say(error.message, "bad");
@@ -63,7 +63,7 @@ export function openLogin() {
     const before = token(), wanted = field.value.trim();
     // A token that nobody knows would hide the whole cluster: it is tried first.
     const answer = await fetch("/v1/acl/token/self", { headers: { "X-Consul-Token": wanted, "X-Requested-With": "lictor" } }).catch(() => null);
-    if (!answer) return say("The agent does not respond, or this is not a valid token.", "bad");
+    if (!answer) return say("The agent is not responding, or this is not a valid token.", "bad");
     if (answer.status === 403) return say(`This token does not exist${before ? "; you keep the current one" : ""}.`, "bad");
     return done(wanted);
   };

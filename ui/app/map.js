@@ -12,7 +12,7 @@ import { health, isShown } from "./services.js";
 
 const MOST = 40, MOST_TEXTS = 30;
 const RANK = { critical: 0, warning: 1, passing: 2 };
-const WORDS = { allowed: ["passing", "allowed"], denied: ["critical", "denied"], partly: ["warning", "by request"] };
+const WORDS = { allowed: ["passing", "allowed"], denied: ["critical", "denied"], partly: ["warning", "HTTP rules"] };
 
 /** Services in boxes: each alone, or with those whose names begin alike until that group is opened. */
 export function grouped(names, opened) {
@@ -25,7 +25,7 @@ export function grouped(names, opened) {
 export function map(main, parts, signal) {
   const search = el("input", { type: "search", "aria-label": "Search the map", placeholder: "Search services, with their callers and upstreams" });
   const status = healthFilter();
-  const view = el("select", { "aria-label": "Show as" }, [["picture", "as a picture"], ["table", "as a table"]].map(([value, text]) => el("option", { value }, text)));
+  const view = el("select", { "aria-label": "Show as" }, [["picture", "Graph"], ["table", "Table"]].map(([value, text]) => el("option", { value }, text)));
   if (matchMedia("(max-width: 900px)").matches) view.value = "table";
   const total = el("p", { class: "soft", role: "status" }), holder = el("div"), opened = new Set();
   main.append(el("h1", {}, "Map"), el("div", { class: "filters" }, search, status.control, view), total, holder);
@@ -41,7 +41,7 @@ export function map(main, parts, signal) {
     const body = el("tbody");
     fill(body, shown.map(([a, b]) => [a, b, verdictOf(a, b), rateOf(a, b), health(services.get(a)), health(services.get(b)), services.get(a).Reason, services.get(b).Reason]), ([a, b, kind, rate, first, second, why, whyNot]) => el("tr", {},
       el("td", {}, sign(first), " ", link(`services/${enc(a)}/topology`, a), reason(why)), el("td", { class: "called" }, sign(second), " ", link(`services/${enc(b)}/topology`, b), reason(whyNot)), el("td", {}, state(...WORDS[kind])), el("td", { class: "number" }, rate)));
-    return el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Calls" }, el("table", {}, el("thead", {}, el("tr", {}, ["Caller", "Upstream", "Intentions", "Traffic"].map((one) => el("th", { scope: "col" }, one)))), body));
+    return el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Connections" }, el("table", {}, el("thead", {}, el("tr", {}, ["Caller", "Upstream", "Intentions", "Traffic"].map((one) => el("th", { scope: "col" }, one)))), body));
   };
 
   const drawn = (shown) => {
@@ -70,8 +70,8 @@ export function map(main, parts, signal) {
       text: () => (lines.length <= MOST_TEXTS && edge.calls.length === 1 ? rateOf(...edge.calls[0]) : "") })));
     picture.classList.add("map");
     picture.addEventListener("keydown", (event) => walk(event, lines, boxes, elements));
-    return [ids.length > kept.size ? el("p", { class: "note" }, `Showing ${kept.size} of ${ids.length} boxes, those with problems and the most calls first. Search to see others.`) : "",
-      el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Map; the arrow keys follow the calls" }, picture),
+    return [ids.length > kept.size ? el("p", { class: "note" }, `Showing ${kept.size} of ${ids.length} boxes, those with problems and the most connections first. Search to see others.`) : "",
+      el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Map; the arrow keys follow the connections" }, picture),
       el("ul", { class: "legend soft", "aria-label": "Lines" }, Object.entries(WORDS).map(([kind, [, word]]) => el("li", { class: kind }, word)))];
   };
   const box = (id, names, worst) => (id.endsWith("\n")
@@ -84,8 +84,8 @@ export function map(main, parts, signal) {
     calls = registered.filter(([a, b]) => services.has(a) && services.has(b));
     const shown = chosen(), named = new Set(shown.flat());
     const alone = services.size - new Set(calls.flat()).size;
-    total.textContent = [calls.length && `${count(named.size, "service")}, ${count(shown.length, "call")}.`, alone > 0 && `${count(alone, "service")} without calls.`].filter(Boolean).join(" ");
-    if (!shown.length) return holder.replaceChildren(empty(calls.length ? "No matches." : "No calls yet. This map shows services whose sidecars have upstreams."));
+    total.textContent = [calls.length && `${count(named.size, "service")}, ${count(shown.length, "connection")}.`, alone > 0 && `${count(alone, "service")} without connections.`].filter(Boolean).join(" ");
+    if (!shown.length) return holder.replaceChildren(empty(calls.length ? "No matches." : "No connections yet. This map shows services whose sidecars have upstreams."));
     picture = null;
     return redrawn(holder, () => holder.replaceChildren(...(view.value === "table" ? [table(shown)] : drawn(shown))));
   };
@@ -95,7 +95,7 @@ export function map(main, parts, signal) {
     verdicts = new Map((found || []).map((one) => [edgeKey(one.Source, one.Destination), one.HasPermissions ? "partly" : one.Allowed ? "allowed" : "denied"]));
     registered = (found || []).map((one) => [one.Source, one.Destination]);
     draw();
-  }, { into: holder, what: "the calls between them" });
+  }, { into: holder, what: "the connections between them" });
   followRates("", signal, (found) => { rates = found; if (picture) picture.redraw(); else draw(); });
 }
 

@@ -35,7 +35,7 @@ function causeRow(cause) {
     output(cause, 600));
 }
 
-const ailment = (server) => (server.NodeStatus === "alive" ? `It lags behind the leader, and last heard from it ${server.LastContact} ago. Look at its log and load.`
+const ailment = (server) => (server.NodeStatus === "alive" ? `It lags behind the leader, and last heard from it ${server.LastContact} ago. Check its log and load.`
   : `The other servers cannot reach it (${server.NodeStatus}). Start it again, or remove it: lictor force-leave ${server.Name}`);
 
 /** The versions of lictor that this datacenter's members run, by name. Servers elsewhere show that of the compatible Consul. */

@@ -8,7 +8,7 @@ import { needs } from "./rights.js";
 
 const STATES = { ACTIVE: "passing", PENDING: "warning", ESTABLISHING: "warning", FAILING: "critical", TERMINATED: "critical", DELETING: "critical" };
 const REASONS = { PENDING: "The other cluster has not used the token yet.", ESTABLISHING: "This cluster is connecting to the other one.",
-  FAILING: "The other cluster does not respond. Check that its servers are running and can be reached from here.",
+  FAILING: "The other cluster is not responding. Check that its servers are running and can be reached from here.",
   TERMINATED: "The other cluster has ended this peering. End it here too, or connect again with a new token.", DELETING: "This peering is being deleted." };
 const stateOf = (one) => state(STATES[one.State] || "warning", one.State.toLowerCase());
 

@@ -24,13 +24,13 @@ export function shareEditor(service) {
   const open = el("button", { type: "button", onclick: async () => {
     say("");
     try { box.replaceChildren(sliders(await json("GET", url))); open.hidden = true; } catch (error) { say(error.message, "bad"); }
-  } }, "Move shares");
+  } }, "Edit weights");
   const close = () => { box.replaceChildren(); open.hidden = false; };
 
   function sliders(entry) {
     const before = entry.Splits.map((split) => split.Weight || 0), names = entry.Splits.map((split) => nameOf(split, service));
     let now = before;
-    const write = el("button", { class: "main", disabled: true }, "Save shares"), change = el("ul", { class: "soft", role: "status" });
+    const write = el("button", { class: "main", disabled: true }, "Save weights"), change = el("ul", { class: "soft", role: "status" });
     const inputs = names.map((name, at) => el("input", { type: "range", min: "0", max: "100", step: "any", value: String(before[at]), oninput: (event) => {
       now = moved(now, at, Math.round(event.target.valueAsNumber));
       draw(at);
@@ -52,7 +52,7 @@ export function shareEditor(service) {
       } catch (error) { say(error.message, "bad"); write.disabled = false; }
     };
     if (names.length < 2) return el("p", { class: "soft" }, "This splitter has only one destination.");
-    return el("form", { class: "stack", onsubmit: store }, names.map((name, at) => el("label", {}, `Share of ${name}`, inputs[at])), change,
+    return el("form", { class: "stack", onsubmit: store }, names.map((name, at) => el("label", {}, `Weight of ${name}`, inputs[at])), change,
       el("div", { class: "actions" }, write, el("button", { type: "button", onclick: close }, "Cancel")));
   }
   return el("div", { class: "shares-editor" }, note, open, box);

@@ -33,7 +33,7 @@ export async function readLines(path, signal, take, say) {
         }
       }
       if (own.aborted) return;
-      say("The agent does not respond. Retrying…");
+      say("The agent is not responding. Retrying…");
       await new Promise((done) => setTimeout(done, PAUSE_MS));
     }
   } finally { ended.abort(); }

@@ -32,7 +32,7 @@ export function topology(body, name, signal) {
 
   const verdict = (source, destination, intention) => {
     if (intention.HasPermissions) {
-      const label = link(pageOf(source, destination), "by request");
+      const label = link(pageOf(source, destination), "HTTP rules");
       label.className = "verdict warning";
       return label;
     }

@@ -6,7 +6,7 @@ import { enc } from "./place.js";
 
 const VERDICTS = { yes: ["good", "can call"], no: ["bad", "cannot call"], partly: ["warn", "can sometimes call"],
   unknown: ["warn", "may or may not be able to call"] };
-const SIGNS = { fault: ["critical", "blocks calls"], partial: ["warning", "blocks some"], hidden: ["warning", "not visible"], warning: ["warning", "warning"] };
+const SIGNS = { fault: ["critical", "blocks calls"], partial: ["warning", "blocks some calls"], hidden: ["warning", "not visible"], warning: ["warning", "warning"] };
 
 function finding(one) {
   const [status, word] = SIGNS[one.Level];
@@ -36,11 +36,11 @@ export async function why(source, destination, signal) {
 
 /** A button that explains one call; `show` puts what is found where it belongs. */
 export function whyButton(source, destination, show, signal) {
-  const button = el("button", { type: "button", class: "quiet", "aria-label": `Does it work? ${source} calls ${destination}`, onclick: async () => {
+  const button = el("button", { type: "button", class: "quiet", "aria-label": `Test connection from ${source} to ${destination}`, onclick: async () => {
     button.disabled = true;
     show(el("p", { class: "soft", role: "status" }, `Checking calls from ${source} to ${destination}…`));
     show(await why(source, destination, signal));
     button.disabled = false;
-  } }, "Does it work?");
+  } }, "Test connection");
   return button;
 }

@@ -123,7 +123,7 @@ def test_the_map_is_navigated_with_arrow_keys(opened, cluster: Agent) -> None:  
         cluster.json("PUT", "/v1/agent/service/register", {"Name": name, "Port": 80, "Connect": connect})
     cluster.json("PUT", "/v1/connect/intentions/exact?source=mid&destination=back", {"Action": "deny"})
     page = opened(cluster, "dc1/map", viewport={"width": 1200, "height": 800})
-    page.get_by_text("3 services, 3 calls").wait_for()
+    page.get_by_text("3 services, 3 connections").wait_for()
     expect(page.locator("path.edge.denied")).to_have_count(1, timeout=60_000)
     page.get_by_role("link", name="mid").focus()
     page.keyboard.press("ArrowRight")
@@ -150,7 +150,7 @@ def test_the_map_stays_readable_with_a_thousand_services(opened, tmp_path: Path)
         for at in range(0, len(operations), 64):
             agent.json("PUT", "/v1/txn", operations[at : at + 64])
         page = opened(agent, "dc1/map", viewport={"width": 1400, "height": 900})
-        page.get_by_text("1,000 services, 1,000 calls").wait_for()
+        page.get_by_text("1,000 services, 1,000 connections").wait_for()
         page.get_by_text("40 services").first.wait_for()
         assert page.locator(".map .box").count() == 25
         page.get_by_label("Search the map").fill("svc77")

@@ -10,7 +10,7 @@ READS = "**/v1/internal/ui/follow?*"
 
 @pytest.mark.parametrize(("path", "texts"), [
     ("overview", ["the checks", "the services", "the servers"]),
-    ("map", ["the services", "the calls between them"]),
+    ("map", ["the services", "the connections between them"]),
     ("nodes", ["nodes"]),
 ])  # fmt: skip
 def test_a_page_says_what_it_is_loading(opened, agent: Agent, path: str, texts: list[str]) -> None:  # type: ignore[no-untyped-def]
@@ -34,7 +34,7 @@ def test_an_agent_that_does_not_respond_is_named(opened, agent: Agent) -> None: 
     expect(page.locator("#live")).to_have_text("live", timeout=60_000)
     page.route(READS, lambda route: route.abort())
     page.get_by_label("Main").get_by_role("link", name="Services").click()
-    page.get_by_role("alert").get_by_text("The agent does not respond. Check that it is running").wait_for()
+    page.get_by_role("alert").get_by_text("The agent is not responding. Check that it is running").wait_for()
     page.get_by_text("Loading services…").wait_for()
     page.unroute(READS)
     page.get_by_role("link", name="consul").wait_for()

@@ -86,11 +86,11 @@ def test_a_call_is_refused_and_allowed_on_its_edge(opened, mesh: Agent) -> None:
 
 def test_a_page_says_why_a_call_fails(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(mesh, "dc1/services/api/topology")
-    page.get_by_role("button", name="Does it work? shop calls api").click()
+    page.get_by_role("button", name="Test connection from shop to api").click()
     page.get_by_text("shop cannot call api").wait_for()
     page.get_by_text("lictor connect envoy").first.wait_for()  # Whether its check failed already or not.
     page.goto(f"http://127.0.0.1:{mesh.ports['http']}/ui/dc1/intentions?source=api&destination=nobody")
-    page.get_by_role("button", name="Can it call?").click()
+    page.get_by_role("button", name="Test connection", exact=True).click()
     page.get_by_text("api cannot call nobody").wait_for()
     _, *lines = mesh.cli("explain", "api", "nobody").stdout.splitlines()
     sentences = [line.strip(" ✗?!·") for line in lines if "nobody" in line or "Register" in line]
@@ -168,12 +168,12 @@ def test_a_node_that_is_gone_is_deregistered(opened, mesh: Agent) -> None:  # ty
 
 def test_a_canarys_share_is_moved_and_the_difference_shown_first(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(mesh, "dc1/services/api/routing")
-    page.get_by_role("button", name="Move shares").click()
-    page.get_by_label("Share of api · v2").fill("25")
+    page.get_by_role("button", name="Edit weights").click()
+    page.get_by_label("Weight of api · v2").fill("25")
     page.get_by_text("api · v1: 90% → 75%").wait_for()
     read = "/v1/config/service-splitter/api"
     assert [one["Weight"] for one in mesh.json("GET", read)["Splits"]] == [90, 10]
-    page.get_by_role("button", name="Save shares").click()
+    page.get_by_role("button", name="Save weights").click()
     page.get_by_text("25%", exact=True).wait_for()
     assert [one["Weight"] for one in mesh.json("GET", read)["Splits"]] == [75, 25]
 
