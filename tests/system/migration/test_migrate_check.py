@@ -55,6 +55,7 @@ def test_a_running_lictor_is_checked_for_the_return_to_consul(tmp_path: Path) ->
     with dev_agent(tmp_path) as agent:
         new = agent.cli("migrate", "check", "-back")
         assert new.returncode == 0 and "feature gate restrict-proxy-code: Consul accepts Lua" in new.stdout
+        assert new.stdout.endswith("what is listed above is lost or has no effect there.\n")
         agent.json("PUT", "/v1/config", entry)
         for flags, code in (((), 0), (("-back",), 2)):
             done = agent.cli("migrate", "check", *flags)

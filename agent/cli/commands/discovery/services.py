@@ -120,6 +120,6 @@ def deregister(flags: Flags) -> int:
         try:
             api.put(f"/v1/agent/service/deregister/{identifier}")
         except ApiError as error:
-            return fail(f"Error deregistering service {go_quote(name)}: {error}")
+            return fail(f"Error deregistering service {go_quote(name or identifier)}: {error}")
         print(f"Deregistered service: {identifier}")
     return 0

@@ -4,6 +4,7 @@ import base64
 import json
 import math
 import os
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -251,10 +252,12 @@ def import_(flags: Flags) -> int:
     problem = check_argument_count(flags, 1)
     if problem or not flags.arguments:
         return fail(f"Error! {problem or 'Missing DATA argument'}")
+    data = flags.arguments[0]
     try:
-        document = parse_json(decode_text(_read_data(flags.arguments[0])).encode(), allow_trailing=False)
+        document = parse_json(decode_text(_read_data(data)).encode(), allow_trailing=False)
     except ValueError as error:
-        return fail(f"Cannot unmarshal data: {error}")
+        hint = f"\nTo read a file, use @{data}" if re.fullmatch(r"[\w./~][\w./~-]{0,200}", data) else ""
+        return fail(f"Cannot unmarshal data: {error}{hint}")
     pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
     api = create_client(flags)
     if pairs:

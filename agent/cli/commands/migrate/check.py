@@ -50,6 +50,11 @@ _RETURN_TITLES = {
 }
 _VERDICTS = ("Nothing needs a change.", "Not everything could be checked.", "Some settings need a change first.")
 """Indexed by exit code."""
+_RETURN_VERDICTS = (
+    "You can return to Consul, but what is listed above is lost or has no effect there.",
+    *_VERDICTS[1:],
+)
+"""The same for a return to Consul with findings."""
 _UNSUPPORTED_STATUSES = (404, 500)
 """The status codes of features that a Consul version lacks."""
 
@@ -101,7 +106,7 @@ def _check_return(flags: Flags) -> int:
         print(json.dumps({"Ready": code == 0, "Findings": _to_rows(losses)}, indent=4))
     else:
         _print_findings(losses, _RETURN_TITLES)
-        print(f"\n{_VERDICTS[code]}" if losses else "Consul 1.16 supports all of this state.")
+        print(f"\n{_RETURN_VERDICTS[code]}" if losses else "Consul 1.16 supports all of this state.")
     return code
 
 

@@ -33,7 +33,7 @@ change before lictor can replace Consul, and what will differ. It changes nothin
 With -back, it lists the entries, fields, tokens, roles, services and keys of a lictor cluster that Consul 1.16 does not
 support. Those that restrict access need a change first. This reads a snapshot, so the token needs acl:write.
 
-The exit code is 0 if nothing needs a change, 2 if something does, and 1 if not everything could be checked.
+The exit code is 0 if nothing has to be changed first, 2 if something does, and 1 if not everything could be checked.
 
     $ lictor migrate check /etc/consul.d
     $ lictor migrate check -format=json -http-addr=10.0.0.1:8500

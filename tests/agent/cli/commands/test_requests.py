@@ -190,6 +190,7 @@ def test_a_gateway_is_not_overwritten(capsys: pytest.CaptureFixture[str]) -> Non
         ('[{"key": "a", "value": "!!"}]', "entry 0 (a): value is not base64"),
         ("[" * 100_000, "Cannot unmarshal data"),
         (" ", "Cannot unmarshal data: EOF"),
+        ("nope.json", "in literal null (expecting 'u')\nTo read a file, use @nope.json"),
         ("bogus", "Cannot unmarshal data: invalid character 'b' looking for beginning of value"),
     ],
 )
