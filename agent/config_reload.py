@@ -11,6 +11,7 @@ from typing import Any, Protocol
 import msgspec
 
 from agent.config.definitions.services import DefinitionError
+from agent.config.keys import RELOADABLE
 from agent.config.load import load_config
 from agent.config.settings import Config, ConfigError
 from agent.security.auto_encrypt import TlsManager
@@ -25,12 +26,6 @@ log = logging.getLogger("lictor.agent")
 
 POLL_INTERVAL = 1.0
 """Seconds between two checks of the files; a change applies once they have been stable for this long."""
-RELOADABLE = (
-    *("acl", "cache_limit", "check_output_max_size", "check_update_interval", "checks", "config_entries"),
-    *("discard_check_output", "discovery_max_stale", "dns", "limits", "log_level", "node_meta", "raft", "recursors"),
-    *("request_limits", "rpc_limit", "services", "telemetry", "tls", "watches"),
-)
-"""The settings that a running agent can change, by their names in `Config`; all others need a restart."""
 
 FilesSignature = frozenset[tuple[str, int, int, int]]
 

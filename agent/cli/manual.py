@@ -10,7 +10,7 @@ from pathlib import Path
 
 from agent.cli.command import CLIENT, HTTP_FLAGS, Flag
 from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
-from agent.cli.commands.agent.start import AGENT
+from agent.cli.commands.agent.start import describe_agent
 from agent.cli.help import describe_flag, format_flag
 from agent.cli.reference import ENVIRONMENT, EXIT_CODES
 from agent.config.version import CONSUL_VERSION, VERSION
@@ -58,7 +58,7 @@ def _compose_page(top: str, summary: str) -> str:
     if top in GROUPS:
         parts += [_format_paragraphs(GROUPS[top][1])]
     for name in names:
-        command = AGENT if name == "agent" else COMMANDS[name]
+        command = describe_agent() if name == "agent" else COMMANDS[name]
         if name != top:
             parts += [f'.SS "lictor {_escape(name)}"']
         parts += [_format_paragraphs(command.about or f"{command.summary}.")]
@@ -82,7 +82,7 @@ def _join_parts(parts: list[str]) -> str:
 
 
 def _format_usage(name: str) -> str:
-    arguments = AGENT.arguments if name == "agent" else COMMANDS[name].arguments
+    arguments = describe_agent().arguments if name == "agent" else COMMANDS[name].arguments
     return rf"\fBlictor {_escape(name)}\fR [\fIoptions\fR] {_escape(arguments)}".rstrip()
 
 

@@ -2,7 +2,7 @@
 
 from agent.cli.command import CLIENT, HTTP_FLAGS, Command, Flag
 from agent.cli.commands import COMMANDS, GROUPS
-from agent.cli.commands.agent.start import AGENT
+from agent.cli.commands.agent.start import describe_agent
 from agent.cli.help import describe_flag, format_flag
 
 EXIT_CODES = {
@@ -88,7 +88,7 @@ def render_reference() -> str:
         if name in GROUPS:
             parts.append(f"## lictor {name}\n\n{_strip_description(GROUPS[name][1])}")
         else:
-            parts.append(_render_command(name, AGENT if name == "agent" else COMMANDS[name]))
+            parts.append(_render_command(name, describe_agent() if name == "agent" else COMMANDS[name]))
     return "\n\n".join(parts) + "\n"
 
 

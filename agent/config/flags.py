@@ -27,7 +27,7 @@ def parse_flags(argv: list[str]) -> tuple[dict[str, Any], list[tuple[str, str]],
         if name == "dev":
             dev = not has_value or parse_boolean(name, value)
             continue
-        kind = "text" if name in ("config-file", "config-dir", "config-format") else FLAGS.get(name, ("", "", ""))[1]
+        kind = "text" if name in ("config-file", "config-dir", "config-format") else FLAGS.get(name, ("", ""))[1]
         if not kind:
             raise ConfigError(f"flag provided but not defined: -{name}{suggest(name, FLAGS, '-')}")
         if not has_value and kind == "bool":

@@ -1,5 +1,6 @@
 """`lictor agent`."""
 
+import re
 import sys
 
 from agent.cli.command import Command, Flag
@@ -70,7 +71,7 @@ def agent(flags: Flags) -> int:
 
 def format_agent_help() -> str:
     """Return the text of `lictor agent -h`."""
-    return format_command_help("agent", AGENT)
+    return format_command_help("agent", describe_agent())
 
 
 _ABOUT = """
@@ -82,22 +83,33 @@ given order; all other flags override them.
 
 docs/configuration.md describes every key. At start, the agent warns about keys that have no effect.
 """
-_SOURCES = {
-    "config-dir": ("", "text", "Directory of configuration files, read in the order of their names; can be repeated."),
-    "config-file": ("", "text", "Configuration file (.json or .hcl); can be repeated."),
-    "config-format": ("", "text", "Format of all configuration files: json or hcl."),
-}
+_FLAGS_WITHOUT_KEY = (
+    Flag("config-dir", "Directory of configuration files, read in the order of their names.", "list"),
+    Flag("config-file", "Configuration file (.json or .hcl).", "list"),
+    Flag("config-format", "Format of all configuration files: json or hcl."),
+    Flag("dev", "Run a single server that keeps its data in memory, for development.", "bool", None),
+    Flag("hcl", "Configuration as HCL.", "list"),
+)
 
 
-def _agent_flags() -> tuple[Flag, ...]:
-    rows = {
-        "dev": ("", "bool", "Run a single server that keeps its data in memory, for development."),
-        **_SOURCES,
-        **FLAGS,
-    }
-    kinds = {"bool": "bool", "int": "int"}
-    return tuple(Flag(name, row[2], kinds.get(row[1], "text"), None) for name, row in rows.items())
+def describe_agent() -> Command:
+    """Return the command with all of its flags, which are described like their configuration keys."""
+    flags = (_describe_flag(name, key, kind) for name, (key, kind) in FLAGS.items() if key)
+    return Command("server", "agent", "Runs an agent", (*_FLAGS_WITHOUT_KEY, *flags), _ABOUT, raw=True)
 
 
-AGENT = Command("server", "agent", "Runs an agent", _agent_flags(), _ABOUT, raw=True)
-"""The command with all of its flags, which are those of the configuration keys."""
+def _describe_flag(name: str, key: str, kind: str) -> Flag:
+    from agent.config.deprecations import REPLACEMENTS
+    from agent.config.descriptions import Varies, default_of, describe
+
+    key = REPLACEMENTS.get(key, key)
+    current_name = next((other for other, row in FLAGS.items() if row[0] == key), name)
+    text = describe(key) if name == current_name else f"Deprecated alias of -{current_name}."
+    text = re.sub(r"see \[.*?]\(([\w./-]+).*?\)", r"see docs/\1", text)
+    text = re.sub(r"\[(.*?)]\(.*?\)", r"\1", text)
+    default = default_of(key)
+    if isinstance(default, Varies):
+        text += f" Default: {default}."
+    if kind == "map":  # Unlike the maps of other commands, it is not written as key=value.
+        text, kind = f"{text} Written as key:value.", "list"
+    return Flag(name, text.replace("`", ""), kind, default if default and not isinstance(default, Varies) else None)
