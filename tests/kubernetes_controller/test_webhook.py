@@ -26,7 +26,7 @@ def test_a_pod_gets_its_proxy_and_warnings_for_invalid_settings() -> None:
     response = review_pod(AdmissionRequest("u", object=pod), INJECTION, {})
     steps = json.loads(base64.b64decode(response["patch"]))
     assert {"/spec/initContainers", "/spec/volumes"} <= {step["path"] for step in steps}
-    assert response["warnings"] == ["consul.hashicorp.com/service-port is not known"]
+    assert response["warnings"] == ["consul.hashicorp.com/service-port is unknown"]
 
 
 @pytest.mark.parametrize(

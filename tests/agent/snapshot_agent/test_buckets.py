@@ -71,7 +71,7 @@ def test_a_redirect_does_not_count_as_an_upload(pair: tuple[Store, Bucket]) -> N
 def test_an_unrelated_page_is_not_accepted_as_a_listing(pair: tuple[Store, Bucket], text: str) -> None:
     store, bucket = pair
     store.failures, store.failure = 1, Response(200, text)
-    with pytest.raises(CloudError, match="answer"):
+    with pytest.raises(CloudError, match="response"):
         list(bucket.list("a"))
 
 

@@ -90,7 +90,10 @@ def test_the_bucket_is_in_the_host_name_where_that_works(changes: dict[str, str]
     [
         (S3Settings("a"), "the S3 region is missing"),
         (S3Settings("a", "us-east-1", "ftp://x"), "'ftp://x' is not an http or https URL"),
-        (S3Settings("a", "us-east-1", sts_endpoint="ftp://x"), "the STS endpoint 'ftp://x' is not a URL"),
+        (
+            S3Settings("a", "us-east-1", sts_endpoint="ftp://x"),
+            "the STS endpoint 'ftp://x' is not an http or https URL",
+        ),
     ],
 )
 def test_unusable_settings_are_rejected(settings: S3Settings, problem: str) -> None:

@@ -70,7 +70,7 @@ async def test_policies_are_resolved_by_pods(cluster: SimulatedCluster, spec: st
         ("RequestAuthentication", LOGIN.replace("issuer:", "outputClaimToHeaders: [{header: a}], issuer:"), "forge"),
         ("AuthorizationPolicy", "{selector: 7}", "spec.selector must be an object"),
         ("AuthorizationPolicy", "[]", "must be an object"),
-        ("AuthorizationPolicy", f"{{{WEB}, {NO_POSTS}, comment: {'x' * 600_000}}}", "may have 524288"),
+        ("AuthorizationPolicy", f"{{{WEB}, {NO_POSTS}, comment: {'x' * 600_000}}}", "may have at most 524288"),
         ("RequestAuthentication", f"{{{WEB}, jwtRules: [{{issuer: login}}]}}", "jwksUri is required"),
         ("RequestAuthentication", LOGIN.replace("http:", "ftp:"), "invalid entry"),
         ("ServiceIntentions", INTENTIONS % "{name: '*', action: deny, typo: 1}", "not valid"),

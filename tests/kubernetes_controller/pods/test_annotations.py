@@ -108,7 +108,7 @@ def test_invalid_values_are_ignored_and_reported() -> None:
     )
     assert found == PodSettings(port=8080, problems=found.problems)
     assert len(found.problems) == 6
-    assert f"{PREFIX}conect-service is not known" in found.problems
+    assert f"{PREFIX}conect-service is unknown" in found.problems
 
 
 @given(st.dictionaries(st.sampled_from(["connect-service-upstreams", "connect-service", "service-tags"]), st.text()))

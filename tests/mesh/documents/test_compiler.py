@@ -268,7 +268,9 @@ def test_manual_wildcards_and_routes_are_replaced_only_on_request() -> None:
     cluster.put(Kind="service-router", Name="web", Routes=[route])
     for text in (allow("checkout"), ROUTES % ("web", JASON + PLAIN) + "---" + SUBSETS):
         before = cluster.said()
-        with pytest.raises(Rejected, match=r"already exists and has different content.*; -force takes it over"):
+        with pytest.raises(
+            Rejected, match=r"already exists and (disagrees about|has different content).*; -force takes it over"
+        ):
             cluster.write(text)
         assert cluster.said() == before and not cluster.documents
     cluster.write(allow("checkout"), takeover=Takeover.ALWAYS)

@@ -27,7 +27,7 @@ def web(*ports: ServicePort, **more: object) -> NodeService:
             web(HTTP, ServicePort(name="b", port=1, default=True)),
             "Ports must have Default set for one port, and 2 have it: http, b",
         ),
-        (web(HTTP, ServicePort(name="HTTP", port=1)), 'Ports[1].Name "HTTP" is there twice'),
+        (web(HTTP, ServicePort(name="HTTP", port=1)), 'Ports[1].Name "HTTP" appears twice'),
         (
             web(HTTP, ServicePort(name="a_b", port=1)),
             'Ports[1].Name "a_b" is not a DNS label: up to 63 letters, digits and inner hyphens',

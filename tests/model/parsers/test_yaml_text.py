@@ -37,7 +37,7 @@ def test_anchors_and_merge_keys_are_resolved():
     ("text", "reason"),
     [
         ("a: 1\nb: [", "line 3, column 1"),
-        ("a: 1\na: 2\n", "line 2, column 1: the key 'a' is there twice"),
+        ("a: 1\na: 2\n", "line 2, column 1: the key 'a' appears twice"),
         ("? [a]\n: 1\n", "line 1, column 3: a key must be a string"),
         ("a: *gone\n", "line 1, column 4"),
         ("a: \x01\n", "not allowed"),

@@ -91,7 +91,7 @@ def test_a_constrained_authority_signs_only_for_its_domains(tmp_path: Path) -> N
         (("cert", "create", "-server", "-cli"), "Please provide either -server, -client, or -cli"),
         (("cert", "create", "-client", "-node=a"), "-node requires -server"),
         (("cert", "create", "-server", "-ca=none.pem"), "Error reading CA: "),
-        (("cert", "create", "-server", "-dc=../x"), "-dc=../x: it must be"),
+        (("cert", "create", "-server", "-dc=../x"), "-dc=../x: it must consist of"),
         (("cert", "create", "-server", "-additional-ipaddress=x"), "'x' is not an IP address"),
         (("cert", "create", "-server", "-days=0"), "days must be between"),
         (("cert", "create", "-server", "-key=consul-agent-ca.pem"), "no PEM-encoded data found"),

@@ -70,7 +70,7 @@ async def test_keys_are_fetched_from_the_url_using_its_ca(tmp_path: Path) -> Non
             await verifier.check_reachable("jwt", without.config)
         assert "unknown authority" in await refused(Verifier(), without, sign(usual(), kid="a"))
         here.says("/keys", b"<html>", 500)
-        with pytest.raises(InvalidSettings, match="answered with status 500"):
+        with pytest.raises(InvalidSettings, match="responded with status 500"):
             await verifier.check_reachable("jwt", keys.config)
         here.says("/keys", b"<html>")
         with pytest.raises(InvalidSettings, match="failed to decode keys"):

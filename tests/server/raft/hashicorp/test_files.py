@@ -53,7 +53,7 @@ def test_a_cycle_of_pages_does_not_loop_forever() -> None:
             if data[page * PAGE + 8] == 1:  # A branch: its first child is itself.
                 data[page * PAGE + 24 : page * PAGE + 32] = page.to_bytes(8, "little")
 
-    assert "circle" in damaged(turn) or "too deep" in damaged(turn)
+    assert "cycle" in damaged(turn) or "too deep" in damaged(turn)
 
 
 def test_a_file_that_is_not_boltdb_is_rejected() -> None:
