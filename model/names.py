@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 else:
     ServiceName = NodeName = AclName = str.lower
 
+SERVERS_SERVICE = "consul"
+"""The name of the servers' own service."""
+
 
 class EntryKey(NamedTuple):
     """Identifies a configuration entry. Case matters: the log has always treated `Web` and `web` as two entries."""

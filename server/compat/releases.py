@@ -17,8 +17,6 @@ class Release(IntEnum):
     """All later ones: services that configuration entries describe have virtual addresses, too."""
 
 
-SERVERS = "consul"
-"""The name of the servers' own service."""
 VERSION = "version"
-"""The key of the server's version in the metadata of its instances."""
+"""The key of a server's version in the metadata of its own service."""
 FIRST_VERSION = "1.14.0"

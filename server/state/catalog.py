@@ -9,7 +9,7 @@ from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import CRITICAL
-from model.names import NodeName, ServiceName
+from model.names import SERVERS_SERVICE, NodeName, ServiceName
 from model.store import topics
 from model.store.row_keys import (
     check_key,
@@ -18,7 +18,7 @@ from model.store.row_keys import (
 from model.store.tables import Indexes, Journal
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
-from server.compat.releases import FIRST_VERSION, SERVERS, VERSION, Release
+from server.compat.releases import FIRST_VERSION, VERSION, Release
 from server.state.catalog_tables import (
     LOCAL,
     NODE_EXTINCTION,
@@ -235,7 +235,7 @@ class Catalog(CatalogTables):
         self._notify_server_change(index, service)
 
     def _notify_server_change(self, index: int, service: NodeService) -> None:
-        if service.service == SERVERS:
+        if service.service == SERVERS_SERVICE:
             for hook in self.on_server_change:
                 hook(index)
 
@@ -243,13 +243,13 @@ class Catalog(CatalogTables):
         """Return the release whose rules apply to the log now: the first release until a server is registered."""
         if self.peer:
             return Release.LIKE_CONSUL_1_16  # The first one had no peers.
-        is_known = self.has_instances("", SERVERS)
+        is_known = self.has_instances("", SERVERS_SERVICE)
         return Release.LIKE_CONSUL_1_16 if is_known and not self.has_first_release else Release.LIKE_CONSUL_1_14
 
     @property
     def has_first_release(self) -> bool:
         """True if a server of the first release is registered."""
-        servers = self.named_instances("", SERVERS)
+        servers = self.named_instances("", SERVERS_SERVICE)
         return any((row.service.meta or {}).get(VERSION) == FIRST_VERSION for row in servers)
 
     def _with_virtual_ip(self, index: int, service: NodeService) -> NodeService:

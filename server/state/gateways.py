@@ -11,7 +11,7 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD, compose_links
 from model.kinds import LINKING_KINDS, EntryKind, ServiceKind
-from model.names import ServiceName
+from model.names import SERVERS_SERVICE, ServiceName
 from model.store import topics
 from model.store.row_keys import (
     LinkKey,
@@ -21,7 +21,6 @@ from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import TerminatingGatewayConfigEntry
-from server.compat.releases import SERVERS
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
 
@@ -110,7 +109,7 @@ class Gateways:
                 is_covered = kind_now == "service" or (
                     kind_now == DESTINATION and kind == EntryKind.TERMINATING_GATEWAY
                 )
-                candidates = [name] if is_covered and name != SERVERS else []
+                candidates = [name] if is_covered and name != SERVERS_SERVICE else []
                 new_links = [
                     msgspec.structs.replace(row, service_kind=kind_now)
                     for row in compose_links(entry, candidates, self._catalog.is_in_mesh)
@@ -196,4 +195,4 @@ class Gateways:
         }
 
     def _plain_services(self) -> set[str]:
-        return {row.service.service for row in self._catalog.instances_of_kind("")[0]} - {SERVERS}
+        return {row.service.service for row in self._catalog.instances_of_kind("")[0]} - {SERVERS_SERVICE}

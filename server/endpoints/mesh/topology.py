@@ -12,6 +12,7 @@ from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
+from model.names import SERVERS_SERVICE
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
@@ -35,8 +36,6 @@ from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import read
 from server.state.store import Store
-
-_SERVER_SERVICE = "consul"
 
 
 def _build_mesh(
@@ -65,7 +64,7 @@ def _build_mesh(
             links, latest_index = services_behind(store, service.service, watch)
             calls.setdefault(service.service, set()).update(link.service.name for link in links)
             index = max(index, latest_index)
-        elif not service.kind and service.service != _SERVER_SERVICE:
+        elif not service.kind and service.service != SERVERS_SERVICE:
             services[service.service] = None
     intentions, latest_index = all_intentions(store, watch)
     mesh = topology.CallGraph(

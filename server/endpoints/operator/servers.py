@@ -5,6 +5,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import NotAMember, RpcError
 from model.kinds import CONNECT_PROXY, GATEWAY_KINDS
+from model.names import SERVERS_SERVICE
 from model.store.watches import Watch
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -22,7 +23,6 @@ from model.structs.operator import (
     TransferLeaderResponse,
     Usage,
 )
-from server.compat.releases import SERVERS
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
@@ -91,7 +91,7 @@ def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> 
         if service.kind in mesh_counts:
             mesh_counts[service.kind] += 1
         elif not service.kind:
-            billable += service.service != SERVERS
+            billable += service.service != SERVERS_SERVICE
             mesh_counts[_NATIVE] += service.connect.native
     service_usage = ServiceUsage(
         services=len(names),
