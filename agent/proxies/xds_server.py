@@ -267,9 +267,7 @@ class DeltaXdsStream:
             self.proxy_id = node.id
             number = _format_version(node.user_agent_build_version)
             if parse_release(number) < MIN_RELEASE:
-                problem = (
-                    f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer is required"
-                )
+                problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
                 log.warning("refused an Envoy: proxy=%s address=%s error=%s", node.id, self._call.client, problem)
                 raise CallError(Code.INVALID_ARGUMENT, problem)
             source = self._choose_source(node, token, self._authorizer)
