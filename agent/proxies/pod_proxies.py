@@ -196,7 +196,7 @@ class PodSnapshotSource:
 class PodProxiesStream(DeltaXdsStream):
     """The stream of a node's Envoy: a call of `mesh.pod_proxies.METHOD`."""
 
-    __slots__ = ("_check_task", "_debounce_timer", "_pods")
+    __slots__ = ("_debounce_timer", "_pods", "_token_checks")
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
         super().__init__(xds_server, call)
