@@ -1,19 +1,19 @@
 """Tools for the event loop: no request may block it, and no failure is silent.
 
-    offload    runs a query on the loop, or in a child process if it is expensive (`model.budget`)
-    child      the forked process that runs an expensive query
-    fairness   spreads short jobs that are due at the same moment over several iterations
-    backoff    the delays between retries
-    versioned  lets tasks wait for a newer version of something
-    task_group thousands of tasks that begin and end together
-    watchdog   reports code that blocks the loop
-    memory     garbage collection, and the release of large lists
-    open_files raises the limit on file descriptors, and refuses clients before the agent runs out of them
-    threads    threads for calls that may block for a long time, and that nothing else waits for
-    resolver   looks up host names, each independently of the others
-    programs   runs script checks, watch handlers and remote commands
-    early_signals holds signals until the loop handles them
-    tasks      the owner of every task: it logs failures, restarts background work, and ends them
+    offload         runs a query on the loop, or in a child process if it is expensive (`model.budget`)
+    child           the forked process that runs an expensive query
+    fairness        spreads short jobs that are due together over several iterations
+    backoff         the delays between retries
+    change_counter  lets tasks wait for a newer version of something
+    task_group      thousands of tasks that begin and end together
+    watchdog        reports code that blocks the loop
+    memory          garbage collection, and the release of large lists
+    open_files      raises the limit on file descriptors, and refuses clients before the agent runs out of them
+    threads         threads for calls that may block for a long time, and that nothing else waits for
+    resolver        looks up host names, each independently of the others
+    programs        runs script checks, watch handlers and remote commands
+    early_signals   holds signals until the loop handles them
+    tasks           the owner of every task: it logs failures, restarts background work, and ends them
 
 Any package may use this one; it depends only on lictor's metrics. See docs/decisions/event-loop.md for the rationale.
 """

@@ -15,9 +15,9 @@ from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 import msgspec
 
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
+from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
-from eventloop.versioned import Versioned
 from model.errors import NoServers, RpcError
 from model.go.durations import SECOND
 from model.load import USAGE
@@ -91,7 +91,7 @@ class Follower(Generic[T]):
         self._failing_since: float | None = None
         self.on_change: list[Callable[[], None]] = []
         """Called when the answer changes, and when the first query fails."""
-        self._notifications = Versioned()
+        self._notifications = ChangeCounter()
         self._scope: asyncio.Timeout | None = None
         self._is_outdated = False
         """Whether `refresh_now` was called while no query was in flight."""

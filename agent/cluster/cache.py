@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 from agent.config.settings import RateLimit
-from eventloop.versioned import Versioned
+from eventloop.change_counter import ChangeCounter
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError
 from model.metrics import METRICS
@@ -109,7 +109,7 @@ class _Entry:
         self.follower: Follower[None] | None = None
         self.refused: RpcError | None = None
         """Why the entry is no longer followed: the caller may no longer read it."""
-        self.changes = Versioned()
+        self.changes = ChangeCounter()
 
     @property
     def index(self) -> int:

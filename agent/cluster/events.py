@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import msgspec
 
-from eventloop.versioned import Versioned
+from eventloop.change_counter import ChangeCounter
 from gossip.core import UserEvent as GossipUserEvent
 from model.go.regexp import RegexpError, compile_regexp
 
@@ -105,7 +105,7 @@ class Events:
         self._node = node
         self._services = services
         self._recent: deque[Event] = deque(maxlen=KEEP)
-        self._changes = Versioned()
+        self._changes = ChangeCounter()
         self._internal = internal
 
     def make(self, name: str, payload: bytes, node: str, service: str, tag: str) -> Event:

@@ -1,5 +1,10 @@
-"""The HTTP API: one route table, one module of handlers for each family. See `routing` for how a handler looks.
+"""The HTTP API.
 
-Handlers have no test modules of their own: they are tested through the API, by the recorded conversations in
-`tests/system/conformance` and by `tests/agent/http`, where each file covers one concern across all routes.
+    transport/   listeners, connections, the fast path and its cache of responses
+    middleware/  steps around every handler: the audit log, protection against other sites, metrics
+    routing      requests, responses and the route table; it shows how to write a handler
+    api/         the handlers, by feature
+    server       connects these
+
+Most handlers are tested through the API, by the recorded conversations in `tests/system/conformance`.
 """

@@ -14,10 +14,10 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from agent.security.leaf_certificates import LeafCertificates
+from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
 from eventloop.tasks import Tasks
-from eventloop.versioned import Versioned
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity
@@ -86,7 +86,7 @@ class ClusterSettings(NamedTuple):
     recursors: tuple[Endpoint, ...] = ()
 
 
-class ProxySnapshotHandle(Versioned):
+class ProxySnapshotHandle(ChangeCounter):
     """The current snapshot of one proxy. `version` counts its changes; 0: there is none yet."""
 
     def __init__(self) -> None:

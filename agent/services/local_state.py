@@ -17,9 +17,9 @@ import msgspec
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
+from eventloop.change_counter import ChangeCounter
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
-from eventloop.versioned import Versioned
 from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import WireError
 from model.errors import AccessDenied, ClusterUnavailable, NoLeader, RpcError
@@ -128,7 +128,7 @@ class LocalState:
         self._needs_full_sync = True
         """Whether the next sync reads the catalog; true for the first sync, after a failure, and periodically."""
         self._dirty = asyncio.Event()
-        self._revisions = Versioned()
+        self._revisions = ChangeCounter()
         self._tasks = Tasks(log)
         self.on_change: list[Callable[[str], None]] = []
         self.on_catalog_read: list[Callable[[list[HealthCheck]], None]] = []

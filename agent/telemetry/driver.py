@@ -21,10 +21,10 @@ from agent.telemetry.formats import (
 )
 from agent.telemetry.log_queue import StreamOutput
 from agent.telemetry.process_gauges import update_process_gauges
+from eventloop.change_counter import ChangeCounter
 from eventloop.resolver import connection_target, resolve_host
 from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
-from eventloop.versioned import Versioned
 from model.go.json import encode_json
 from model.metrics import INTERVAL, METRICS, Interval, Metrics
 from rpc.streams import send
@@ -55,7 +55,7 @@ class TelemetryDriver:
         self._hostname = hostname or socket.gethostname()
         self.naming = MetricNames(settings, self._hostname)
         self._tasks = Tasks(log)
-        self._intervals = Versioned()
+        self._intervals = ChangeCounter()
         self._last_interval: Interval | None = None
         self._unsubscribers = [registry.on_roll(sources), registry.on_roll(update_process_gauges)]
         self._stream_count = 0

@@ -42,7 +42,7 @@ class _Subject(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """A `SubscribeRequest`. Before Consul 1.13, the fields of `subject` were those of the request itself."""
+    """A request to subscribe. Before Consul 1.13, the fields of `subject` were those of the request itself."""
 
     topic: int = 0
     token: str = ""

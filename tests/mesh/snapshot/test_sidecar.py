@@ -245,9 +245,9 @@ async def test_mistakes_in_a_registration_are_reported(world: World) -> None:
     assert sorted(one.split(": ", 1)[-1] for one in found.problems) == [
         "app.example is not an IP address to listen on",
         "balance_outbound_connections is not one of exact_balance, so it is ignored",
+        "there is no extension 'builtin/none'",
         "unknown Mode 'open', using direct",
         "unknown MutualTLSMode 'none', using strict",
-        "there is no extension 'builtin/none'",
         "unknown access log type 'syslog', using stdout",
     ]
 

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 
 
-class Versioned:
+class ChangeCounter:
     """A counter of changes that any number of tasks can wait for."""
 
     def __init__(self) -> None:
