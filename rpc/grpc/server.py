@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol, cast
 
 from eventloop.fairness import checkpoint, defer, is_time_left
+from eventloop.tasks import Tasks
 from rpc.grpc.connection import MAX_CALLS, Aborted, Connection, HalfClosed, Message, Opened, ReadConfirmed
 from rpc.grpc.status import CallError, Code
 
@@ -309,6 +310,7 @@ class _UnaryHandler:
     def __init__(self, call: Call, function: Callable[[bytes, Call], Awaitable[None]]) -> None:
         self._call = call
         self._function = function
+        self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         self._has_message = False
 
@@ -317,7 +319,7 @@ class _UnaryHandler:
         if self._has_message:
             raise CallError(Code.INVALID_ARGUMENT, "one message is enough")
         self._has_message = True
-        self._task = asyncio.get_running_loop().create_task(self._run(message))
+        self._task = self._tasks.run("a gRPC call", self._run(message))
 
     async def _run(self, message: bytes) -> None:
         try:

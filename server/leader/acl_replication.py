@@ -130,7 +130,9 @@ class AclReplication:
         )
         kinds = [POLICIES, ROLES, *([TOKENS] if tokens_too else [])]
         try:
-            await asyncio.gather(*(self.follower(kind).run() for kind in kinds))
+            async with asyncio.TaskGroup() as tasks:
+                for kind in kinds:
+                    tasks.create_task(self.follower(kind).run())
         finally:
             acl.replication = msgspec.structs.replace(acl.replication, running=False)
 
