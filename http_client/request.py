@@ -6,7 +6,6 @@ import functools
 import os
 import re
 from collections.abc import Mapping, Sequence
-from string import punctuation
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
@@ -21,6 +20,7 @@ USER_AGENT = "lictor"
 _PORTS = {"http": 80, "https": 443}
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z\-]+")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_PUNCTUATION = r"""!"#$%&'()*+,-./:;<=>?@[\]^_`{|}~"""  # Importing `string` would slow down every command.
 _METHODS_WITH_BODY = ("POST", "PUT", "PATCH")
 _BECOME_GET = (301, 302, 303)
 _KEEP_METHOD = (307, 308)
@@ -88,7 +88,7 @@ def parse_url(url: str) -> Target:
     authority = f"[{host.partition('%')[0]}]" if ":" in host else host
     path = quote(parts.path or "/", safe="%/:=&~+!$,;'@()*[]")
     if parts.query:
-        path += f"?{quote(parts.query, safe=punctuation)}"
+        path += f"?{quote(parts.query, safe=_PUNCTUATION)}"
     login = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}" if parts.username is not None else ""
     return Target(
         parts.scheme == "https",

@@ -1,7 +1,7 @@
 """Handshakes with proxies that lead to other servers: HTTP's CONNECT, and SOCKS 5 (RFC 1928, RFC 1929). Sans-IO."""
 
 import ipaddress
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Generator
 from typing import TypeVar
 
@@ -32,7 +32,7 @@ def proxy_auth_headers(proxy: Proxy) -> list[tuple[str, str]]:
 
 def basic_auth(login: str) -> str:
     """Return the value of a header for Basic authentication with `user:password`."""
-    return f"Basic {b64encode(login.encode('utf-8', 'surrogateescape')).decode()}"
+    return f"Basic {b2a_base64(login.encode('utf-8', 'surrogateescape'), newline=False).decode()}"
 
 
 def _connect(proxy: Proxy, host: str, port: int) -> Steps[None]:
