@@ -314,6 +314,7 @@ class Server(GossipPools):
         await self.listener.stop()
         if self._raft is not None:
             await self._raft.stop()
+        await self.reader.cache.tasks.close()
         await self.pool.close()
         if self.gateway_transport is not None:
             await self.gateway_transport.close()

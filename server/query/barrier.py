@@ -4,9 +4,10 @@ A read only joins a round that begins after it arrived: an earlier round does no
 """
 
 import asyncio
-import contextvars
 import time
 from collections.abc import Awaitable, Callable
+
+from eventloop.tasks import Tasks
 
 SLICE = 0.001
 """Seconds spent waking readers before yielding to other tasks."""
@@ -28,8 +29,9 @@ class _Waiter:
 class SharedReadBarrier:
     """Runs one round after the other while reads wait."""
 
-    def __init__(self, confirm: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, confirm: Callable[[], Awaitable[bool]], tasks: Tasks) -> None:
         self._confirm = confirm
+        self._tasks = tasks
         self._waiters: list[_Waiter] = []
         self._task: asyncio.Task[None] | None = None
 
@@ -37,8 +39,7 @@ class SharedReadBarrier:
         """Call `wake(True)` once a round that begins from now on has succeeded; else `wake(False)`."""
         self._waiters.append(waiter := _Waiter(wake))
         if self._task is None:
-            # The rounds are not charged to any request.
-            self._task = asyncio.create_task(self._run_rounds(), context=contextvars.Context())
+            self._task = self._tasks.run("the read barrier", self._run_rounds())
         return waiter
 
     async def _run_rounds(self) -> None:

@@ -43,7 +43,7 @@ class FollowerReads:
     def __init__(self, cache: StateCache) -> None:
         self.cache = cache
         self._context = cache.context
-        self.barrier = SharedReadBarrier(self._catch_up)
+        self.barrier = SharedReadBarrier(self._catch_up, cache.tasks)
         self._leader_index = 0
         """What the leader had applied in the last round."""
         self._can_ask = False

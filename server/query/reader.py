@@ -28,8 +28,8 @@ class Reader:
 
     def __init__(self, context: Context, max_bytes: int = MAX_BYTES) -> None:
         self._context = context
-        self._barrier = SharedReadBarrier(self._confirm_leadership)
         self.cache = StateCache(context, max_bytes)
+        self._barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks)
         self.follower = FollowerReads(self.cache)
 
     def route(self, method: str, args: Query, is_forwarded: bool = False) -> ReadRoute:

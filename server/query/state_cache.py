@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from eventloop.tasks import Tasks
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
@@ -265,6 +266,8 @@ class StateCache:
         self.reads = 0
         """How many times the state was read for a reply."""
         self._queries: WeakValueDictionary[bytes, StateQuery] = WeakValueDictionary()
+        self.tasks = Tasks()
+        """The work that reads share; the server closes it when it stops."""
         self._encoding: dict[Encoder[Any], asyncio.Task[Any]] = {}
         """The replies that child processes are encoding."""
         self._invalidated: list[StateReply] = []
@@ -444,7 +447,7 @@ class StateCache:
                 return encoded
             running = self._encoding.get(encoder)  # Unlike the first, it sees all changes that this caller saw.
         if running is None:
-            running = self._encoding[encoder] = asyncio.create_task(self._encode_long(query, encoder))
+            running = self._encoding[encoder] = self.tasks.start(self._encode_long(query, encoder))
             running.add_done_callback(lambda _: self._encoding.pop(encoder))
         return await asyncio.shield(running)
 

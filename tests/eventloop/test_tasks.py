@@ -3,17 +3,20 @@
 import asyncio
 import gc
 import logging
+import re
 import sys
 from typing import Any
 
 import pytest
 
+from agent.config.version import PACKAGES
 from eventloop import tasks
 from eventloop.tasks import Tasks, race
 from model.load import USAGE
 from server.leader import housekeeping
 from server.leader.housekeeping import Housekeeping
 from tests.server.endpoints.fake import FakeServer
+from tests.support.tools import ROOT
 
 log = logging.getLogger("lictor.test")
 
@@ -179,3 +182,27 @@ async def test_a_cancelled_wait_leaves_the_tasks_running() -> None:
             await asyncio.wait_for(own.wait(), 0.001)
         assert not task.cancelling()
     assert task.cancelled()
+
+
+OWNERS = ("eventloop/tasks.py", "eventloop/task_group.py", "agent/http/transport/")
+"""The code that may create tasks. An HTTP connection owns its one task directly, as every request pays for it."""
+
+
+def find_unowned_tasks(source: str) -> list[int]:
+    """Return the lines that create a task other than in an `asyncio.TaskGroup`."""
+    groups = set(re.findall(r"asyncio\.TaskGroup\(\) as (\w+)|(\w+): asyncio\.TaskGroup\b", source))
+    names = {name for pair in groups for name in pair if name}
+    uses = re.finditer(r"(\w*)(?:\(\))?\.?\b(?:create_task|ensure_future|Task)\(", source)
+    return [source.count("\n", 0, use.start()) + 1 for use in uses if use[1] not in names]
+
+
+def test_tasks_are_only_created_by_their_owners() -> None:
+    example = """async with asyncio.TaskGroup() as group:
+        group.create_task(owned())
+        asyncio.get_running_loop().create_task(unowned())
+        asyncio.ensure_future(unowned())
+        create_task(unowned())"""
+    assert find_unowned_tasks(example) == [3, 4, 5]
+    files = [file.relative_to(ROOT) for package in PACKAGES for file in (ROOT / package).rglob("*.py")]
+    lines = {file: find_unowned_tasks((ROOT / file).read_text()) for file in files if not str(file).startswith(OWNERS)}
+    assert {file: found for file, found in lines.items() if found} == {}
