@@ -9,7 +9,7 @@ Its whole input is the proxy's snapshot (`mesh.snapshot`); it imports no server 
     relay         relays bytes between two channels, with back-pressure
     session       many streams over one connection between two built-in proxies
     session_pool  the open sessions by endpoint
-    dialing       connects a socket to an address or a name
+    dial          connects a socket to an address or a name
     clusters      connections to clusters: picks an endpoint and verifies its identity
     listeners     the listeners of a snapshot
     source        fetches the snapshot from the agent

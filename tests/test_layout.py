@@ -61,3 +61,14 @@ def test_until_is_defined_once():
     definition = re.compile(r"^(async )?def _?until(_async)?\(", re.MULTILINE)
     files = [str(file) for file in modules("tests") if definition.search((ROOT / file).read_text())]
     assert files == ["tests/support/waiting.py"]
+
+
+def test_modules_that_a_package_lists_exist():
+    row = re.compile(r"^ *((?:[a-z_0-9]+/?, )*[a-z_0-9]+/?)  +\S", re.MULTILINE)
+    missing = []
+    for file in modules(*PACKAGES):
+        if file.stem == "__init__":
+            present = {path.stem for path in (ROOT / file.parent).iterdir()}
+            rows = row.findall(ast.get_docstring(ast.parse((ROOT / file).read_text())) or "")
+            missing += [f"{file}: {name}" for text in rows for name in re.findall(r"\w+", text) if name not in present]
+    assert missing == []

@@ -3,13 +3,13 @@
 objects        the API's documents: the fields that are read
 references     references to certificates and CAs, and the grants that they need (pure)
 certificates   the Secrets and ConfigMaps behind them
-attaching      which routes are attached to which listeners, and their problems (pure)
+attachment     which routes are attached to which listeners, and their problems (pure)
 policies       which BackendTLSPolicy applies to which Service, and their problems (pure)
-translating    the documents that are in force, as `mesh.documents` translates them (pure)
+translation    the documents that are in force, as `mesh.documents` translates them (pure)
 istio          the Gateways of Istio that are run, too (pure)
 service_ports  the ports of Services, for routes between services (pure)
 statuses       the conditions in the documents' statuses (pure)
 backends       registrations of the Services behind routes, and of gateways' own Pods
-serving        the Deployment and the Services of a Gateway (pure)
+deployments    the Deployment and the Services of a Gateway (pure)
 gateways       puts these together, for `kubernetes_controller.documents.sync`, which translates all documents
 """
