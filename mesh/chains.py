@@ -342,19 +342,20 @@ class _Compiler:
     def resolver_node(self, destination: _Destination) -> str:
         """Return the node for a destination, after redirects."""
         destination, entry = self.follow_redirects(destination)
-        key = f"resolver:{destination.id}"
+        target_id = destination.id
+        key = f"resolver:{target_id}"
         if key in self.nodes:
             return key
         target = self.target(destination, entry)
         self.nodes[key] = DiscoveryGraphNode(
             type="resolver",
-            name=destination.id,
+            name=target_id,
             load_balancer=target.subset.load_balancer or (entry.load_balancer if entry is not None else None),
             resolver=DiscoveryResolver(
                 connect_timeout=target.connect_timeout,
                 request_timeout=entry.request_timeout if entry is not None else 0,
                 default=entry is None,
-                target=destination.id,
+                target=target_id,
                 failover=self.failover(destination, entry) if entry is not None and not destination.peer else None,
             ),
         )
@@ -367,9 +368,9 @@ class _Compiler:
             if destination.peer:  # The peer resolves it further; only the connection settings are local.
                 entry = self.lookup(EntryKind.SERVICE_RESOLVER, destination.service)
                 return destination, entry if isinstance(entry, ServiceResolverConfigEntry) else None
-            if destination.id in visited:
-                raise RpcError(f"detected circular resolver redirect: [{' -> '.join((*visited, destination.id))}]")
-            visited.append(destination.id)
+            if (target_id := destination.id) in visited:
+                raise RpcError(f"detected circular resolver redirect: [{' -> '.join((*visited, target_id))}]")
+            visited.append(target_id)
             entry = self.lookup(EntryKind.SERVICE_RESOLVER, destination.service)
             self.check_same_protocol(destination.service, destination.port)
             if not isinstance(entry, ServiceResolverConfigEntry):
@@ -400,7 +401,8 @@ class _Compiler:
 
     def target(self, destination: _Destination, entry: ServiceResolverConfigEntry | None) -> DiscoveryTarget:
         """Return the target of a destination, stored under its ID."""
-        existing = self.targets.get(destination.id)
+        target_id = destination.id
+        existing = self.targets.get(target_id)
         if existing is not None:
             return existing
         external = self.external_sni(destination.service) if not destination.peer else ""
@@ -415,7 +417,7 @@ class _Compiler:
             connect_timeout=self.connect_timeout(
                 subset_definition.connect_timeout or (entry.connect_timeout if entry else 0)
             ),
-            id=destination.id,
+            id=target_id,
             service=destination.service,
             service_subset=destination.subset,
             namespace=DEFAULT_NAMESPACE,
@@ -435,7 +437,7 @@ class _Compiler:
             sni=external or name,
             name=name,
         )
-        self.targets[destination.id] = target
+        self.targets[target_id] = target
         return target
 
     def connect_timeout(self, configured: int) -> int:
