@@ -234,11 +234,12 @@ class Table(Generic[Key, Row]):
         old = self._rows.get(key)
         for index in self._indexes:
             values_of = index.values_of
-            if old is not None:
-                for value in values_of(old):
+            before = values_of(old) if old is not None else ()
+            after = values_of(row) if row is not None else ()
+            if before != after:
+                for value in before:
                     index.discard(value, key)
-            if row is not None:
-                for value in values_of(row):
+                for value in after:
                     index.keys.setdefault(value, {})[key] = None
         if row is not None:
             self._rows[key] = row

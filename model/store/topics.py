@@ -1,7 +1,7 @@
 """Every topic that a read can track and a command can touch.
 
 A read that tracks another topic than its writer touches would never wake, and its cached reply would stay stale. So
-both sides take their topics from here, and no other module builds or inspects one.
+both sides take their topics from here, and no other module builds one.
 """
 
 from collections.abc import Collection
@@ -18,54 +18,42 @@ EVERYTHING: Topic = ("*",)
 
 # Keys. A change wakes the watches on its key, and those on each prefix of it.
 
-_KEY, _PREFIX, _TREE = "kv", "kv/", "kv*"
+KEY_KIND, PREFIX_KIND, TREE_KIND = "kv", "kv/", "kv*"
 KEY_HISTORY: Topic = ("kv-history",)
 
 
 def key(name: str) -> Topic:
     """Return the topic of one key."""
-    return _KEY, name
+    return KEY_KIND, name
 
 
 def prefix(text: str) -> Topic:
     """Return the topic that a read tracks for all keys with a prefix."""
-    return _PREFIX, text
+    return PREFIX_KIND, text
 
 
 def tree(text: str) -> Topic:
     """Return the topic that a command touches for all keys with a prefix, when they are too many to touch each."""
-    return _TREE, text
-
-
-def is_prefix(topic: Topic) -> bool:
-    """Return whether a topic was made by `prefix`."""
-    return topic[0] == _PREFIX
-
-
-def is_tree(topic: Topic) -> bool:
-    """Return whether a topic was made by `tree`."""
-    return topic[0] == _TREE
+    return TREE_KIND, text
 
 
 def enclosing_prefixes(touched: Topic) -> list[Topic]:
-    """Return the topics of all prefixes of a key; none for a topic of another kind."""
-    if touched[0] != _KEY:
-        return []
+    """Return the topics of all prefixes of a touched key."""
     name = touched[1]
-    return [(_PREFIX, name[:end]) for end in range(len(name) + 1)]
+    return [(PREFIX_KIND, name[:end]) for end in range(len(name) + 1)]
 
 
 def overlaps_tree(tracked: Topic, touched: Topic) -> bool:
     """Return whether a tracked key or prefix has keys in common with a touched tree."""
-    if tracked[0] == _PREFIX and touched[1].startswith(tracked[1]):
+    if tracked[0] == PREFIX_KIND and touched[1].startswith(tracked[1]):
         return True
-    return tracked[0] in (_KEY, _PREFIX) and tracked[1].startswith(touched[1])
+    return tracked[0] in (KEY_KIND, PREFIX_KIND) and tracked[1].startswith(touched[1])
 
 
 def has_key_below(tracked: Collection[Topic], touched: Collection[Topic]) -> bool:
     """Return whether a touched key begins with a tracked prefix."""
-    prefixes = tuple(topic[1] for topic in tracked if topic[0] == _PREFIX)
-    return bool(prefixes) and any(topic[0] == _KEY and topic[1].startswith(prefixes) for topic in touched)
+    prefixes = tuple(topic[1] for topic in tracked if topic[0] == PREFIX_KIND)
+    return bool(prefixes) and any(topic[0] == KEY_KIND and topic[1].startswith(prefixes) for topic in touched)
 
 
 # Sessions

@@ -61,7 +61,7 @@ class WatchRegistry:
         """Register a watch."""
         for topic in watch.topics:
             self._by_topic.setdefault(topic, {})[watch] = None
-            self._prefixes += topics.is_prefix(topic)
+            self._prefixes += topic[0] == topics.PREFIX_KIND
 
     def discard(self, watch: Watch) -> None:
         """Unregister a watch."""
@@ -69,7 +69,7 @@ class WatchRegistry:
             watches = self._by_topic.get(topic)
             if watches is not None and watch in watches:
                 del watches[watch]
-                self._prefixes -= topics.is_prefix(topic)
+                self._prefixes -= topic[0] == topics.PREFIX_KIND
                 if not watches:
                     del self._by_topic[topic]
 
@@ -81,20 +81,23 @@ class WatchRegistry:
         if not by_topic:
             return
         for topic in touched:
-            affected = topics.enclosing_prefixes(topic) if self._prefixes else ()
-            if topics.is_tree(topic):
-                affected = [tracked for tracked in by_topic if topics.overlaps_tree(tracked, topic)]
-            for tracked in (topic, *affected):
-                for watch in by_topic.get(tracked, ()):
-                    watch.fire()
+            for watch in by_topic.get(topic, ()):
+                watch.fire()
+            if topic[0] == topics.TREE_KIND:
+                self._fire_each([tracked for tracked in by_topic if topics.overlaps_tree(tracked, topic)])
+            elif self._prefixes and topic[0] == topics.KEY_KIND:
+                self._fire_each(filter(by_topic.__contains__, topics.enclosing_prefixes(topic)))
+
+    def _fire_each(self, tracked: Iterable[Topic]) -> None:
+        for topic in tracked:
+            for watch in self._by_topic.get(topic, ()):
+                watch.fire()
 
     def fire_all(self) -> None:
         """Wake all watches: the whole state was replaced."""
         for record in self.records:
             record.add(topics.EVERYTHING)
-        for watches in list(self._by_topic.values()):
-            for watch in watches:
-                watch.fire()
+        self._fire_each(list(self._by_topic))
 
 
 class ChangesDuringRead:
@@ -118,6 +121,6 @@ class ChangesDuringRead:
         """Return whether a recorded change affects `watch`."""
         if not self._topics:
             return False
-        if topics.EVERYTHING in self._topics or any(map(topics.is_tree, self._topics)):
+        if topics.EVERYTHING in self._topics or any(topic[0] == topics.TREE_KIND for topic in self._topics):
             return True
         return not watch.topics.isdisjoint(self._topics) or topics.has_key_below(watch.topics, self._topics)
