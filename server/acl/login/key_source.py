@@ -108,7 +108,7 @@ class KeySource:
             url, issuer, document = await self._discover()
         response = await self._send(_get_request(url, self._settings.authorities))
         if response.status != 200:
-            raise LoginRefused(f"oidc: get keys failed: the server answered with status {response.status}")
+            raise LoginRefused(f"oidc: get keys failed: the server responded with status {response.status}")
         try:
             self._keys = IssuerKeys(jwt.parse_key_set(response.body), issuer, document)
         except ValueError as error:

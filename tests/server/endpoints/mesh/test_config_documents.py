@@ -224,7 +224,10 @@ async def test_a_document_may_not_be_too_large_or_too_deep() -> None:
     deep: Any = {}
     for _ in range(100):
         deep = {"a": deep}
-    for document, reason in ((large, f"may have {MAX_DOCUMENT}"), (policy("b", deep=deep), "nested too deeply")):
+    for document, reason in (
+        (large, f"may have at most {MAX_DOCUMENT}"),
+        (policy("b", deep=deep), "nested too deeply"),
+    ):
         reply = await submit(server, document)
         assert "Changes" not in reply and reason in reply["Problems"][0]["Reason"]
     assert not server.store.metadata.rows.rows()

@@ -44,7 +44,7 @@ def test_troubleshoot_diagnoses_a_local_envoy(tmp_path: Path) -> None:
             missing = agent.cli("troubleshoot", "proxy", endpoint, "-upstream-ip=240.0.0.9").stdout
             assert 'No listener for upstream "240.0.0.9" found' in missing
             told = agent.until(
-                lambda: (text := agent.cli("explain", "web", "cache").stdout) and "refuses" in text and text
+                lambda: (text := agent.cli("explain", "web", "cache").stdout) and "rejects" in text and text
             )
             assert "✗ Envoy of web-sidecar-proxy refuses a Cluster" in told
         assert agent.cli("troubleshoot", "upstreams", endpoint).returncode == 1
