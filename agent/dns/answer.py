@@ -35,6 +35,27 @@ MAX_ALIASES = 3
 MANY = 500
 """Records built or written per batch, which takes about 5 ms: with EDNS or TCP there may be thousands."""
 _ANY_AGE = DnsConfig().max_stale
+_UNWATCHED = FollowedReply(None)
+"""Stands for a source that reports no changes, such as a recursor or a failed read; it is never valid."""
+
+
+class Cacheability(NamedTuple):
+    """The conditions under which a response may be sent again, as long as the configuration is the same."""
+
+    replies: frozenset[CachedReply]
+    """The replies that it was built from, which must stay valid."""
+    second: int
+    """The time in its SOA record, in seconds since the epoch, which must not have passed; 0 if it has none."""
+    turn: int
+    turns: int
+    """Its position in the rotation of instances, and the number of positions after which the responses repeat."""
+
+
+class Resolution(NamedTuple):
+    """A response, or None to drop the query; and its cacheability, or None if it has to be built each time."""
+
+    packet: bytes | None
+    cacheability: Cacheability | None = None
 
 
 class _Lookup(NamedTuple):
@@ -78,33 +99,27 @@ class Resolver:
         self._replies = replies
         self._token = token
         self.config = config
-        self.turn = random.getrandbits(30) if turn is None else turn
-        self.turns = 1
-        """The number of rotations after which the response repeats."""
-        self.used: dict[CachedReply, None] = {}
-        """The cached replies that the response was built from."""
-        self.lasts = True
-        """Whether the response depends only on those replies and the configuration."""
-        self.second = 0
-        """The timestamp in the response, in seconds since the epoch; 0 if it has none."""
+        self._turn = random.getrandbits(30) if turn is None else turn
+        self._turns = 1
+        self._sources: set[CachedReply] = set()
 
-    async def respond(self, packet: bytes, udp: bool, client: str) -> bytes | None:
-        """Return the response to a packet, or None to drop the packet."""
+    async def resolve(self, packet: bytes, udp: bool, client: str) -> Resolution:
+        """Resolve the query in a packet."""
         if len(packet) < 12 or packet[2] & 0x80:
-            return None
+            return Resolution(None)
         opcode = packet[2] >> 3 & 15
         if opcode not in (0, 4):
-            return wire.echo_error(packet, wire.NOTIMP)
+            return Resolution(wire.echo_error(packet, wire.NOTIMP))
         try:
             question = wire.parse(packet)
         except wire.Malformed:
-            return wire.echo_error(packet, wire.FORMERR)
+            return Resolution(wire.echo_error(packet, wire.FORMERR))
         reply = Reply()
         reply.recursion_available = bool(self.config.recursors)
         try:
             forwarded = await self._fill(reply, question, packet, udp, client)
         except RpcError as error:
-            self.lasts = False
+            self._sources.add(_UNWATCHED)
             log.warning("cannot answer a DNS query: name=%s error=%s", question.text, error.text)
             forwarded = None
             no_such_datacenter = isinstance(error, NoPathToDatacenter)
@@ -113,12 +128,20 @@ class Resolver:
             if no_such_datacenter:
                 reply.authority.append(self._soa_record(self._find_zone(question.name)))
         if forwarded is not None:
-            return forwarded
+            return Resolution(forwarded)
         dns = self.config.dns
         options = wire.room(question, udp), dns.udp_answer_limit, not dns.disable_compression, dns.enable_truncate
         if len(reply.answers) + len(reply.additional) > MANY:
-            return await asyncio.to_thread(wire.pack, question, reply, *options)
-        return wire.pack(question, reply, *options)
+            response = await asyncio.to_thread(wire.pack, question, reply, *options)
+        else:
+            response = wire.pack(question, reply, *options)
+        return Resolution(response, self._find_cacheability(reply))
+
+    def _find_cacheability(self, reply: Reply) -> Cacheability | None:
+        if not self._sources or not all(source.is_valid for source in self._sources):
+            return None
+        second = records.find_soa_serial(reply.answers[:1] + reply.authority)
+        return Cacheability(frozenset(self._sources), second, self._turn, self._turns)
 
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Fill in `reply`, or return the whole response if it came from a recursor."""
@@ -158,8 +181,9 @@ class Resolver:
 
     def _soa_record(self, zone: Labels) -> Record:
         soa = self.config.dns.soa
-        self.second = self.second or int(time.time())
-        return records.soa_record(zone or self._domain, self.second, soa.refresh, soa.retry, soa.expire, soa.min_ttl)
+        return records.soa_record(
+            zone or self._domain, int(time.time()), soa.refresh, soa.retry, soa.expire, soa.min_ttl
+        )
 
     def _add_negative_answer(self, reply: Reply, zone: Labels, exists: bool = False) -> None:
         if not exists:
@@ -193,8 +217,8 @@ class Resolver:
             if not rotation.exists and asked.instead:
                 rotation = self._find_rotation(await self._read_service(asked._replace(tag=asked.instead)), ask.kind)
             if rotation.exists:
-                self.turns = max(self.turns, rotation.turns)
-                await self._add_instances(reply, ask, rotation.order(self.turn), self._service_ttl(asked.name))
+                self._turns = max(self._turns, rotation.turns)
+                await self._add_instances(reply, ask, rotation.order(self._turn), self._service_ttl(asked.name))
             else:
                 self._add_negative_answer(reply, ask.zone)
         elif asked.kind == "query":
@@ -214,13 +238,13 @@ class Resolver:
             return []
         zone = self._find_zone(host)
         if not zone:
-            self.lasts = False
+            self._sources.add(_UNWATCHED)
             return await recursors.addresses(host, ask.kind, self.config)
         reply, alias = Reply(), _Lookup(host, ANY, host[-len(zone) :], ask.size, ask.client, ask.aliases - 1)
         try:
             await self._resolve_name(reply, alias)
         except RpcError as error:
-            self.lasts = False
+            self._sources.add(_UNWATCHED)
             log.warning("cannot follow %s: %s", text_of(host), error.text)
         return reply.answers
 
@@ -280,9 +304,9 @@ class Resolver:
             args = msgspec.structs.replace(args, token=self._token)
         reply = await self._replies.read(method, args) if self._replies is not None else None
         if reply is None:
-            self.lasts = False
+            self._sources.add(_UNWATCHED)
             return FollowedReply(await self._caller.call(method, args))
-        self.used[reply] = None
+        self._sources.add(reply)
         return reply
 
     async def _read(self, method: str, args: Query) -> CachedReply:
@@ -309,7 +333,7 @@ class Resolver:
         except NoPathToDatacenter as error:  # Through the cache, this is SERVFAIL like any other failure.
             raise RpcError(error.text) from None
         reply = result.followed or FollowedReply(result.reply)
-        self.used[reply] = None
+        self._sources.add(reply)
         return reply
 
     def _value_of(self, reply: CachedReply) -> Any:
@@ -466,7 +490,8 @@ class Resolver:
 
     async def _recurse(self, reply: Reply, packet: bytes, udp: bool, otherwise: int) -> bytes | None:
         """Return the recursors' response; without recursors, set the status `otherwise`."""
-        self.lasts = reply.authoritative = reply.edns = False
+        self._sources.add(_UNWATCHED)
+        reply.authoritative = reply.edns = False
         if not self.config.recursors:
             reply.rcode = otherwise
             reply.recursion_available = otherwise == wire.SERVFAIL

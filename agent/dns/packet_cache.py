@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from agent.cluster.cache import Cache
 from agent.config.settings import Config
-from agent.dns.answer import Resolver
+from agent.dns.answer import Cacheability, Resolver
 from model.store.clock_cache import ClockCache
 from rpc.caller import Caller
 from rpc.replies import ReplyCache
@@ -32,16 +32,16 @@ class _CachedResponses:
 
     __slots__ = ("replies", "responses", "second", "size", "turn", "turns", "used")
 
-    def __init__(self, resolver: Resolver) -> None:
+    def __init__(self, cacheability: Cacheability) -> None:
         self.size = 0
         self.used = False
-        self.replies = tuple(resolver.used)
-        self.second = resolver.second
+        self.replies = cacheability.replies
+        self.second = cacheability.second
         """The timestamp in the responses, in seconds; 0 if they have none."""
         self.responses: dict[int, bytes] = {}
         """Keyed by position in the rotation, and stored without their IDs."""
-        self.turns = resolver.turns
-        self.turn = (resolver.turn + 1) % self.turns
+        self.turns = cacheability.turns
+        self.turn = (cacheability.turn + 1) % self.turns
         """The position in the rotation of the next response."""
 
     def take_turn(self) -> int:
@@ -115,27 +115,23 @@ class PacketCache:
         replies = self._replies if self._replies.is_current(self._max_stale) else None
         turn = entry.take_turn() if entry is not None and entry.is_valid else None
         resolver = Resolver(self._caller, config, self._cache, replies, token, turn)
-        response = await resolver.respond(packet, udp, client)
+        response, cacheability = await resolver.resolve(packet, udp, client)
         self.made += 1
-        is_lasting = resolver.lasts and config is self._config and token == self._token
-        if response is not None and udp and is_lasting and len(packet) <= MAX_QUESTION:
-            self._store_response(key, response[2:], resolver)
+        is_wanted = udp and len(packet) <= MAX_QUESTION and config is self._config and token == self._token
+        if is_wanted and response is not None and cacheability is not None and self.packets.is_worth_it(key):
+            self._store_response(key, response[2:], cacheability)
         return response
 
-    def _store_response(self, key: bytes, response: bytes, resolver: Resolver) -> None:
-        used = resolver.used
-        if not used or not self.packets.is_worth_it(key) or not all(reply.is_valid for reply in used):
-            return
+    def _store_response(self, key: bytes, response: bytes, cacheability: Cacheability) -> None:
         entry = self.packets.entries.get(key)
-        if entry is None or not entry.is_valid or entry.second != resolver.second:
-            entry = _CachedResponses(resolver)
+        if entry is None or not entry.is_valid or entry.second != cacheability.second:
+            entry = _CachedResponses(cacheability)
             if not self.packets.put(key, entry, 0):
                 return
-        elif resolver.turns > entry.turns or not used.keys() <= set(entry.replies):
-            # This rotation resolved different CNAMEs.
-            entry.replies = tuple(dict.fromkeys((*entry.replies, *used)))
-            entry.turns = max(entry.turns, resolver.turns)
-        turn = resolver.turn % entry.turns
+        else:  # This rotation may have resolved different CNAMEs.
+            entry.replies |= cacheability.replies
+            entry.turns = max(entry.turns, cacheability.turns)
+        turn = cacheability.turn % entry.turns
         if turn not in entry.responses and entry.size < MAX_ENTRY_BYTES:
             entry.responses[turn] = response
             self.packets.grow(entry, len(response) + _RESPONSE_OVERHEAD)

@@ -56,6 +56,14 @@ def soa_record(zone: Labels, serial: int, refresh: int, retry: int, expire: int,
     return Record(zone, SOA, valid_ttl(minimum), b"", names, _SOA_TIMES.pack(serial, refresh, retry, expire, minimum))
 
 
+def find_soa_serial(section: Iterable[Record]) -> int:
+    """Return the serial number of the SOA record in a section; 0 if it has none."""
+    for record in section:
+        if record.kind == SOA:
+            return int.from_bytes(record.tail[:4])
+    return 0
+
+
 def node_name(node: Node, zone: Labels) -> Labels:
     """Return the full DNS name of a node; empty when it does not fit into a message."""
     name = labels_of(f"{node.node}.node.{node.datacenter}") + zone
