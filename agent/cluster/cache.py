@@ -23,6 +23,7 @@ from eventloop.change_counter import ChangeCounter
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError
 from model.metrics import METRICS
+from model.store.clock_cache import Admission
 from model.structs.base import Query, index_of
 from model.token_bucket import TokenBucket
 from rpc.long_poll import Done, Follower, PollSettings
@@ -48,8 +49,6 @@ FOLLOWED_METHODS = ("Health.ServiceNodes", "Catalog.NodeServices")
 MIN_READS = 5
 WINDOW = 60.0
 """A query is followed once it has been read `MIN_READS` times within `WINDOW` seconds."""
-MAX_COUNTED = 8192
-"""Maximum number of distinct queries whose reads are counted."""
 MAX_FOLLOWED = 512
 MAX_FOLLOWED_BYTES = 32 << 20
 """Number of entries, and their approximate size in bytes, beyond which frequent reads are no longer followed."""
@@ -161,7 +160,7 @@ class Cache:
         """Approximate bytes of followed entries."""
         self._locks: dict[bytes, tuple[asyncio.Lock, int]] = {}
         """For each query in progress, its lock and the number of holders and waiters."""
-        self._counts: dict[int, int] = {}
+        self._admission = Admission(MIN_READS)
         self._counted_since = clock()
 
     def close(self) -> None:
@@ -263,12 +262,10 @@ class Cache:
 
     def _is_frequent(self, key: bytes) -> bool:
         now = self._clock()
-        if now - self._counted_since > WINDOW or len(self._counts) >= MAX_COUNTED:
-            self._counts.clear()
+        if now - self._counted_since > WINDOW:
+            self._admission.clear()
             self._counted_since = now
-        hashed_key = hash(key)
-        count = self._counts[hashed_key] = self._counts.get(hashed_key, 0) + 1
-        return count >= MIN_READS
+        return self._admission.admit(key)
 
     # Entries
 

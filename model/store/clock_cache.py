@@ -9,8 +9,29 @@ from typing import Generic, Protocol, TypeVar
 
 OVERHEAD = 512
 """Approximate overhead of an entry, in bytes."""
-MAX_SEEN_ONCE = 16384
-"""Maximum number of remembered keys that were seen only once."""
+MAX_COUNTED = 16384
+"""Maximum number of keys that an `Admission` counts; then it starts again."""
+
+
+class Admission:
+    """Admits a key to a cache once it has been seen `threshold` times. Only a hash and a count are kept of it."""
+
+    def __init__(self, threshold: int = 2) -> None:
+        self._threshold = threshold
+        self._counts: dict[int, int] = {}
+
+    def admit(self, key: bytes) -> bool:
+        """Count a key, and return whether it has reached the threshold."""
+        hashed_key = hash(key)
+        count = self._counts.get(hashed_key, 0) + 1
+        if count == 1 and len(self._counts) >= MAX_COUNTED:
+            self.clear()
+        self._counts[hashed_key] = count
+        return count >= self._threshold
+
+    def clear(self) -> None:
+        """Forget all counts."""
+        self._counts.clear()
 
 
 class Entry(Protocol):
@@ -34,19 +55,11 @@ class ClockCache(Generic[E]):
         """For lookups only; change it through `put` and `clear`."""
         self.bytes = 0
         self._max_bytes = max_bytes
-        self._seen_once: set[int] = set()
+        self._admission = Admission()
 
     def is_worth_it(self, key: bytes) -> bool:
         """Return whether to cache a value under this key: true from the second time the key is seen."""
-        if key in self.entries:
-            return True
-        hashed_key = hash(key)
-        if hashed_key in self._seen_once:
-            return True
-        if len(self._seen_once) >= MAX_SEEN_ONCE:
-            self._seen_once.clear()
-        self._seen_once.add(hashed_key)
-        return False
+        return key in self.entries or self._admission.admit(key)
 
     def has_room_for(self, key: bytes, size: int) -> bool:
         """Return whether a value of this size may be cached: it must not take more than a quarter of the cache."""

@@ -33,6 +33,7 @@ from eventloop.cpu_time import account_for
 from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
+from model.store.clock_cache import Admission
 from model.structs.base import Query
 from model.targets import describe_target
 from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, DirectReads, WouldBlock
@@ -131,8 +132,6 @@ class ParsedRequest(NamedTuple):
     """The consistency mode, whether there is an index, and the wait."""
 
 
-_SEEN_ONCE = object()
-"""Marks a head that was seen only once, and is not yet worth parsing."""
 _UNCACHEABLE = object()
 """Marks a head that must go to its handler every time."""
 
@@ -147,6 +146,7 @@ class ResponseCache:
         self._responder = responder
         self._heads: dict[bytes, Any] = {}
         self._head_bytes = 0
+        self._admission = Admission()
         self._encoders: WeakValueDictionary[Any, ResponseEncoder] = WeakValueDictionary()
 
     def respond(self, connection: HttpConnection, head: bytes) -> bool:
@@ -176,8 +176,6 @@ class ResponseCache:
                 parsed = self._heads.get(key)
             if parsed is None:
                 parsed = self._parse(head, key, index)
-        elif parsed is _SEEN_ONCE:
-            parsed = self._parse(head, head, 0)
         if parsed.__class__ is not ParsedRequest:
             return False
         encoder, options = parsed
@@ -217,14 +215,15 @@ class ResponseCache:
         self._config = self.agent.config
         self._heads.clear()
         self._head_bytes = 0
+        self._admission.clear()
         self._encoders.clear()
 
     def _parse(self, head: bytes, key: bytes, index: int) -> Any:
         """Parse a head, and cache the result under `key`."""
         if len(head) > MAX_HEAD:
             return None
-        if not index and key not in self._heads and head.startswith(b"GET /v1/"):
-            return self._remember(key, _SEEN_ONCE)
+        if not index and head.startswith(b"GET /v1/") and not self._admission.admit(key):
+            return None
         plain = plain_head(head)
         if plain is None or plain.method != "GET" or plain.length or plain.end != len(head):
             return None
@@ -279,11 +278,10 @@ class ResponseCache:
         return ParsedRequest(encoder, options)
 
     def _remember(self, key: bytes, meaning: Any) -> Any:
-        if key not in self._heads:
-            self._head_bytes += len(key) + OVERHEAD
-            if self._head_bytes > MAX_HEADS:
-                self._heads.clear()
-                self._head_bytes = len(key) + OVERHEAD
+        self._head_bytes += len(key) + OVERHEAD
+        if self._head_bytes > MAX_HEADS:
+            self._heads.clear()
+            self._head_bytes = len(key) + OVERHEAD
         self._heads[key] = meaning
         return meaning
 

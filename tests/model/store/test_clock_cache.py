@@ -1,0 +1,17 @@
+"""The admission of keys to a cache."""
+
+from model.store.clock_cache import MAX_COUNTED, Admission
+
+
+def test_each_key_is_admitted_from_its_threshold_on() -> None:
+    admission = Admission(3)
+    assert [admission.admit(key) for key in (b"a", b"b", b"a", b"a", b"a", b"b")] == [False] * 3 + [True, True, False]
+
+
+def test_counts_start_again_when_too_many_keys_were_seen() -> None:
+    admission = Admission()
+    for number in range(MAX_COUNTED):
+        admission.admit(b"%d" % number)
+    assert admission.admit(b"0")
+    assert not admission.admit(b"one too many")
+    assert not admission.admit(b"0")
