@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import gzip
 import logging
 import time
@@ -47,6 +48,42 @@ MAX_AT_ONCE = 16
 """Requests of one connection that are answered without a task before yielding to the event loop."""
 JOIN = 64 << 10
 """Size in bytes up to which joining a response into one buffer is cheaper than two writes."""
+
+
+class State(enum.IntEnum):
+    """What a connection is doing; it handles one request at a time.
+
+    In any state the client may half-close the connection or read slowly, and either side may close it.
+    """
+
+    IDLE = enum.auto()
+    """Between requests. One that is answered from the cache at once does not leave this state."""
+    HEAD = enum.auto()
+    """A part of a head has arrived."""
+    BODY = enum.auto()
+    """A plain head has arrived, but not its whole body."""
+    HANDLING = enum.auto()
+    """A task runs the request's handler and sends the response."""
+    WAITING = enum.auto()
+    """Without a handler, it waits for a cached response, for the client to read one, or for the next iteration."""
+    HANDED_OVER = enum.auto()
+    """aiohttp parses all further requests."""
+    REFUSED = enum.auto()
+    """The client has exceeded a limit, and what it sends is ignored."""
+
+
+IDLE, HEAD, BODY, HANDLING, WAITING, HANDED_OVER, REFUSED = State  # A global is faster than an attribute of an enum.
+
+NEXT_STATES: dict[State, set[State]] = {
+    IDLE: {HEAD, BODY, HANDLING, WAITING, HANDED_OVER, REFUSED},
+    HEAD: {IDLE, BODY, HANDLING, WAITING, HANDED_OVER, REFUSED},
+    BODY: {HANDLING},
+    HANDLING: {IDLE},
+    WAITING: {IDLE, WAITING},
+    HANDED_OVER: set(),
+    REFUSED: set(),
+}
+"""The transitions; any other is a bug, and raises RuntimeError."""
 
 
 class Incoming(msgspec.Struct, frozen=True):
@@ -123,17 +160,17 @@ class Connections:
 
     async def close(self, seconds: float) -> None:
         """Close the connections; responses in progress get `seconds` to finish."""
-        tasks = [connection.task for connection in self.open if isinstance(connection.task, asyncio.Task)]
+        tasks = [connection.work for connection in self.open if isinstance(connection.work, asyncio.Task)]
         for connection in list(self.open):
-            connection.closing = True
-            if not isinstance(connection.task, asyncio.Task):
+            connection.is_closing = True
+            if not isinstance(connection.work, asyncio.Task):
                 connection.close()
         if tasks:
             await asyncio.wait(tasks, timeout=seconds)
         for connection in list(self.open):
             connection.close()
-            if isinstance(connection.task, asyncio.Task):
-                connection.task.cancel()
+            if isinstance(connection.work, asyncio.Task):
+                connection.work.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
@@ -141,37 +178,54 @@ class HttpConnection(asyncio.Protocol):
     """One connection. After a handover to aiohttp, this forwards the transport's calls and checks the timeouts."""
 
     __slots__ = (
-        *("_body", "_buffer", "_connections", "_counted", "_deadline", "_ended", "_held", "_later", "_loop"),
-        *("_reading", "_refused", "_request", "_rest", "_searched", "_stalled", "_timer", "_transport", "_unsent"),
-        *("_writable", "cancellable", "closing", "port", "remote", "task"),
+        *("_body", "_buffer", "_connections", "_counted", "_deadline", "_fallback", "_held", "_is_cancellable"),
+        *("_is_half_closed", "_is_reading", "_loop", "_request", "_searched", "_stalled", "_timer", "_transport"),
+        *("_unsent", "_writable", "is_closing", "port", "remote", "state", "work"),
     )
 
     def __init__(self, connections: Connections, counted: bool = False) -> None:
         self._connections = connections
         self._counted = counted
         self._loop = asyncio.get_running_loop()  # Cached, as each call costs a system call.
-        self._body = b""
-        self._buffer = bytearray()
-        self._searched = 0
-        self._request: Plain | None = None
         self._transport: asyncio.Transport
-        self._rest: asyncio.Protocol | None = None
         self.remote = ""
         """The client's address; "" on a Unix socket."""
         self.port = 0
-        self._refused = False
-        self._ended = False
-        self._held = 0
-        self._later = False
-        self._writable: asyncio.Future[None] | None = None
-        self._stalled = 0.0
-        self._unsent = 0
-        self._reading = True
+        self._buffer = bytearray()
         self._deadline = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self.task: Work | None = None
-        self.cancellable = False
-        self.closing = False
+
+        self.state = IDLE
+        self._searched = 0
+        """In HEAD: the bytes of the buffer that were searched for the end of the head."""
+        self._request: Plain | None = None
+        """In BODY: the head."""
+        self._body = b""
+        """In HANDLING: the body."""
+        self._held = 0
+        """In BODY and HANDLING: the bytes that count towards the client's limit."""
+        self.work: Work | None = None
+        """In HANDLING and WAITING, and in HANDED_OVER during a request."""
+        self._is_cancellable = False
+        """Whether `work` ends when the client is gone; a write does not."""
+        self._fallback: asyncio.Protocol
+        """In HANDED_OVER: aiohttp's protocol."""
+
+        self.is_closing = False
+        """Whether the server is stopping, so that the current response is the last."""
+        self._is_half_closed = False
+        self._is_reading = True
+        """False while too many pipelined requests are buffered."""
+        self._writable: asyncio.Future[None] | None = None
+        """While the client reads too slowly: resolved when it has caught up."""
+        self._stalled = 0.0
+        self._unsent = 0
+        """While the client reads too slowly: when it last read, and the bytes that were left then."""
+
+    def _enter(self, state: State) -> None:
+        if state not in NEXT_STATES[self.state]:
+            raise RuntimeError(f"an HTTP connection cannot go from {self.state.name} to {state.name}")
+        self.state = state
 
     # Callbacks of the transport
 
@@ -185,14 +239,14 @@ class HttpConnection(asyncio.Protocol):
         clients = self._connections.clients
         is_within_limit = clients.within(self.remote) if self._counted else clients.acquire(self.remote)
         if is_short(transport):
-            self._refused = True
+            self._enter(REFUSED)
             self._transport.write(NO_FILES)
             self._transport.close()
             return
         if not is_within_limit:
             log.debug("refused a connection, too many from one address: address=%s", self.remote)
             if clients.is_flooding(self.remote):
-                self._refused = True
+                self._enter(REFUSED)
                 self._transport.abort()
             else:
                 self._refuse(TOO_MANY)
@@ -203,26 +257,24 @@ class HttpConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Handle the request that the data completes, unless another is in progress."""
-        if self._rest is not None:
-            self._rest.data_received(data)
-            return
-        if self._refused:
-            return
-        tried = False
-        if self.task is None and not self._buffer and data.find(b"\r\n\r\n") == len(data) - 4:
-            if self._try_without_task(data):
-                return
-            tried = True
-        self._buffer += data
-        if self.task is None:
-            self._process_buffer(tried)
-        elif self._reading and len(self._buffer) > MAX_AHEAD:
-            self._reading = False
-            self._transport.pause_reading()
+        state = self.state
+        if state is IDLE and not self._buffer and data.find(b"\r\n\r\n") == len(data) - 4:
+            if not self._try_without_task(data):
+                self._buffer += data
+                self._process_buffer(tried=True)
+        elif state is HANDED_OVER:
+            self._fallback.data_received(data)
+        elif state is not REFUSED:
+            self._buffer += data
+            if state is not HANDLING and state is not WAITING:
+                self._process_buffer()
+            elif self._is_reading and len(self._buffer) > MAX_AHEAD:
+                self._is_reading = False
+                self._transport.pause_reading()
 
     def eof_received(self) -> bool:
         """Handle the client's EOF. It may be gone or waiting for its responses, so these get a grace period."""
-        self._ended = True
+        self._is_half_closed = True
         if self._is_idle():
             return False
         self._set_deadline(self._connections.times.half_closed)
@@ -233,34 +285,31 @@ class HttpConnection(asyncio.Protocol):
         """Note that the client reads more slowly than responses are written."""
         self._stalled = time.monotonic()
         self._unsent = self._transport.get_write_buffer_size()
-        if self._rest is not None:
-            self._rest.pause_writing()
+        if self.state is HANDED_OVER:
+            self._fallback.pause_writing()
         else:
             self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
         """Note that the client has caught up."""
         self._stalled = 0.0
-        if self._rest is not None:
-            self._rest.resume_writing()
+        if self.state is HANDED_OVER:
+            self._fallback.resume_writing()
         self._wake_writer()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Clean up after a disconnect. A blocking read is cancelled; a write runs to completion."""
         if not self._counted:
             self._connections.clients.release(self.remote)
-        self._connections.open.discard(self)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if self._held and self.task is None:
+        self._untrack()
+        if self._held and self.state is BODY:
             self._release_body()
-        if self._rest is not None:
-            self._connections.handed.pop(self._rest, None)
-            self._rest.connection_lost(exc)
+        if self.state is HANDED_OVER:
+            self._connections.handed.pop(self._fallback, None)
+            self._fallback.connection_lost(exc)
         self._wake_writer()
-        if self.task is not None and self.cancellable:
-            self.task.cancel()
+        if self.work is not None and self._is_cancellable:
+            self.work.cancel()
 
     def _wake_writer(self) -> None:
         """Wake the task that waits until the client reads."""
@@ -277,7 +326,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _refuse(self, answer: bytes) -> None:
         """Send a last response and ignore further data."""
-        self._refused = True
+        self._enter(REFUSED)
+        self._untrack()
         self._buffer.clear()
         self._transport.write(answer)
         self._transport.write_eof()
@@ -292,25 +342,26 @@ class HttpConnection(asyncio.Protocol):
         if request is None:
             if not tried and self._buffer.startswith(b"GET ") and self._respond_from_buffer():
                 return
-            request = self._request = plain_head(self._buffer, self._connections.max_plain_head)
+            request = plain_head(self._buffer, self._connections.max_plain_head)
             if request is None:
                 self._handle_other_head()
                 return
-            self._searched = 0
             self._deadline = time.monotonic() + self._connections.times.body
             if request.length > COUNTED:
                 if not self._connections.bodies.take(self.remote, request.length):
-                    self._untrack()
                     self._refuse(TOO_MUCH)
                     return
                 self._held = request.length
         end = request.end + request.length
-        if len(self._buffer) < end:
-            return
-        self._body = bytes(self._buffer[request.end : end])
-        del self._buffer[:end]
-        self.cancellable = request.method == "GET"
-        self.task = self._loop.create_task(self._answer(request))
+        if len(self._buffer) >= end:
+            self._enter(HANDLING)
+            self._request, self._body = None, bytes(self._buffer[request.end : end])
+            del self._buffer[:end]
+            self._is_cancellable = request.method == "GET"
+            self.work = self._loop.create_task(self._answer(request))
+        elif self.state is not BODY:
+            self._enter(BODY)
+            self._request = request
 
     def _try_without_task(self, head: bytes) -> bool:
         """Answer or park the request with this head without a task; return False if it needs one."""
@@ -318,10 +369,7 @@ class HttpConnection(asyncio.Protocol):
         respond = connections.respond_at_once
         if respond is None or self._writable is not None or self.remote in connections.slow_addresses:
             return False
-        if not respond(self, head):
-            return False
-        self.cancellable, self._searched = True, 0
-        return True
+        return respond(self, head)
 
     def _respond_from_buffer(self) -> bool:
         """Handle requests of the buffer without a task; return False if the next one needs one."""
@@ -331,25 +379,32 @@ class HttpConnection(asyncio.Protocol):
             if end < 4 or not self._try_without_task(bytes(buffer[:end])):
                 return False
             del buffer[:end]
-            if self.task is not None or not buffer:
+            if self.state is HEAD:
+                self._enter(IDLE)
+            if self.state is WAITING or not buffer:
                 return True
-        if not self._later:
-            self._later = True
-            self._loop.call_soon(self._resume_later)  # Lets other tasks run.
+        self.wait_for(self._loop.call_soon(self._next_request))  # Lets other tasks run.
         return True
-
-    def _resume_later(self) -> None:
-        self._later = False
-        self.go_on()
 
     def _is_idle(self) -> bool:
         """Return whether no request is in progress or about to be."""
-        if self.task is not None or self._later:
+        if self.work is not None:
             return False
-        return self._rest is None or bool(getattr(self._rest, "is_idle", False))
+        return self.state is not HANDED_OVER or bool(getattr(self._fallback, "is_idle", False))
+
+    def wait_for(self, work: Work) -> None:
+        """Park the current request until `finish` is called; `work` is cancelled if the client disconnects."""
+        self._enter(WAITING)
+        self.work, self._is_cancellable = work, True
+
+    def finish(self, opening: bytes, rest: bytes) -> None:
+        """Send the response to a parked request, and go on to the next one."""
+        self.deliver(opening, rest)
+        if self._writable is None:
+            self._next_request()
 
     def deliver(self, opening: bytes, rest: bytes) -> None:
-        """Send a response that needs no task, in two pieces; nothing else may be in progress."""
+        """Send the response to the current request, in two pieces, without a task."""
         transport = self._transport
         if transport.is_closing():
             return
@@ -360,7 +415,7 @@ class HttpConnection(asyncio.Protocol):
         if self._writable is None:
             self._set_deadline(self._connections.times.idle)
         else:
-            self.task = self._loop.create_task(self._wait_for_client())
+            self.wait_for(self._loop.create_task(self._wait_for_client()))
 
     async def _wait_for_client(self) -> None:
         """Wait until the client has read the response."""
@@ -369,19 +424,18 @@ class HttpConnection(asyncio.Protocol):
         except (OSError, asyncio.CancelledError):
             self.close()
         finally:
-            self.task = None
-            self.go_on()
+            self._next_request()
 
     def _handle_other_head(self) -> None:
         """Handle a buffer that begins with a head that is unfinished, too large or not plain."""
-        head_end = HEAD_ENDS.search(self._buffer, max(0, self._searched - 3))
+        head_end = HEAD_ENDS.search(self._buffer, max(0, self._searched - 3) if self.state is HEAD else 0)
         if (head_end.end() if head_end else len(self._buffer)) > self._connections.max_head:
-            self._untrack()
             self._refuse(TOO_LARGE)
         elif head_end is not None or not self._buffer[:1].isalpha():
             self._hand_over()
         else:
-            if not self._searched:
+            if self.state is IDLE:
+                self._enter(HEAD)
                 self._set_deadline(self._connections.times.head)
                 self._schedule_check(self._connections.times.head)
             self._searched = len(self._buffer)
@@ -395,12 +449,13 @@ class HttpConnection(asyncio.Protocol):
     def _hand_over(self) -> None:
         """Hand the connection to aiohttp permanently."""
         self._connections.open.discard(self)
-        self._rest = cast(asyncio.Protocol, self._connections.fallback())
-        self._connections.handed[self._rest] = self
-        self._rest.connection_made(self._transport)
+        self._fallback = cast(asyncio.Protocol, self._connections.fallback())
+        self._enter(HANDED_OVER)
+        self._connections.handed[self._fallback] = self
+        self._fallback.connection_made(self._transport)
         data = bytes(self._buffer)
         self._buffer.clear()
-        self._rest.data_received(data)
+        self._fallback.data_received(data)
 
     # Timeouts: one timer per connection, which checks the deadline periodically
 
@@ -425,35 +480,36 @@ class HttpConnection(asyncio.Protocol):
                 self._transport.abort()
                 return
         elif now >= self._deadline:
-            if self.task is None and (self._rest is None or self._ended):
-                if self._searched:
-                    self._untrack()
+            if self.work is None and (self.state is not HANDED_OVER or self._is_half_closed):
+                if self.state is HEAD:
                     self._refuse(TOO_SLOW)
                 else:
                     self.close()
                 return
-            if self._ended and self.task is not None and self.cancellable:
-                self.task.cancel()
+            if self._is_half_closed and self.work is not None and self._is_cancellable:
+                self.work.cancel()
                 self.close()
                 return
-        self._schedule_check(min(times.body / 2, times.write / 2, times.half_closed if self._ended else times.idle))
+        self._schedule_check(
+            min(times.body / 2, times.write / 2, times.half_closed if self._is_half_closed else times.idle)
+        )
 
     # Requests that aiohttp has parsed
 
     async def attend(self, method: str, answering: Coroutine[object, object, T]) -> T:
         """Run the coroutine that handles a request, and cancel it if it is a read and the client disconnects."""
-        self.cancellable = method == "GET"
+        self._is_cancellable = method == "GET"
         task = self._loop.create_task(answering)
-        self.task = task
+        self.work = task
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
-            if self.cancellable:
+            if self._is_cancellable:
                 task.cancel()
             raise
         finally:
-            self.task = None
-            if self._ended:
+            self.work = None
+            if self._is_half_closed:
                 self._schedule_check(self._connections.times.half_closed)
 
     # Responses
@@ -492,30 +548,29 @@ class HttpConnection(asyncio.Protocol):
         finally:
             if self._held:
                 self._release_body()
-            self.task = self._request = None
             self._body = b""
-            self.go_on()
+            self._next_request()
 
     def _release_body(self) -> None:
         """Stop counting the bytes of the body."""
         self._connections.bodies.give_back(self.remote, self._held)
         self._held = 0
 
-    def go_on(self) -> None:
+    def _next_request(self) -> None:
         """Continue after a response: handle what the client has sent meanwhile."""
-        if self.task is not None:
-            return
-        if self.closing:
+        self._enter(IDLE)
+        self.work = None
+        if self.is_closing:
             self.close()
         if self._transport.is_closing():
             return
-        if not self._reading:
-            self._reading = True
+        if not self._is_reading:
+            self._is_reading = True
             self._transport.resume_reading()
         self._set_deadline(self._connections.times.idle)
         if self._buffer:
             self._process_buffer()
-        if self._ended and self._is_idle():
+        if self._is_half_closed and self._is_idle():
             self.close()
 
     async def _stream(self, response: ApiResponse, headers: dict[str, str]) -> None:

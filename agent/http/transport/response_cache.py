@@ -184,11 +184,11 @@ class ResponseCache:
             return False
         route = self.reads.route(query.method, options)
         if route is AFTER_BARRIER:
-            connection.task = self.reads.wait_for_barrier(WaitingRequest(connection, encoder, self, started).confirm)
+            connection.wait_for(self.reads.wait_for_barrier(WaitingRequest(connection, encoder, self, started).confirm))
             return True
         if route is AT_FOLLOWER:
             done = WaitingRequest(connection, encoder, self, started).finish
-            connection.task = self.reads.wait_at_follower(query, encoder, index, options.max_query_time, done)
+            connection.wait_for(self.reads.wait_at_follower(query, encoder, index, options.max_query_time, done))
             return True
         if route is not HERE:
             return False  # A stale response reports its age, so it cannot be shared.
@@ -196,7 +196,7 @@ class ResponseCache:
             waiting = WaitingRequest(connection, encoder, self, started)
             waiter = query.wait(index, options.max_query_time, waiting.wake)
             if waiter is not None:
-                connection.task = waiter
+                connection.wait_for(waiter)
                 return True
         try:
             response = query.encode(encoder)
@@ -317,7 +317,6 @@ class WaitingRequest:
             self.encode_long(may_use_cache=False)
             return
         started = time.perf_counter()
-        self._connection.task = None
         self._encoder.measured.count_success()
         self._deliver(response)
         self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, len(response.rest))
@@ -325,7 +324,6 @@ class WaitingRequest:
     def wake(self) -> None:
         """Respond to the request."""
         started = time.perf_counter()
-        self._connection.task = None
         try:
             response = self._encoder.query.encode(self._encoder)
         except WouldBlock:
@@ -341,7 +339,7 @@ class WaitingRequest:
 
     def encode_long(self, may_use_cache: bool = True) -> None:
         """Respond once a large response has been encoded."""
-        self._connection.task = asyncio.get_running_loop().create_task(self._encode_long(may_use_cache))
+        self._connection.wait_for(asyncio.get_running_loop().create_task(self._encode_long(may_use_cache)))
 
     async def _encode_long(self, may_use_cache: bool) -> None:
         encoder = self._encoder
@@ -357,7 +355,6 @@ class WaitingRequest:
             return  # The client is gone.
         except Exception as error:
             response = self._refuse(error)
-        self._connection.task = None
         self._deliver(response)
 
     def _refuse(self, error: Exception) -> Response:
@@ -367,8 +364,7 @@ class WaitingRequest:
 
     def _deliver(self, response: Response) -> None:
         self._encoder.measured.took(time.perf_counter() - self._began)
-        self._connection.deliver(opening(response.status), response.rest)
-        self._connection.go_on()
+        self._connection.finish(opening(response.status), response.rest)
 
 
 def encode_response(outgoing: Outgoing) -> Response:

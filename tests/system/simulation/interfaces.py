@@ -84,8 +84,8 @@ class Interfaces:
                 try:
                     return _parse(await connection.response)
                 finally:
-                    if connection.task is not None:
-                        connection.task.cancel()
+                    if connection.work is not None:
+                        connection.work.cancel()
 
         async def read_body(limit: int, into: Any = None) -> bytes:
             return body
@@ -115,15 +115,19 @@ class _Connection:
     remote = "127.0.0.1"
 
     def __init__(self) -> None:
-        self.task: Any = None
+        self.work: Any = None
         self.response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     def deliver(self, opening: bytes, rest: bytes) -> None:
         if not self.response.done():
             self.response.set_result(opening + rest)
 
-    def go_on(self) -> None:
-        """There is no next request."""
+    def wait_for(self, work: Any) -> None:
+        self.work = work
+
+    def finish(self, opening: bytes, rest: bytes) -> None:
+        self.work = None
+        self.deliver(opening, rest)
 
 
 def _parse(response: bytes) -> Response:

@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import gzip
+import random
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import cast
@@ -12,8 +14,8 @@ import uvloop
 from aiohttp import web
 
 from agent.http.routing import JSON, ApiResponse
-from agent.http.transport.client_limits import Times
-from agent.http.transport.fast_path import Connections, HttpConnection, Incoming, Outgoing
+from agent.http.transport.client_limits import Bodies, Times
+from agent.http.transport.fast_path import NEXT_STATES, Connections, HttpConnection, Incoming, Outgoing, State
 from agent.http.transport.heads import MAX_BODY, head, opening, plain_head
 
 PLAIN = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -319,9 +321,7 @@ class Waiting:
         self.cancelled = True
 
     def answer(self, text: bytes) -> None:
-        self.connection.task = None
-        self.connection.deliver(*told(text))
-        self.connection.go_on()
+        self.connection.finish(*told(text))
 
 
 def told(text: bytes) -> tuple[bytes, bytes]:
@@ -344,7 +344,7 @@ class Taker:
         elif target == b"/large":
             connection.deliver(*told(b"x" * 200_000))
         elif target == b"/hold":
-            connection.task = waiting = Waiting(connection)
+            connection.wait_for(waiting := Waiting(connection))
             self.held.append(waiting)
         else:
             return False
@@ -431,3 +431,85 @@ async def test_closing_ends_waiting_requests_immediately() -> None:
         assert await reader.read() == b""
         while not taker.held[0].cancelled:
             await asyncio.sleep(0.01)
+
+
+class Wire(asyncio.Transport):
+    """A transport without a socket; its client stops reading when it gets a large response."""
+
+    def __init__(self, connection: HttpConnection) -> None:
+        super().__init__({"peername": ("127.0.0.1", 1)})
+        self.connection, self.sent, self.is_stalled = connection, b"", False
+
+    def is_closing(self) -> bool:
+        return False
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        assert not self.is_stalled
+        self.sent += data[:200]
+        if len(data) > 100_000:
+            self.is_stalled = True
+            self.connection.pause_writing()
+
+    def write_eof(self) -> None:
+        self.sent += b"EOF"
+
+
+class Fallback(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        cast(Wire, transport).write(b"HTTP/1.1 200 OK\r\n\r\naiohttp")
+
+
+PUT = b"PUT /b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+EXCHANGES = [
+    (FAST, [b"fast"]),
+    (FAST * 20, [b"fast"] * 20),
+    (SLOW, [b"GET /slow"]),
+    (PUT % 30 + b"." * 30, [b"PUT /b"]),
+    (FAST.replace(b"/fast", b"/hold"), [b"held"]),
+    (FAST.replace(b"/fast", b"/large"), [b"xxxx"]),
+]
+LAST_EXCHANGES = [
+    (FAST.replace(b"1.1", b"1.0").replace(b"/fast", b"/old"), [b"aiohttp"]),
+    (PUT % 20_000, [b"Too many"]),
+]
+BODY_START = re.compile(rb"\r\n\r\n(fast|GET /slow|PUT /b|held|xxxx|aiohttp|Too many)")
+
+
+async def test_however_requests_are_split_they_get_their_responses_in_order_by_every_transition(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    transitions, enter = set(), HttpConnection._enter
+
+    def record(connection: HttpConnection, state: State) -> None:
+        transitions.add((connection.state, state))
+        enter(connection, state)
+
+    monkeypatch.setattr(HttpConnection, "_enter", record)
+    for seed in range(500):
+        chance = random.Random(seed)
+        connections = Connections(Application(0).respond, lambda body, _: body, Fallback, bodies=Bodies(one=0))
+        taker, connection = Taker(connections), connections()
+        connection.connection_made(wire := Wire(connection))
+        exchanges = [*chance.choices(EXCHANGES, k=seed % 5), chance.choice(LAST_EXCHANGES)]
+        unsent = b"".join(request for request, _ in exchanges)
+        for _ in range(10_000):
+            event = chance.choice(("send", "send", "iterate", "wake", "read"))
+            if event == "send" and unsent:
+                size = chance.choice((1, 20, len(FAST), 60, 1000))
+                connection.data_received(unsent[:size])
+                unsent = unsent[size:]
+            elif event == "wake" and taker.held:
+                taker.held.pop().answer(b"held" * chance.choice((1, 50_000)))
+            elif event == "read" and wire.is_stalled:
+                wire.is_stalled = False
+                connection.resume_writing()
+            elif not NEXT_STATES[connection.state]:
+                break
+            else:
+                await asyncio.sleep(0)
+        connection.connection_lost(None)
+        assert BODY_START.findall(wire.sent) == [body for _, bodies in exchanges for body in bodies], seed
+    assert transitions == {(state, following) for state in State for following in NEXT_STATES[state]}

@@ -120,8 +120,8 @@ def test_a_waiter_wakes_exactly_when_the_index_advances(writes: list[tuple[Any, 
             elif "near=" not in target and "/1111" not in target:
                 # Reordering by coordinates, or a node losing its ID, changes no index and so wakes no waiter.
                 assert body_of(await world.fresh(target)) == body, target
-            if line.task is not None:
-                line.task.cancel()
+            if line.work is not None:
+                line.work.cancel()
         assert world.server.store.watches.waiting_reads == 0
 
     asyncio.run(run())
@@ -144,7 +144,7 @@ async def test_waiters_on_one_key_share_one_response() -> None:
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))
     lines = [world.ask(f"/v1/kv/a?index={index}&wait={number + 30}s") for number in range(100)]
-    assert all(line is not None and line.task is not None for line in lines)
+    assert all(line is not None and line.work is not None for line in lines)
     made = world.replies.reads
     await put(world, "b", b"1")
     await put(world, "a", b"2")
@@ -152,7 +152,7 @@ async def test_waiters_on_one_key_share_one_response() -> None:
     assert world.replies.reads == made + 1
     answers = [line.answers for line in lines if line is not None]
     assert answers == [[await world.fresh("/v1/kv/a")]] * 100
-    assert all(line is not None and line.task is None for line in lines)
+    assert all(line is not None and line.work is None for line in lines)
 
 
 async def test_a_wait_times_out_with_the_current_response_and_never_early() -> None:
@@ -210,7 +210,7 @@ async def test_a_response_that_outgrows_the_loop_budget_is_still_sent(monkeypatc
     assert line is not None and not line.answers
     await put(world, "a", b"x" * 3000)
     await until_async(lambda: bool(line.answers))
-    assert line.answers == [await world.fresh("/v1/kv/a", PACKED)] and line.task is None
+    assert line.answers == [await world.fresh("/v1/kv/a", PACKED)] and line.work is None
 
 
 async def test_a_long_response_is_computed_once_until_something_changes(
@@ -299,7 +299,7 @@ async def test_consistent_reads_share_a_proof_of_leadership_that_began_after_the
     await until_async(lambda: bool(proofs))
     late = world.ask("/v1/kv/a?consistent")
     assert early and gone and other and late and not early.answers
-    gone.task.cancel()
+    gone.work.cancel()
     await put(world, "a", b"2")
     proofs[0].set_result(0)
     await until_async(lambda: len(proofs) == 2)
@@ -437,7 +437,7 @@ async def test_a_client_that_leaves_is_forgotten() -> None:
     for number in itertools.count():
         line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
         assert line is not None
-        line.task.cancel()
+        line.work.cancel()
         if number == 50:
             break
     assert world.server.store.watches.waiting_reads == 0
@@ -445,7 +445,7 @@ async def test_a_client_that_leaves_is_forgotten() -> None:
     gone = world.ask(f"/v1/kv/a?index={index}&wait=60s")
     assert gone is not None
     await put(world, "a", b"2")
-    gone.task.cancel()  # After the change, but before it is woken.
+    gone.work.cancel()  # After the change, but before it is woken.
     while world.replies.is_waking:
         await asyncio.sleep(0)
     assert not gone.answers and world.server.store.watches.waiting_reads == 0
@@ -487,5 +487,5 @@ async def test_many_waiters_need_no_tasks_or_timers_and_wake_without_stalling() 
         await asyncio.sleep(0)
         turns += 1
     assert turns > 5 and world.replies.reads == made + 1
-    assert all(len(line.answers) == 1 and line.task is None for line in lines)
+    assert all(len(line.answers) == 1 and line.work is None for line in lines)
     assert not world.replies._deadlines.due(float("inf"))

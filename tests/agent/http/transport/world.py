@@ -21,7 +21,7 @@ class Line:
 
     def __init__(self) -> None:
         self.remote = "127.0.0.1"
-        self.task: Any = None
+        self.work: Any = None
         self.answers: list[bytes] = []
         self.delivered = asyncio.Event()
 
@@ -30,8 +30,12 @@ class Line:
         self.answers.append(start + b"\r\n" + rest)
         self.delivered.set()
 
-    def go_on(self) -> None:
-        assert self.task is None
+    def wait_for(self, work: Any) -> None:
+        self.work = work
+
+    def finish(self, opening: bytes, rest: bytes) -> None:
+        self.work = None
+        self.deliver(opening, rest)
 
 
 class Delegate:
