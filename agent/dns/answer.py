@@ -39,7 +39,7 @@ _UNWATCHED = FollowedReply(None)
 """Stands for a source that reports no changes, such as a recursor or a failed read; it is never valid."""
 
 
-class Cacheability(NamedTuple):
+class Cacheability(msgspec.Struct, frozen=True):
     """The conditions under which a response may be sent again, as long as the configuration is the same."""
 
     replies: frozenset[CachedReply]
@@ -51,7 +51,7 @@ class Cacheability(NamedTuple):
     """Its position in the rotation of instances, and the number of positions after which the responses repeat."""
 
 
-class Resolution(NamedTuple):
+class Resolution(msgspec.Struct, frozen=True):
     """A response, or None to drop the query; and its cacheability, or None if it has to be built each time."""
 
     packet: bytes | None
@@ -138,10 +138,11 @@ class Resolver:
         return Resolution(response, self._find_cacheability(reply))
 
     def _find_cacheability(self, reply: Reply) -> Cacheability | None:
-        if not self._sources or not all(source.is_valid for source in self._sources):
-            return None
+        for source in self._sources:
+            if not source.is_valid:
+                return None
         second = records.find_soa_serial(reply.answers[:1] + reply.authority)
-        return Cacheability(frozenset(self._sources), second, self._turn, self._turns)
+        return Cacheability(frozenset(self._sources), second, self._turn, self._turns) if self._sources else None
 
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Fill in `reply`, or return the whole response if it came from a recursor."""

@@ -32,7 +32,7 @@ def dns_calls(caller: Caller, config: Callable[[], Config], default_token: Calla
         if protocol not in (TCP, UDP):
             raise CallError(Code.INVALID_ARGUMENT, "error protocol type not set: PROTOCOL_UNSET_UNSPECIFIED")
         resolver = Resolver(caller, config(), token=call.token or default_token())
-        response, _ = await resolver.resolve(packet, protocol == UDP, call.host)
+        response = (await resolver.resolve(packet, protocol == UDP, call.host)).packet
         if response is None:
             raise CallError(Code.INTERNAL, "failure decoding dns request")
         return _Packet(response)

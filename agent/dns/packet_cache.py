@@ -35,7 +35,7 @@ class _CachedResponses:
     def __init__(self, cacheability: Cacheability) -> None:
         self.size = 0
         self.used = False
-        self.replies = cacheability.replies
+        self.replies = tuple(cacheability.replies)
         self.second = cacheability.second
         """The timestamp in the responses, in seconds; 0 if they have none."""
         self.responses: dict[int, bytes] = {}
@@ -104,7 +104,7 @@ class PacketCache:
         response = entry.responses.get(entry.turn)
         if response is None:
             return None
-        entry.take_turn()
+        entry.turn = (entry.turn + 1) % entry.turns
         entry.used = True
         return packet[:2] + response
 
@@ -115,7 +115,8 @@ class PacketCache:
         replies = self._replies if self._replies.is_current(self._max_stale) else None
         turn = entry.take_turn() if entry is not None and entry.is_valid else None
         resolver = Resolver(self._caller, config, self._cache, replies, token, turn)
-        response, cacheability = await resolver.resolve(packet, udp, client)
+        resolution = await resolver.resolve(packet, udp, client)
+        response, cacheability = resolution.packet, resolution.cacheability
         self.made += 1
         is_wanted = udp and len(packet) <= MAX_QUESTION and config is self._config and token == self._token
         if is_wanted and response is not None and cacheability is not None and self.packets.is_worth_it(key):
@@ -128,8 +129,9 @@ class PacketCache:
             entry = _CachedResponses(cacheability)
             if not self.packets.put(key, entry, 0):
                 return
-        else:  # This rotation may have resolved different CNAMEs.
-            entry.replies |= cacheability.replies
+        elif cacheability.turns > entry.turns or not cacheability.replies.issubset(entry.replies):
+            # This rotation resolved different CNAMEs.
+            entry.replies = tuple(cacheability.replies.union(entry.replies))
             entry.turns = max(entry.turns, cacheability.turns)
         turn = cacheability.turn % entry.turns
         if turn not in entry.responses and entry.size < MAX_ENTRY_BYTES:

@@ -125,7 +125,7 @@ class FollowerReads:
         if not has_reached(self._context, index):
             raise WouldBlock
         read = _EncodedRead(self, query, encoder, done)
-        read.start(query.read_index(), index, max_query_time)
+        read.start(query.read_for_wait(), index, max_query_time)
         return read
 
     async def run(

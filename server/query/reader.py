@@ -13,7 +13,7 @@ from server.query.context import Context
 from server.query.follower_reads import FollowerReads
 from server.query.reads import can_serve_reads, has_other_leader, has_reached, run_read_barrier, was_restored_lately
 from server.query.routing import route_read
-from server.query.state_cache import MAX_BYTES, StateCache, StateQuery, StateReply
+from server.query.state_cache import MAX_BYTES, StateCache, StateQuery
 from server.raft.errors import RaftError
 
 _STALE_READ = Query(allow_stale=True)
@@ -31,12 +31,19 @@ class Reader:
         self.cache = StateCache(context, max_bytes)
         self._barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks)
         self.follower = FollowerReads(self.cache)
+        self.read = self.cache.read
+        self.query = self.cache.query
+        self.wait_for_barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks).wait
 
     def route(self, method: str, args: Query, is_forwarded: bool = False) -> ReadRoute:
         """Return where a read is answered at this moment."""
         return route_read(method, args, can_serve_reads(self._context), self.follower, is_forwarded)
 
-    # Calls
+    def is_current(self, max_stale: float) -> bool:
+        """Return whether a stale read that accepts this age in seconds is answered here."""
+        return (
+            route_read("", _STALE_READ, can_serve_reads(self._context), self.follower, False, max_stale) is not FORWARD
+        )
 
     async def run(self, route: ReadRoute, method: str, args: Query, finish: Finish | None = None) -> Any:
         """Run a read whose route is HERE, AFTER_BARRIER or STALE.
@@ -73,28 +80,6 @@ class Reader:
             return False
         await run_read_barrier(context)
         return not has_reached(context, index)
-
-    # Cached replies, for DNS
-
-    def is_current(self, max_stale: float) -> bool:
-        """Return whether a stale read that accepts this age in seconds is answered here."""
-        return (
-            route_read("", _STALE_READ, can_serve_reads(self._context), self.follower, False, max_stale) is not FORWARD
-        )
-
-    async def read(self, method: str, args: Query) -> StateReply | None:
-        """Return the reply to a frequent call; None if the caller has to make the call. Raises RpcError."""
-        return await self.cache.read(method, args)
-
-    # Reads without a task, for HTTP's fast path
-
-    def query(self, method: str, args: Query) -> StateQuery | None:
-        """Return the query of a call; None for one that has to be made each time."""
-        return self.cache.query(method, args)
-
-    def wait_for_barrier(self, wake: Callable[[bool], None]) -> Waiter:
-        """Call `wake(True)` once the cache reflects everything committed so far, or else `wake(False)`."""
-        return self._barrier.wait(wake)
 
     async def _confirm_leadership(self) -> bool:
         try:

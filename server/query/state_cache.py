@@ -119,11 +119,6 @@ class StateReply(Watch):
         return self.state is not CLOSED and self.state is not NEW
 
     @property
-    def is_current(self) -> bool:
-        """Whether the value may be used again."""
-        return self.state is CACHED and self.has_current_index
-
-    @property
     def has_current_index(self) -> bool:
         """Whether the index is still correct too: a missing key has the index of the whole table."""
         looked_up = self.looked_up
@@ -216,29 +211,26 @@ class StateQuery:
     def read(self) -> StateReply:
         """Return the current reply, reading the state now if it is not cached. Raises RpcError, WouldBlock."""
         reply = self.reply
-        if reply is not None and reply.is_current:
+        if reply is not None and reply.state is CACHED and reply.has_current_index:
             reply.used = True
             return reply
         return self.cache.renew(self)
 
     def encode(self, encoder: Encoder[T], as_leader: bool = False) -> T:
         """Return the current reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
-        encoded = self.find_encoded(encoder)
-        return encoded if encoded is not None else self.cache.encode(self.read(), encoder, as_leader)
-
-    def find_encoded(self, encoder: Encoder[T]) -> T | None:
-        """Return the current reply as encoded by `encoder`, if that is cached."""
         reply = self.reply
-        if reply is None or not reply.has_current_index:
-            return None
-        reply.used = True
-        return reply.encoded.get(encoder)
+        if reply is not None and reply.has_current_index:
+            reply.used = True
+            encoded: T | None = reply.encoded.get(encoder)
+            if encoded is not None:
+                return encoded
+        return self.cache.encode(self.read(), encoder, as_leader)
 
     async def encode_long(self, encoder: Encoder[T]) -> T:
         """Like `encode`, for replies that take longer than one loop iteration. Raises RpcError."""
         return await self.cache.encode_long(self, encoder)
 
-    def read_index(self) -> StateReply:
+    def read_for_wait(self) -> StateReply:
         """Like `read`, but a reply without a value will do."""
         reply = self.reply
         return reply if reply is not None and reply.has_current_index else self.read()
@@ -248,7 +240,7 @@ class StateQuery:
 
         Returns None when there is one already. Raises RpcError, WouldBlock.
         """
-        reply = self.read_index()
+        reply = self.read_for_wait()
         if reply.index > index:
             return None
         if reply.index < index:
@@ -337,7 +329,7 @@ class StateCache:
         context = self.context
 
         def compute_reply() -> Any:
-            if cached is not None and cached.is_current:
+            if cached is not None and cached.state is CACHED and cached.has_current_index:
                 reply = cached.with_meta(as_leader)
             else:
                 reply = with_meta(context, args, READS[method](context, args, None), as_leader)
@@ -442,9 +434,8 @@ class StateCache:
         running = self._encoding.get(encoder)
         if running is not None:
             await asyncio.wait([running])
-            encoded = query.find_encoded(encoder)
-            if encoded is not None:
-                return encoded
+            if query.reply is not None and query.reply.has_current_index and encoder in query.reply.encoded:
+                return query.encode(encoder)
             running = self._encoding.get(encoder)  # Unlike the first, it sees all changes that this caller saw.
         if running is None:
             running = self._encoding[encoder] = self.tasks.start(self._encode_long(query, encoder))
@@ -522,8 +513,10 @@ class StateCache:
         waiter = ReadWaiter(reply.query, index, wake, store)
         self._attach(waiter, reply)
         store.watches.waiting_reads += 1
-        self._deadlines.add(waiter, loop.time() + seconds_to_wait(self.context, max_query_time))
-        self._set_timer(loop)
+        deadline = loop.time() + seconds_to_wait(self.context, max_query_time)
+        self._deadlines.add(waiter, deadline)
+        if self._timer is None or deadline < self._timer_at:
+            self._set_timer(loop)
         return waiter
 
     def _attach(self, waiter: ReadWaiter, reply: StateReply) -> None:
@@ -539,7 +532,7 @@ class StateCache:
         self._deadlines.discard(waiter)
         query = waiter.query
         query.waiters.pop(waiter, None)
-        if not query.waiters:
+        if query.reply is not None and query.reply.state is WATCH_ONLY:
             self.unwatch_idle(query)
 
     def _set_timer(self, loop: asyncio.AbstractEventLoop) -> None:

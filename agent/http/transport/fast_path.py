@@ -413,7 +413,7 @@ class HttpConnection(asyncio.Protocol):
         else:
             transport.write(opening + rest)
         if self._writable is None:
-            self._set_deadline(self._connections.times.idle)
+            self._deadline = time.monotonic() + self._connections.times.idle
         else:
             self.wait_for(self._loop.create_task(self._wait_for_client()))
 
@@ -567,7 +567,7 @@ class HttpConnection(asyncio.Protocol):
         if not self._is_reading:
             self._is_reading = True
             self._transport.resume_reading()
-        self._set_deadline(self._connections.times.idle)
+        self._deadline = time.monotonic() + self._connections.times.idle
         if self._buffer:
             self._process_buffer()
         if self._is_half_closed and self._is_idle():

@@ -124,7 +124,7 @@ class ResponseEncoder:
         return response
 
 
-class ParsedRequest(NamedTuple):
+class ParsedRequest(msgspec.Struct, frozen=True):
     """A parsed request head."""
 
     encoder: ResponseEncoder
@@ -178,7 +178,7 @@ class ResponseCache:
                 parsed = self._parse(head, key, index)
         if parsed.__class__ is not ParsedRequest:
             return False
-        encoder, options = parsed
+        encoder, options = parsed.encoder, parsed.options
         query = encoder.query
         if not query.is_cacheable:
             return False

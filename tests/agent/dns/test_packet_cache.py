@@ -64,7 +64,7 @@ class World:
         return found
 
     async def fresh(self, packet: bytes) -> bytes:
-        found, _ = await Resolver(self.caller, self.config).resolve(packet, True, "127.0.0.1")
+        found = (await Resolver(self.caller, self.config).resolve(packet, True, "127.0.0.1")).packet
         assert found is not None
         return found
 

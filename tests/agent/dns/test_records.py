@@ -29,7 +29,7 @@ async def response(name: str, kind: str = "A", **config: Any) -> DNSRecord:
     service = NodeService(service="web", id="web", port=80)
     await here.server.call("Catalog.Register", node="n1", address="10.0.0.1", service=service)
     packet = bytes(DNSRecord.question(name, kind).pack())
-    answer, _ = await Resolver(here, Config("n1", **config)).resolve(packet, True, "127.0.0.1")
+    answer = (await Resolver(here, Config("n1", **config)).resolve(packet, True, "127.0.0.1")).packet
     assert answer is not None
     return DNSRecord.parse(answer)
 
