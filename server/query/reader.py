@@ -29,7 +29,6 @@ class Reader:
     def __init__(self, context: Context, max_bytes: int = MAX_BYTES) -> None:
         self._context = context
         self.cache = StateCache(context, max_bytes)
-        self._barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks)
         self.follower = FollowerReads(self.cache)
         self.read = self.cache.read
         self.query = self.cache.query
@@ -41,9 +40,8 @@ class Reader:
 
     def is_current(self, max_stale: float) -> bool:
         """Return whether a stale read that accepts this age in seconds is answered here."""
-        return (
-            route_read("", _STALE_READ, can_serve_reads(self._context), self.follower, False, max_stale) is not FORWARD
-        )
+        route = route_read("", _STALE_READ, can_serve_reads(self._context), self.follower, False, max_stale)
+        return route is not FORWARD
 
     async def run(self, route: ReadRoute, method: str, args: Query, finish: Finish | None = None) -> Any:
         """Run a read whose route is HERE, AFTER_BARRIER or STALE.
