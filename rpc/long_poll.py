@@ -31,7 +31,7 @@ R = TypeVar("R")
 
 
 class PollSettings(NamedTuple):
-    """When a follower queries; all times in seconds.
+    """When a long poll queries; all times in seconds.
 
     Servers block a query for up to `wait`, until the reply changes; queries that cannot block are sent every `poll`.
     `least` is the minimum interval between queries, however fast the replies change. After failures the delay doubles
@@ -53,7 +53,7 @@ def _stop(*args: object) -> NoReturn:
     raise Done
 
 
-class Follower(Generic[T]):
+class LongPoll(Generic[T]):
     """One reply, kept fresh for all its readers.
 
     `request()` returns the arguments of each query, so a token in them may change. `take(reply)` converts a reply to
@@ -120,7 +120,7 @@ class Follower(Generic[T]):
         """Stop following permanently; the last reply is kept."""
         self._tasks.cancel()
         self._task = None
-        # Callbacks usually refer to the owner of this follower, and tracebacks to the follower. Such cycles would keep
+        # Callbacks usually refer to the owner of this long poll, and tracebacks to itself. Such cycles would keep
         # both until a full collection.
         self._request = self._take = self._failed = _stop
         self.on_change = []

@@ -8,7 +8,7 @@ from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
 from rpc.caller import Caller
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 
 DEBOUNCE = 0.05
 """Seconds between two evaluations of this agent's checks."""
@@ -83,8 +83,8 @@ def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:
 
 def follow_remote(
     check_id: str, check: CheckType, context: AliasContext, update: Callable[[str, str], None]
-) -> Follower[Result]:
-    """Create a follower for an alias of another node; `update(status, output)` is called with every result."""
+) -> LongPoll[Result]:
+    """Create a long poll for an alias of another node; `update(status, output)` is called with every result."""
 
     def request() -> NodeSpecificRequest:
         return NodeSpecificRequest(node=check.alias_node, datacenter=context.datacenter, allow_stale=True)
@@ -99,7 +99,7 @@ def follow_remote(
         update(CRITICAL, f"Failed to watch the aliased service: {error}")
 
     description = f"the checks behind {check_id}"
-    return Follower(
+    return LongPoll(
         context.caller, "Health.NodeChecks", request, evaluate, description, on_error, PollSettings(longest_pause=60.0)
     )
 

@@ -2,7 +2,7 @@
 
 There are two kinds of entries. A *plain* entry holds a reply as it was received; callers specify its maximum age. A
 *followed* entry is kept fresh by a background blocking query for as long as it is in use (`rpc.long_poll`). Both serve
-`?cached`. On a client agent, followed entries also serve DNS. Each follower costs the servers a blocking query, so a
+`?cached`. On a client agent, followed entries also serve DNS. Each long poll costs the servers a blocking query, so a
 name is followed only if it exists and has been read several times within a minute. Nonexistent names are read from the
 servers every time, and cannot evict followed entries.
 
@@ -26,7 +26,7 @@ from model.metrics import METRICS
 from model.store.clock_cache import Admission
 from model.structs.base import Query, index_of
 from model.token_bucket import TokenBucket
-from rpc.long_poll import Done, Follower, PollSettings
+from rpc.long_poll import Done, LongPoll, PollSettings
 from rpc.replies import bare_query, key_of, size_of
 
 log = logging.getLogger("lictor.agent.cache")
@@ -93,7 +93,7 @@ class FollowedReply:
 
 
 class _Entry:
-    """A cached reply, and its follower if it has one."""
+    """A cached reply, and its long poll if it has one."""
 
     def __init__(self, method: str, args: Query, now: float) -> None:
         self.method = method
@@ -105,7 +105,7 @@ class _Entry:
         self.used = now
         self.lost: float | None = None
         """When the servers became unreachable; None while they are reachable."""
-        self.follower: Follower[None] | None = None
+        self.long_poll: LongPoll[None] | None = None
         self.refused: RpcError | None = None
         """Why the entry is no longer followed: the caller may no longer read it."""
         self.changes = ChangeCounter()
@@ -117,7 +117,7 @@ class _Entry:
     def update(self, reply: Any, now: float) -> None:
         if not self.followed.is_valid or _catalog_rows(reply) != _catalog_rows(self.followed.value):
             self.invalidate()
-            self.followed = FollowedReply(reply, self.follower is not None)
+            self.followed = FollowedReply(reply, self.long_poll is not None)
         self.reply, self.heard, self.lost = reply, now, None
         self.changes.advance()
 
@@ -130,8 +130,8 @@ class _Entry:
 
     def close(self) -> None:
         self.invalidate()
-        if self.follower is not None:
-            self.follower.close()
+        if self.long_poll is not None:
+            self.long_poll.close()
 
 
 class Cache:
@@ -232,7 +232,7 @@ class Cache:
     # For frequent reads: see `rpc.replies.ReplyCache`
 
     def is_current(self, max_stale: float) -> bool:
-        """Return whether a reply from the last blocking query is fresh enough, and followers have seen local writes."""
+        """Return whether a reply from the last blocking query is fresh enough, and local writes have arrived."""
         return max_stale > 2 * WAIT and self._clock() - self._last_write() > WRITE_SETTLE_TIME
 
     async def read(self, method: str, args: Query) -> FollowedReply | None:
@@ -242,7 +242,7 @@ class Cache:
         bare_args = bare_query(args)
         key = key_of(method, bare_args)
         entry = self._entries.get(key)
-        if entry is not None and entry.follower is not None:
+        if entry is not None and entry.long_poll is not None:
             entry.used = self._clock()
             return entry.followed if entry.followed.is_valid else None
         if not self._is_frequent(key):
@@ -256,9 +256,9 @@ class Cache:
     def refresh_now(self) -> None:
         """Refresh all followed entries now: a lost server sends no changes, and a returning one may have some."""
         for entry in self._entries.values():
-            if entry.follower is not None:
+            if entry.long_poll is not None:
                 entry.invalidate()
-                entry.follower.refresh_now()
+                entry.long_poll.refresh_now()
 
     def _is_frequent(self, key: bytes) -> bool:
         now = self._clock()
@@ -345,9 +345,9 @@ class Cache:
         wait = WAIT if self._rights_last is None else min(WAIT, max(self._rights_last, 1.0))
         pace = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
         caller = _RateLimitedCaller(self._call, bucket, self._clock)
-        entry.follower = Follower(caller, method, lambda: args, on_reply, f"a kept {method}", on_failure, pace)
+        entry.long_poll = LongPoll(caller, method, lambda: args, on_reply, f"a kept {method}", on_failure, pace)
         on_reply(reply)
-        entry.follower.start(entry.index)
+        entry.long_poll.start(entry.index)
         return entry
 
 

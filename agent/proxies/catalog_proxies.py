@@ -1,6 +1,6 @@
 """Proxies of other nodes that were registered in the catalog externally, e.g. by the Kubernetes controller.
 
-Their Envoys state which node they belong to. One `Follower` for each such node keeps its proxies fresh for all callers.
+Their Envoys state which node they belong to. One `LongPoll` for each such node keeps its proxies fresh for all callers.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from model.kinds import PROXY_KINDS
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_rpc import IndexedNodeServiceList, NodeSpecificRequest
 from rpc.caller import Caller
-from rpc.long_poll import Follower
+from rpc.long_poll import LongPoll
 
 NODE_TTL = 600.0
 """Seconds for which a node is followed after its last Envoy is gone; longer than the TTL of snapshots."""
@@ -40,7 +40,7 @@ class CatalogProxies:
         self._caller = caller
         self._datacenter = datacenter
         self._on_change = on_change
-        self._nodes: dict[str, Follower[_Services]] = {}
+        self._nodes: dict[str, LongPoll[_Services]] = {}
         self._addresses: dict[str, str] = {}
         self._proxies: dict[str, _Proxy] = {}
         self._user_counts: dict[str, int] = {}
@@ -106,12 +106,12 @@ class CatalogProxies:
 
     def close(self) -> None:
         """Stop following."""
-        for follower in self._nodes.values():
-            follower.close()
+        for long_poll in self._nodes.values():
+            long_poll.close()
         for expiring in self._expiry_timers.values():
             expiring.cancel()
 
-    def _follow(self, node: str) -> Follower[_Services]:
+    def _follow(self, node: str) -> LongPoll[_Services]:
         def request() -> NodeSpecificRequest:
             return NodeSpecificRequest(
                 node=node, datacenter=self._datacenter, merge_central_config=True, allow_stale=True
@@ -123,12 +123,12 @@ class CatalogProxies:
                 self._addresses[node] = service_node.address
             return {service.id: _normalize_service(service, service_node) for service in services}
 
-        follower = Follower(
+        long_poll = LongPoll(
             self._caller, "Catalog.NodeServiceList", request, extract_proxies, f"the proxies of node {node}"
         )
-        follower.on_change.append(functools.partial(self._node_changed, node))
-        follower.start()
-        return follower
+        long_poll.on_change.append(functools.partial(self._node_changed, node))
+        long_poll.start()
+        return long_poll
 
     def _node_changed(self, node: str) -> None:
         for key, proxy in self._proxies.items():

@@ -1,7 +1,7 @@
 """Keeps the snapshots of this agent's proxies up to date while they have users.
 
 The composition itself (`mesh.snapshot.compose`) returns the queries that it depends on. Each dependency has one
-`Follower`, shared by all proxies with the same dependency and token; when its reply changes, they are composed again.
+`LongPoll`, shared by all proxies with the same dependency and token; when its reply changes, they are composed again.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ from model.methods import METHODS
 from model.structs.base import Query
 from model.structs.catalog import ExposePath, Locality, NodeService
 from rpc.caller import Caller
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -108,14 +108,14 @@ class ProxySnapshotHandle(ChangeCounter):
             callback()
 
 
-_FollowerKey = tuple[Dependency[Any], str]
+_LongPollKey = tuple[Dependency[Any], str]
 """A dependency, and the token for its query."""
 _ProxyKey = tuple[str, bool]
 """The ID of a proxy, and whether its data plane parses HTTP."""
 
 
-class _SharedFollower(NamedTuple):
-    follower: Follower[Any]
+class _SharedLongPoll(NamedTuple):
+    long_poll: LongPoll[Any]
     users: set[_ProxyKey]
 
 
@@ -148,9 +148,9 @@ class ProxySnapshots:
         self._user_counts: dict[_ProxyKey, int] = {}
         """The number of users of each snapshot."""
         self._expiry_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
-        self._followers: dict[_FollowerKey, _SharedFollower] = {}
-        self._follower_keys: dict[_ProxyKey, set[_FollowerKey]] = {}
-        """The followers that each proxy uses."""
+        self._long_polls: dict[_LongPollKey, _SharedLongPoll] = {}
+        self._long_poll_keys: dict[_ProxyKey, set[_LongPollKey]] = {}
+        """The long polls that each proxy uses."""
         self._missing_replies: dict[_ProxyKey, int] = {}
         """For each proxy whose composition is blocked, the number of outstanding replies."""
         self._debounce_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
@@ -197,27 +197,27 @@ class ProxySnapshots:
     def _forget(self, proxy: _ProxyKey) -> None:
         for mapping in (self._expiry_timers, self._user_counts, self._handles, self._pending, self._missing_replies):
             mapping.pop(proxy, None)
-        self._release_followers(proxy, set())
+        self._release_long_polls(proxy, set())
 
     def freeze(self) -> None:
         """Stop following the cluster: the last snapshots stay available."""
         self._frozen = True
         self._tasks.cancel()
-        for shared in self._followers.values():
-            shared.follower.close()
+        for shared in self._long_polls.values():
+            shared.long_poll.close()
 
     def close(self) -> None:
         """Stop everything. Handles keep their last snapshot."""
         self.freeze()
         for expiring in self._expiry_timers.values():
             expiring.cancel()
-        self._followers.clear()
+        self._long_polls.clear()
         self._handles.clear()
 
     def refresh(self) -> None:
         """Repeat all queries after a change of tokens or permissions."""
-        for shared in self._followers.values():
-            shared.follower.refresh_now()
+        for shared in self._long_polls.values():
+            shared.long_poll.refresh_now()
         for proxy in self._handles:
             self._compose_soon(proxy)
 
@@ -278,7 +278,7 @@ class ProxySnapshots:
         if handle is None:
             return
         if service is None or service.kind not in PROXY_KINDS:
-            self._release_followers(proxy, set())
+            self._release_long_polls(proxy, set())
             handle.update(None)
             return
         cluster, remote_address = self._cluster, self._remote_address(proxy_id)
@@ -296,7 +296,7 @@ class ProxySnapshots:
         )
         token = self._proxies.service_token(proxy_id)
         answers = await self._follow_dependencies(
-            proxy, {dependency for dependency, _ in self._follower_keys.get(proxy, ())}, token
+            proxy, {dependency for dependency, _ in self._long_poll_keys.get(proxy, ())}, token
         )
         while True:
             composition = await _compose_or_offload(handle, registration, answers)
@@ -309,7 +309,7 @@ class ProxySnapshots:
         if composition.snapshot is None:
             self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
             return  # The last snapshot stays valid until the next is complete.
-        self._release_followers(proxy, {(dependency, token) for dependency in composition.dependencies})
+        self._release_long_polls(proxy, {(dependency, token) for dependency in composition.dependencies})
         for problem in composition.snapshot.problems:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
@@ -325,48 +325,48 @@ class ProxySnapshots:
             if proxy not in self._handles:
                 break  # It has no users any more.
             key = dependency, token
-            shared = self._followers.get(key)
+            shared = self._long_polls.get(key)
             if shared is None:
-                shared = self._followers[key] = _SharedFollower(self._follow(dependency, token), set())
+                shared = self._long_polls[key] = _SharedLongPoll(self._follow(dependency, token), set())
             shared.users.add(proxy)
-            self._follower_keys.setdefault(proxy, set()).add(key)
-            if shared.follower.version:
-                answers[dependency] = shared.follower.answer
-            elif dependency.is_optional and isinstance(shared.follower.error, UnknownMethod):
+            self._long_poll_keys.setdefault(proxy, set()).add(key)
+            if shared.long_poll.version:
+                answers[dependency] = shared.long_poll.answer
+            elif dependency.is_optional and isinstance(shared.long_poll.error, UnknownMethod):
                 answers[dependency] = dependency.extract(METHODS[dependency.method].reply())
-            elif (reason := self._find_unavailable_reason(proxy, dependency, shared.follower)) is not None:
+            elif (reason := self._find_unavailable_reason(proxy, dependency, shared.long_poll)) is not None:
                 answers[dependency] = Unavailable(reason)
         return answers
 
     def _find_unavailable_reason(
-        self, proxy: _ProxyKey, dependency: Dependency[Any], follower: Follower[Any]
+        self, proxy: _ProxyKey, dependency: Dependency[Any], long_poll: LongPoll[Any]
     ) -> str | None:
         """Return why a missing reply is no longer awaited; None while it is.
 
         A running proxy must lose nothing because the servers are unreachable.
         """
-        error = follower.error
+        error = long_poll.error
         if error is None:
             return None
-        reason = f"{follower.what}: {error}"
+        reason = f"{long_poll.what}: {error}"
         if isinstance(error, AccessDenied):
             return reason
         servers_unavailable = not isinstance(error, RpcError) or isinstance(error, _AVAILABILITY_ERRORS)
         if servers_unavailable and getattr(dependency, "datacenter", "") == self._cluster.datacenter:
             return None
-        remaining = REPLY_TIMEOUT - follower.seconds_failing
+        remaining = REPLY_TIMEOUT - long_poll.seconds_failing
         if remaining <= 0:
             return reason
         asyncio.get_running_loop().call_later(remaining + 0.01, self._compose_soon, proxy)
         return None
 
-    def _follow(self, dependency: Dependency[Any], token: str) -> Follower[Any]:
-        # A closure that referred to the follower itself would be a reference cycle.
+    def _follow(self, dependency: Dependency[Any], token: str) -> LongPoll[Any]:
+        # A closure that referred to the long poll itself would be a reference cycle.
         def request() -> Query:
             # A proxy may still be running with data from before this agent's restart. The first reply must not be older
             # than that; later ones cannot be.
-            shared = self._followers.get((dependency, token))
-            is_first = shared is None or shared.follower.version == 0
+            shared = self._long_polls.get((dependency, token))
+            is_first = shared is None or shared.long_poll.version == 0
             return msgspec.structs.replace(
                 dependency.request(),
                 token=token,
@@ -375,28 +375,28 @@ class ProxySnapshots:
             )
 
         def on_change() -> None:
-            shared = self._followers.get((dependency, token))
+            shared = self._long_polls.get((dependency, token))
             for proxy in shared.users if shared is not None else ():
                 self._on_reply(proxy)
 
         caller = self._leafs if isinstance(dependency, Identity) else self._caller
         pace = PollSettings(poll=dependency.poll, least=dependency.min_interval)
-        follower = Follower(caller, dependency.method, request, dependency.extract, str(dependency), pace=pace)
-        follower.on_change.append(on_change)
-        follower.start()
-        return follower
+        long_poll = LongPoll(caller, dependency.method, request, dependency.extract, str(dependency), pace=pace)
+        long_poll.on_change.append(on_change)
+        long_poll.start()
+        return long_poll
 
-    def _release_followers(self, proxy: _ProxyKey, keys: set[_FollowerKey]) -> None:
-        """Close the followers that become unused now that a proxy needs only `keys`."""
-        previous = self._follower_keys.pop(proxy, set())
+    def _release_long_polls(self, proxy: _ProxyKey, keys: set[_LongPollKey]) -> None:
+        """Close the long polls that become unused now that a proxy needs only `keys`."""
+        previous = self._long_poll_keys.pop(proxy, set())
         if keys:
-            self._follower_keys[proxy] = keys
+            self._long_poll_keys[proxy] = keys
         for key in previous - keys:
-            shared = self._followers[key]
+            shared = self._long_polls[key]
             shared.users.discard(proxy)
             if not shared.users:
-                del self._followers[key]
-                defer(shared.follower.close)  # A gateway has thousands, and each close costs a loop iteration.
+                del self._long_polls[key]
+                defer(shared.long_poll.close)  # A gateway has thousands, and each close costs a loop iteration.
 
 
 async def _compose_or_offload(

@@ -33,7 +33,7 @@ from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, Sig
 from rpc.caller import Caller
 from rpc.dial import Dialer
 from rpc.insecure import call_insecure
-from rpc.long_poll import Follower
+from rpc.long_poll import LongPoll
 from rpc.security import Security
 
 log = logging.getLogger("lictor.agent.auto_encrypt")
@@ -198,8 +198,8 @@ class AgentCertificate:
                 await self.obtain()  # Servers reject calls with a certificate that is expired or not valid yet.
 
         description = "the roots for the agent's certificate"
-        follower: Follower[None] = Follower(caller, "ConnectCA.Roots", request, renew_if_due, description, on_error)
-        await follower.run()
+        long_poll: LongPoll[None] = LongPoll(caller, "ConnectCA.Roots", request, renew_if_due, description, on_error)
+        await long_poll.run()
 
 
 class TlsManager:
@@ -241,4 +241,4 @@ async def follow_roots(caller: Caller, datacenter: str, take: OnCredentials) -> 
             take(AutoTlsCredentials(roots=roots))
 
     request = DCSpecificRequest(datacenter=datacenter, allow_stale=True)
-    await Follower(caller, "ConnectCA.Roots", lambda: request, on_roots, "the roots for client agents").run()
+    await LongPoll(caller, "ConnectCA.Roots", lambda: request, on_roots, "the roots for client agents").run()

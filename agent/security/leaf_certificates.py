@@ -19,7 +19,7 @@ from model.metrics import METRICS, Metrics
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, LeafRequest, LeafResponse
 from rpc.caller import Caller
-from rpc.long_poll import Done, Follower
+from rpc.long_poll import Done, LongPoll
 
 log = logging.getLogger("lictor.agent.leaf")
 
@@ -55,7 +55,7 @@ class LeafCertificates:
         """Why the last renewal of a certificate failed: "rate_limited" or "error"."""
         self._last_request = 0.0
         """The time of the last request for a certificate."""
-        self._roots = Follower(caller, "ConnectCA.Roots", self._request, self._accept_roots, "the roots of the mesh")
+        self._roots = LongPoll(caller, "ConnectCA.Roots", self._request, self._accept_roots, "the roots of the mesh")
 
     def _request(self) -> DCSpecificRequest:
         return DCSpecificRequest(datacenter=self._datacenter, allow_stale=True)
@@ -70,7 +70,7 @@ class LeafCertificates:
         self._last_request = self._clock()
         if not self._roots.running:
             self._roots.close()
-            self._roots = Follower(
+            self._roots = LongPoll(
                 self._caller, "ConnectCA.Roots", self._request, self._accept_roots, "the roots of the mesh"
             )
             self._roots.start()
@@ -148,7 +148,7 @@ class LeafCertificates:
             await self._roots.wait(self._roots.version, min(remaining, pause, POLL_INTERVAL))
 
     async def call(self, method: str, args: Wire) -> LeafResponse:
-        """Handle a `LeafRequest` as a server would, so that a `Follower` can keep a certificate fresh."""
+        """Handle a `LeafRequest` as a server would, so that a `LongPoll` can keep a certificate fresh."""
         assert isinstance(args, LeafRequest)
         wait = args.max_query_time / SECOND if args.min_query_index else 0.0
         certificate = await self.wait_for_change(

@@ -8,7 +8,7 @@ from model.kinds import PROXY_KINDS
 from model.structs.catalog import NodeService, ServiceID
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 
 HOLD_REASON = "its central defaults"
 MAX_HOLD = 3.0
@@ -22,23 +22,23 @@ class CentralDefaults:
         self._caller = caller
         self._local = local
         self._datacenter = datacenter
-        self._followers: dict[str, tuple[NodeService, Follower[None]]] = {}
+        self._long_polls: dict[str, tuple[NodeService, LongPoll[None]]] = {}
         local.on_change.append(self._on_service_change)
 
     def _on_service_change(self, service_id: str) -> None:
         registered = self._local.registered.get(service_id)
-        previous, follower = self._followers.get(service_id, (None, None))
-        if follower is not None:
+        previous, long_poll = self._long_polls.get(service_id, (None, None))
+        if long_poll is not None:
             if registered is previous:
                 return
-            follower.close()
-            del self._followers[service_id]
+            long_poll.close()
+            del self._long_polls[service_id]
         if registered is not None and registered.kind in PROXY_KINDS:
             self._local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_HOLD, self._local.release, service_id, HOLD_REASON)
-            self._followers[service_id] = registered, self._follow(registered)
+            self._long_polls[service_id] = registered, self._follow(registered)
 
-    def _follow(self, registered: NodeService) -> Follower[None]:
+    def _follow(self, registered: NodeService) -> LongPoll[None]:
         def request() -> ServiceConfigRequest:
             return ServiceConfigRequest(
                 name=defaults_name(registered),
@@ -52,7 +52,7 @@ class CentralDefaults:
             self._local.set_effective_service(with_defaults(registered, reply))
             self._local.release(registered.id, HOLD_REASON)
 
-        follower = Follower(
+        long_poll = LongPoll(
             self._caller,
             "ConfigEntry.ResolveServiceConfig",
             request,
@@ -61,11 +61,11 @@ class CentralDefaults:
             lambda error: self._local.release(registered.id, HOLD_REASON),
             PollSettings(least=0.0),  # Scripts write the defaults, then immediately generate Envoy's bootstrap.
         )
-        follower.start()
-        return follower
+        long_poll.start()
+        return long_poll
 
     async def stop(self) -> None:
         """Stop following."""
-        for _, follower in self._followers.values():
-            follower.close()
-        self._followers.clear()
+        for _, long_poll in self._long_polls.values():
+            long_poll.close()
+        self._long_polls.clear()

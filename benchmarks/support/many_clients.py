@@ -35,7 +35,7 @@ from gossip.members import AliveClaim
 from model.structs.catalog import HealthCheck, Node, NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.coordinate import CoordinateVector
-from rpc.long_poll import Follower
+from rpc.long_poll import LongPoll
 
 HOST = "127.0.0.1"
 PREFIX = "many-"
@@ -145,7 +145,7 @@ class ClientAgent:
             self.local.put_check(msgspec.structs.replace(check, service_id=f"s{slot}", service_name=name), None)
         query = ServiceSpecificRequest(datacenter="dc1", service_name=f"service-{random.randrange(services)}")
         self.served_at = 0.0
-        self._follower = Follower(self.client, "Health.ServiceNodes", lambda: query, self._note_reply, "a service")
+        self._long_poll = LongPoll(self.client, "Health.ServiceNodes", lambda: query, self._note_reply, "a service")
         self._count = count
 
     def _note_reply(self, reply: object) -> None:
@@ -154,7 +154,7 @@ class ClientAgent:
     def start(self) -> None:
         """Start calling the servers."""
         self.local.start()
-        self._follower.start()
+        self._long_poll.start()
         vector = CoordinateVector(0.0, 1.5, 1e-5, [0.0] * 8)
         self._reports = asyncio.create_task(
             report_coordinates(self.client, "dc1", self.name, lambda: vector, lambda: self._count)
@@ -162,7 +162,7 @@ class ClientAgent:
 
     async def stop(self) -> None:
         """Stop calling the servers."""
-        self._follower.close()
+        self._long_poll.close()
         self._reports.cancel()
         await self.local.stop()
         await self.client.pool.close()

@@ -32,7 +32,7 @@ from model.structs.acl import (
     ACLTokenListRequest,
 )
 from model.structs.base import Query
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -132,12 +132,12 @@ class AclReplication:
         try:
             async with asyncio.TaskGroup() as tasks:
                 for kind in kinds:
-                    tasks.create_task(self.follower(kind).run())
+                    tasks.create_task(self.long_poll(kind).run())
         finally:
             acl.replication = msgspec.structs.replace(acl.replication, running=False)
 
-    def follower(self, kind: ReplicatedKind) -> Follower[int]:
-        """Return the follower that replicates the rows of a kind, now and after every change of the list; its
+    def long_poll(self, kind: ReplicatedKind) -> LongPoll[int]:
+        """Return the long poll that replicates the rows of a kind, now and after every change of the list; its
         result is their index.
         """
         context = self._context
@@ -156,7 +156,7 @@ class AclReplication:
 
         pace = PollSettings(wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE)
         description = f"the ACL {kind.rows} of the primary datacenter"
-        return Follower(
+        return LongPoll(
             context,
             f"{kind.method}List",
             lambda: self._request(kind.list_request, **options),

@@ -15,7 +15,7 @@ from model.structs.config_rpc import (
     IndexedGenericConfigEntries,
     kind_of,
 )
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 from server.compat import own_entries
 from server.endpoints.mesh.entry_changes import copy_entry
 from server.query.context import Context
@@ -58,14 +58,14 @@ class ConfigurationReplication:
     async def run(self) -> None:
         """Replicate until cancelled; returns at once in the primary datacenter."""
         if self._context.primary_datacenter != self._context.datacenter:
-            await self.follower().run()
+            await self.long_poll().run()
 
-    def follower(self) -> Follower[int]:
-        """Return the follower that replicates the entries, now and after every change; its result is their
+    def long_poll(self) -> LongPoll[int]:
+        """Return the long poll that replicates the entries, now and after every change; its result is their
         index.
         """
         description = "the configuration entries of the primary datacenter"
-        return Follower(self._context, "ConfigEntry.ListAll", self._request, self._replicate, description, pace=PACE)
+        return LongPoll(self._context, "ConfigEntry.ListAll", self._request, self._replicate, description, pace=PACE)
 
     def _request(self) -> ConfigEntryListAllRequest:
         context = self._context

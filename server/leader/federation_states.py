@@ -15,7 +15,7 @@ from model.kinds import ServiceKind
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -38,7 +38,7 @@ class FederationStateReplication:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._report_loop())
             if self._context.primary_datacenter != self._context.datacenter:
-                tasks.create_task(self.follower().run())
+                tasks.create_task(self.long_poll().run())
 
     async def _report_loop(self) -> None:
         while True:
@@ -73,15 +73,15 @@ class FederationStateReplication:
             await context.call("FederationState.Apply", request)
         return True
 
-    def follower(self) -> Follower[int]:
-        """Return the follower that replicates all states from the primary datacenter; its result is their index."""
+    def long_poll(self) -> LongPoll[int]:
+        """Return the long poll that replicates all states from the primary datacenter; its result is their index."""
         context = self._context
 
         def request() -> DCSpecificRequest:
             return DCSpecificRequest(datacenter=context.primary_datacenter, token=context.acl.replication_secret())
 
         description = "the federation states of the primary datacenter"
-        return Follower(context, "FederationState.List", request, self._replicate, description, pace=PACE)
+        return LongPoll(context, "FederationState.List", request, self._replicate, description, pace=PACE)
 
     async def _replicate(self, reply: IndexedFederationStates) -> int:
         local = {_version_key(row): row for row in self._context.fsm.store.federation_states.rows}

@@ -8,7 +8,7 @@ from mesh.identity.certificates import CertificateError
 from model.errors import RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots
-from rpc.long_poll import Follower, PollSettings
+from rpc.long_poll import LongPoll, PollSettings
 from server.query.context import Context
 from server.raft.errors import RaftError
 
@@ -25,15 +25,15 @@ class SecondaryCa:
     async def run(self) -> None:
         """Follow until cancelled; returns at once in the primary datacenter."""
         if self._context.connect_enabled and self._context.primary_datacenter != self._context.datacenter:
-            await self.follower().run()
+            await self.long_poll().run()
 
-    def follower(self) -> Follower[str]:
-        """Return the follower that adopts the roots, now and after every rotation; its result is the ID of the
+    def long_poll(self) -> LongPoll[str]:
+        """Return the long poll that adopts the roots, now and after every rotation; its result is the ID of the
         active one.
         """
         self._context.ca.sign_in_primary = self._sign
         description = "the mesh's roots in the primary datacenter"
-        return Follower(self._context, "ConnectCA.Roots", self._request, self._update_roots, description, pace=PACE)
+        return LongPoll(self._context, "ConnectCA.Roots", self._request, self._update_roots, description, pace=PACE)
 
     def _request(self) -> DCSpecificRequest:
         context = self._context

@@ -12,7 +12,7 @@ from model.codec.wire import Wire
 from model.errors import NoServers, PermissionDenied, RpcError
 from model.load import USAGE, Usage
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedServices
-from rpc.long_poll import Done, Follower, PollSettings
+from rpc.long_poll import Done, LongPoll, PollSettings
 
 QUICK = PollSettings(least=0.0, first_pause=0.001, longest_pause=0.002)
 
@@ -38,12 +38,12 @@ class Servers:
         return IndexedServices(index=answer, services={str(answer): []})
 
 
-def follower(servers: Servers, **more: Any) -> Follower[Any]:
+def long_poll(servers: Servers, **more: Any) -> LongPoll[Any]:
     more = {"take": lambda reply: sorted(reply.services), "pace": QUICK, **more}
-    return Follower(servers, "Catalog.ListServices", DCSpecificRequest, what="the services", **more)
+    return LongPoll(servers, "Catalog.ListServices", DCSpecificRequest, what="the services", **more)
 
 
-async def until_held(servers: Servers, followed: Follower[Any]) -> None:
+async def until_held(servers: Servers, followed: LongPoll[Any]) -> None:
     followed.start()
     async with asyncio.timeout(60):
         await servers.held.wait()
@@ -52,7 +52,7 @@ async def until_held(servers: Servers, followed: Follower[Any]) -> None:
 
 async def test_it_waits_from_the_last_index_and_resets_if_that_goes_backwards() -> None:
     servers = Servers(7, 9, 3, 3)
-    followed = follower(servers)
+    followed = long_poll(servers)
     await until_held(servers, followed)
     assert [one.min_query_index for one in servers.asked] == [0, 7, 9, 0, 3]
     assert (followed.answer, followed.version) == (["3"], 3), "the same answer again is not a change"
@@ -60,7 +60,7 @@ async def test_it_waits_from_the_last_index_and_resets_if_that_goes_backwards() 
 
 async def test_an_older_reply_is_accepted_only_from_the_leader() -> None:
     servers = Servers(9, 3, RpcError("no leader"), 9, 4, 4)
-    followed = follower(servers, take=lambda reply: reply.index)
+    followed = long_poll(servers, take=lambda reply: reply.index)
     followed._request = lambda: DCSpecificRequest(allow_stale=True)
     answers: list[int | None] = []
     followed.on_change.append(lambda: answers.append(followed.answer))
@@ -72,7 +72,7 @@ async def test_an_older_reply_is_accepted_only_from_the_leader() -> None:
 
 async def test_a_reply_older_than_the_starting_index_is_not_accepted() -> None:
     servers = Servers(3)
-    followed = follower(servers)
+    followed = long_poll(servers)
     followed._request = lambda: DCSpecificRequest(allow_stale=True)
     followed.start(9)
     await until_held(servers, followed)
@@ -81,7 +81,7 @@ async def test_a_reply_older_than_the_starting_index_is_not_accepted() -> None:
 
 async def test_a_reply_without_an_index_is_polled() -> None:
     servers = Servers(["dc1"], ["dc1", "dc2"])
-    followed = follower(servers, take=list, pace=QUICK._replace(poll=0.001))
+    followed = long_poll(servers, take=list, pace=QUICK._replace(poll=0.001))
     await until_held(servers, followed)
     assert (followed.answer, followed.error) == (["dc1", "dc2"], None)
 
@@ -90,7 +90,7 @@ async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCap
     caplog.set_level("INFO")
     servers = Servers(7, RpcError("no leader"), ConnectionError("refused"), RpcError("no leader"), 8)
     heard: list[Exception] = []
-    followed = follower(servers, failed=heard.append)
+    followed = long_poll(servers, failed=heard.append)
     await until_held(servers, followed)
     assert [one.min_query_index for one in servers.asked] == [0, 7, 0, 0, 0, 8]
     assert (len(heard), followed.error) == (3, None)
@@ -101,7 +101,7 @@ async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCap
 async def test_it_retries_quickly_while_no_server_is_known() -> None:
     """These retries cause no load, and new denials must take effect soon after a server is back."""
     servers = Servers(*[NoServers()] * 30, 8)
-    await until_held(servers, follower(servers, pace=PollSettings(least=0.0, first_pause=0.001, longest_pause=10**6)))
+    await until_held(servers, long_poll(servers, pace=PollSettings(least=0.0, first_pause=0.001, longest_pause=10**6)))
 
 
 async def test_a_reply_that_cannot_be_applied_is_fetched_again() -> None:
@@ -114,7 +114,7 @@ async def test_a_reply_that_cannot_be_applied_is_fetched_again() -> None:
             raise RpcError("cannot write it")
         return int(reply.index)
 
-    followed = follower(servers, take=take)
+    followed = long_poll(servers, take=take)
     await until_held(servers, followed)
     assert [one.min_query_index for one in servers.asked] == [0, 0, 7]
     assert followed.answer == 7
@@ -122,7 +122,7 @@ async def test_a_reply_that_cannot_be_applied_is_fetched_again() -> None:
 
 async def test_all_waiters_are_notified_of_a_change() -> None:
     servers = Servers(7)
-    followed = follower(servers)
+    followed = long_poll(servers)
     told: list[int] = []
     followed.on_change.append(lambda: told.append(followed.version))
     waiting = [asyncio.create_task(followed.wait(0, 60)) for _ in range(3)]
@@ -134,7 +134,7 @@ async def test_all_waiters_are_notified_of_a_change() -> None:
 
 async def test_a_first_failure_ends_the_wait() -> None:
     servers = Servers(PermissionDenied())
-    followed = follower(servers, pace=PollSettings(first_pause=600, longest_pause=600))
+    followed = long_poll(servers, pace=PollSettings(first_pause=600, longest_pause=600))
     followed.start()
     async with asyncio.timeout(60):
         assert not await followed.wait(0)
@@ -155,12 +155,12 @@ async def test_it_stops_when_the_failure_callback_raises() -> None:
         raise Done
 
     async with asyncio.timeout(60):
-        await follower(Servers(7, RpcError("gone")), failed=failed).run()
+        await long_poll(Servers(7, RpcError("gone")), failed=failed).run()
 
 
 async def test_nonblocking_endpoints_are_polled() -> None:
     servers = Servers(7, 7, 8)
-    followed = follower(servers, pace=PollSettings(poll=0.001))
+    followed = long_poll(servers, pace=PollSettings(poll=0.001))
     await until_held(servers, followed)
     assert [one.min_query_index for one in servers.asked] == [0] * 4
     assert followed.version == 2
@@ -168,7 +168,7 @@ async def test_nonblocking_endpoints_are_polled() -> None:
 
 async def test_ask_again_between_queries_makes_the_next_one_nonblocking() -> None:
     servers = Servers(7)
-    followed = follower(servers, pace=QUICK._replace(least=600.0))
+    followed = long_poll(servers, pace=QUICK._replace(least=600.0))
     followed.start()
     async with asyncio.timeout(60):
         await followed.wait(0)
@@ -179,10 +179,10 @@ async def test_ask_again_between_queries_makes_the_next_one_nonblocking() -> Non
     assert [one.min_query_index for one in servers.asked] == [0, 0]
 
 
-async def test_queries_do_not_belong_to_the_request_that_starts_the_follower() -> None:
+async def test_queries_do_not_belong_to_the_request_that_starts_the_long_poll() -> None:
     servers, seen = Servers(1), list[Usage | None]()
     USAGE.set(Usage("10.0.0.1"))
-    following = follower(servers, take=lambda reply: seen.append(USAGE.get()))
+    following = long_poll(servers, take=lambda reply: seen.append(USAGE.get()))
     following.start()
     await servers.held.wait()
     following.close()
@@ -195,23 +195,23 @@ async def test_queries_do_not_belong_to_the_request_that_starts_the_follower() -
 
 
 @pytest.mark.parametrize("answers", [(1,), (1, RpcError("no leader"))])
-async def test_a_closed_follower_and_its_owner_are_freed_without_a_collection(answers: Any) -> None:
+async def test_a_closed_long_poll_and_its_owner_are_freed_without_a_collection(answers: Any) -> None:
     class Owner:
         def __init__(self) -> None:
-            self.follower = follower(servers, take=self.ignore, failed=self.ignore)
-            self.follower.on_change.append(self.ignore)
+            self.long_poll = long_poll(servers, take=self.ignore, failed=self.ignore)
+            self.long_poll.on_change.append(self.ignore)
 
         def ignore(self, *args: object) -> None:
             pass
 
     servers = Servers(*answers)
     owner = Owner()
-    owner.follower.start()
+    owner.long_poll.start()
     await servers.held.wait()
-    references = weakref.ref(owner), weakref.ref(owner.follower)
+    references = weakref.ref(owner), weakref.ref(owner.long_poll)
     gc.disable()
     try:
-        owner.follower.close()
+        owner.long_poll.close()
         del owner
         for _ in range(3):
             await asyncio.sleep(0)

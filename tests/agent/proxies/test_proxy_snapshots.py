@@ -23,7 +23,7 @@ from model.go.time import GoTime
 from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
-from rpc.long_poll import Follower
+from rpc.long_poll import LongPoll
 from server.query.dispatch import dispatch
 from tests.mesh.snapshot.world import TAIL, TRUST, World
 from tests.support.waiting import until_async
@@ -83,7 +83,7 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         del agent.services["client-sidecar-proxy"]
         agent.on_change[0]("client-sidecar-proxy")
         await until_async(lambda: kept.snapshot is None)
-    assert not agent.snapshots._followers, "nobody needs anything any longer"
+    assert not agent.snapshots._long_polls, "nobody needs anything any longer"
     agent.snapshots.close()
 
 
@@ -91,11 +91,11 @@ async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkey
     agent, ended = Agent(), list[str]()
     upstreams = [{"DestinationName": f"far-{number}", "LocalBindPort": 9000 + number} for number in range(20)]
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
-    close = Follower.close
-    monkeypatch.setattr(Follower, "close", lambda one: (ended.append(one.what), close(one)))
+    close = LongPoll.close
+    monkeypatch.setattr(LongPoll, "close", lambda one: (ended.append(one.what), close(one)))
     with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-        followed = len(agent.snapshots._followers)
+        followed = len(agent.snapshots._long_polls)
         monkeypatch.setattr(fairness, "BATCH_SIZE", 3)
         del agent.services["client-sidecar-proxy"]
         agent.on_change[0]("client-sidecar-proxy")
@@ -116,18 +116,18 @@ async def test_ended_watches_leave_no_garbage() -> None:
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-        followers = [weakref.ref(shared.follower) for shared in agent.snapshots._followers.values()]
+        long_polls = [weakref.ref(shared.long_poll) for shared in agent.snapshots._long_polls.values()]
         gc.collect()
         gc.disable()
         try:
             del agent.services["client-sidecar-proxy"]
             agent.on_change[0]("client-sidecar-proxy")
             async with asyncio.timeout(60):
-                while any(one() is not None for one in followers):
+                while any(one() is not None for one in long_polls):
                     await asyncio.sleep(0.01)
         finally:
             gc.enable()
-    assert len(followers) > 3
+    assert len(long_polls) > 3
     agent.snapshots.close()
 
 
@@ -155,7 +155,7 @@ async def test_proxies_share_what_they_need() -> None:
         with agent.snapshots.track(f"{name}-sidecar-proxy") as kept:
             assert await kept.wait(0, 60)
     followed = [
-        dependency for dependency, _ in agent.snapshots._followers if dependency.method == "Health.ServiceNodes"
+        dependency for dependency, _ in agent.snapshots._long_polls if dependency.method == "Health.ServiceNodes"
     ]
     assert len(followed) == 1
     agent.snapshots.close()
@@ -248,7 +248,7 @@ async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> 
     await agent.put("client", "10.0.0.1")
     with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-    await until_async(lambda: not agent.snapshots._followers)
+    await until_async(lambda: not agent.snapshots._long_polls)
     assert agent.snapshots.is_registered("client-sidecar-proxy") and not agent.snapshots.is_registered("client")
 
 

@@ -46,7 +46,7 @@ class MeshServer(FakeServer):
 
     async def follow(self) -> None:
         """Fetch the primary's roots once."""
-        follower = SecondaryCa(self).follower()
+        follower = SecondaryCa(self).long_poll()
         follower.start()
         heard = await follower.wait(0, 60)
         follower.close()

@@ -28,9 +28,9 @@ class Secondary(FakeServer):
 
     async def copy(self, *kinds: ReplicatedKind) -> None:
         for kind in kinds or (POLICIES, ROLES, TOKENS):
-            follower = self.copying.follower(kind)
-            follower.start()
-            copied = await follower.wait(0, 60)
-            follower.close()
+            long_poll = self.copying.long_poll(kind)
+            long_poll.start()
+            copied = await long_poll.wait(0, 60)
+            long_poll.close()
             if not copied:
-                raise classify(str(follower.error))
+                raise classify(str(long_poll.error))

@@ -23,12 +23,12 @@ class Secondary(FakeServer):
         return await (dispatch(self, method, args) if args is not None else super().call(method, **fields))
 
     async def copy(self) -> None:
-        follower = ConfigurationReplication(self).follower()
-        follower.start()
-        copied = await follower.wait(0, 60)
-        follower.close()
+        long_poll = ConfigurationReplication(self).long_poll()
+        long_poll.start()
+        copied = await long_poll.wait(0, 60)
+        long_poll.close()
         if not copied:
-            raise classify(str(follower.error))
+            raise classify(str(long_poll.error))
 
     def said(self) -> list[Any]:
         return [(row.hash, type(row)) for row in self.store.config_entries.rows]

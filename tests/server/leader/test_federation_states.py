@@ -15,10 +15,10 @@ async def _gateway(server: FakeServer, name: str) -> None:
 
 
 async def _copy(server: Secondary) -> None:
-    follower = FederationStateReplication(server).follower()
-    follower.start()
-    assert await follower.wait(0, 60), follower.error
-    follower.close()
+    long_poll = FederationStateReplication(server).long_poll()
+    long_poll.start()
+    assert await long_poll.wait(0, 60), long_poll.error
+    long_poll.close()
 
 
 async def test_gateways_are_known_in_all_datacenters() -> None:

@@ -14,7 +14,7 @@ from kv.client import _SessionLock
 from kv.history import KvHistory
 from kv.keys import KvTable
 from kv.session_ttl import SessionTimers
-from rpc.long_poll import Follower
+from rpc.long_poll import LongPoll
 from rpc.router import is_retryable
 from server.endpoints.kv import sessions
 from server.fsm import Fsm
@@ -140,7 +140,7 @@ MUTANTS = {
         "woken for nothing", StateCache.wait, "reply.index == index or", "False or", "keys", "none"
     ),
     "cache-goes-back": Mutant(
-        "index goes back", Follower._poll_once, "reply_index < self._index", "False", "DNS", "strand"
+        "index goes back", LongPoll._poll_once, "reply_index < self._index", "False", "DNS", "strand"
     ),
     "dns-keeps-old-reply": Mutant(
         "catches up",
