@@ -23,11 +23,11 @@ class ProxyCollector(NamedTuple):
         """Return the current values."""
         state = self.listeners.state
         current = GaugeMetricFamily(
-            "lictor_proxy_open_connections", "Connections that the proxy carries now.", labels=["service"]
+            "lictor_proxy_open_connections", "Connections that are currently open.", labels=["service"]
         )
         current.add_metric([state.service], self.listeners.connection_count)
         results = CounterMetricFamily(
-            "lictor_proxy_connections", "Connections, by what became of them.", labels=["service", "result"]
+            "lictor_proxy_connections", "Connections, by outcome.", labels=["service", "result"]
         )
         for result, count in sorted(state.counters.items()):
             results.add_metric([state.service, result], count)

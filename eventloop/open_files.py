@@ -49,7 +49,7 @@ def limit_restorer() -> Callable[[], None] | None:
     return partial(resource.setrlimit, resource.RLIMIT_NOFILE, initial_limits) if initial_limits is not None else None
 
 
-def is_short(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:
+def is_in_reserve(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:
     """Return whether a client's new connection falls in the reserved part of the table, and must be refused.
 
     With a `share` below 1, only that fraction of the reserve is off limits.

@@ -17,7 +17,7 @@ from typing import Any
 
 from eventloop.bind_errors import opening
 from eventloop.cpu_time import account_for
-from eventloop.open_files import is_short
+from eventloop.open_files import is_in_reserve
 from eventloop.tasks import Tasks, race
 from eventloop.watchdog import WORK
 from model.codec.wire import WireError, from_wire
@@ -375,7 +375,7 @@ class _CountedConnection(IncomingConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         listener = self._listener
-        if is_short(transport, share=0.5):  # Peers connect here, too: they may use more files than HTTP clients.
+        if is_in_reserve(transport, share=0.5):  # Peers connect here, too: they may use more files than HTTP clients.
             self._refuse()
             return
         if listener.max_per_client and listener.per_client[self.client] >= listener.max_per_client:

@@ -32,7 +32,7 @@ log = logging.getLogger("lictor.agent.dns")
 
 MAX_ALIASES = 3
 """Maximum length of a chain of aliases."""
-MANY = 500
+RECORD_BATCH_SIZE = 500
 """Records built or written per batch, which takes about 5 ms: with EDNS or TCP there may be thousands."""
 _ANY_AGE = DnsConfig().max_stale
 _UNWATCHED = FollowedReply(None)
@@ -131,7 +131,7 @@ class Resolver:
             return Resolution(forwarded)
         dns = self.config.dns
         options = wire.room(question, udp), dns.udp_answer_limit, not dns.disable_compression, dns.enable_truncate
-        if len(reply.answers) + len(reply.additional) > MANY:
+        if len(reply.answers) + len(reply.additional) > RECORD_BATCH_SIZE:
             response = await asyncio.to_thread(wire.pack, question, reply, *options)
         else:
             response = wire.pack(question, reply, *options)
@@ -193,7 +193,7 @@ class Resolver:
 
     async def _add_name_servers(self, reply: Reply, zone: Labels, section: list[Record]) -> None:
         ttl = valid_ttl(self.config.dns.node_ttl)
-        servers = await self._read_service(names.Asked("service", "consul", "", self.config.datacenter))
+        servers = await self._read_service(names.ParsedName("service", "consul", "", self.config.datacenter))
         for instance in self._select_instances(servers)[:3]:
             assert instance.node is not None
             target = records.node_name(instance.node, zone)
@@ -207,30 +207,32 @@ class Resolver:
 
     async def _resolve_name(self, reply: Reply, ask: _Lookup) -> None:
         labels = ask.name[: len(ask.name) - len(ask.zone)]
-        asked = names.parse([label.decode("utf-8", "replace") for label in labels], self.config.datacenter)
-        if asked.kind == "node":
-            await self._resolve_node(reply, ask, asked)
-        elif asked.kind in ("service", "connect", "ingress", "api-gateway"):
-            if not asked.name:
+        parsed = names.parse([label.decode("utf-8", "replace") for label in labels], self.config.datacenter)
+        if parsed.kind == "node":
+            await self._resolve_node(reply, ask, parsed)
+        elif parsed.kind in ("service", "connect", "ingress", "api-gateway"):
+            if not parsed.name:
                 reply.rcode = wire.SERVFAIL
                 return
-            rotation = self._find_rotation(await self._read_service(asked), ask.kind, asked.port)
-            if not rotation.exists and asked.instead:
-                rotation = self._find_rotation(await self._read_service(asked._replace(tag=asked.instead)), ask.kind)
+            rotation = self._find_rotation(await self._read_service(parsed), ask.kind, parsed.port)
+            if not rotation.exists and parsed.fallback_tag:
+                rotation = self._find_rotation(
+                    await self._read_service(parsed._replace(tag=parsed.fallback_tag)), ask.kind
+                )
             if rotation.exists:
                 self._turns = max(self._turns, rotation.turns)
-                await self._add_instances(reply, ask, rotation.order(self._turn), self._service_ttl(asked.name))
+                await self._add_instances(reply, ask, rotation.order(self._turn), self._service_ttl(parsed.name))
             else:
                 self._add_negative_answer(reply, ask.zone)
-        elif asked.kind == "query":
-            await self._resolve_prepared_query(reply, ask, asked)
-        elif asked.kind == "addr":
-            self._resolve_hex_address(reply, ask, asked.name)
-        elif asked.kind == "virtual":
-            await self._resolve_virtual_ip(reply, ask, asked)
-        elif asked.kind == "apex":
+        elif parsed.kind == "query":
+            await self._resolve_prepared_query(reply, ask, parsed)
+        elif parsed.kind == "addr":
+            self._resolve_hex_address(reply, ask, parsed.name)
+        elif parsed.kind == "virtual":
+            await self._resolve_virtual_ip(reply, ask, parsed)
+        elif parsed.kind == "apex":
             self._add_negative_answer(reply, self._domain)
-        elif asked.kind != "empty":
+        elif parsed.kind != "empty":
             self._add_negative_answer(reply, ask.zone)
 
     async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
@@ -249,10 +251,10 @@ class Resolver:
             log.warning("cannot follow %s: %s", text_of(host), error.text)
         return reply.answers
 
-    async def _resolve_node(self, reply: Reply, ask: _Lookup, asked: names.Asked) -> None:
+    async def _resolve_node(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
         dns, kind = self.config.dns, ask.kind
         args = NodeSpecificRequest(
-            node=asked.name.lower(), datacenter=asked.datacenter, allow_stale=dns.allow_stale, peer_name=asked.peer
+            node=parsed.name.lower(), datacenter=parsed.datacenter, allow_stale=dns.allow_stale, peer_name=parsed.peer
         )
         rpc_reply = self._value_of(await self._read("Catalog.NodeServices", args))
         if rpc_reply.node_services is None or rpc_reply.node_services.node is None:
@@ -285,12 +287,12 @@ class Resolver:
         section = reply.answers if ask.kind in (ANY, record.kind) else reply.additional
         section.append(record)
 
-    async def _resolve_virtual_ip(self, reply: Reply, ask: _Lookup, asked: names.Asked) -> None:
+    async def _resolve_virtual_ip(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
         args = ServiceSpecificRequest(
-            service_name=asked.name,
-            datacenter=asked.datacenter,
+            service_name=parsed.name,
+            datacenter=parsed.datacenter,
             allow_stale=self.config.dns.allow_stale,
-            peer_name=asked.peer,
+            peer_name=parsed.peer,
         )
         address = (await self._call("Catalog.VirtualIPForService", args)).value
         record = records.address_record(ask.name, address, valid_ttl(self.config.dns.node_ttl)) if address else None
@@ -348,9 +350,9 @@ class Resolver:
 
     # Services
 
-    async def _read_service(self, asked: names.Asked) -> CachedReply:
+    async def _read_service(self, parsed: names.ParsedName) -> CachedReply:
         """Read the instances of a service, or of its "connect" proxies, "ingress" or "api-gateway"s."""
-        served_by, name = asked.kind, asked.name
+        served_by, name = parsed.kind, parsed.name
         args = ServiceSpecificRequest(
             # The catalog ignores case, so all spellings of a name share one read. ACL rules for mesh services are
             # case-sensitive.
@@ -359,11 +361,11 @@ class Resolver:
             # Older servers ignore the kind, and do not support API gateways.
             ingress=served_by in ("ingress", "api-gateway"),
             service_kind=ServiceKind.API_GATEWAY if served_by == "api-gateway" else "",
-            service_tags=[asked.tag.lower()] if asked.tag else None,
-            tag_filter=bool(asked.tag),
-            datacenter=asked.datacenter,
+            service_tags=[parsed.tag.lower()] if parsed.tag else None,
+            tag_filter=bool(parsed.tag),
+            datacenter=parsed.datacenter,
             allow_stale=self.config.dns.allow_stale,
-            peer_name=asked.peer,
+            peer_name=parsed.peer,
         )
         return await (self._read if self._cache is None else self._read_cache)("Health.ServiceNodes", args)
 
@@ -393,12 +395,12 @@ class Resolver:
         wildcards = [key for key in ttls if key.endswith("*") and name.startswith(key[:-1])]
         return valid_ttl(ttls[max(wildcards, key=len)]) if wildcards else 0
 
-    async def _resolve_prepared_query(self, reply: Reply, ask: _Lookup, asked: names.Asked) -> None:
+    async def _resolve_prepared_query(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
         config = self.config
         reply.subnet_scope = True
         args = PreparedQueryExecuteRequest(
-            query_id_or_name=asked.name,
-            datacenter=asked.datacenter,
+            query_id_or_name=parsed.name,
+            datacenter=parsed.datacenter,
             allow_stale=config.dns.allow_stale,
             agent=QuerySource(node=config.node_name, datacenter=config.datacenter),
             source=QuerySource(ip=ask.client),
@@ -414,7 +416,7 @@ class Resolver:
             try:
                 ttl = valid_ttl(parse_duration(rpc_reply.dns.ttl) // SECOND)
             except DurationError:
-                log.warning("ignored the invalid TTL of a prepared query: query=%s", asked.name)
+                log.warning("ignored the invalid TTL of a prepared query: query=%s", parsed.name)
         if rpc_reply.nodes:
             await self._add_instances(reply, ask, Rotation(rpc_reply.nodes, ask.kind).instances, ttl)
         else:
@@ -423,7 +425,7 @@ class Resolver:
     async def _add_instances(self, reply: Reply, ask: _Lookup, instances: Iterable[CheckServiceNode], ttl: int) -> None:
         """Add instances in the given order, up to one more than fits, so that truncation can be detected."""
         dns, answers = self.config.dns, reply.answers
-        limit = wire.most_answers(ask.size, dns.udp_answer_limit) + 1
+        limit = wire.max_answers(ask.size, dns.udp_answer_limit) + 1
         if ask.kind != SRV:
             limit = min(limit, dns.a_record_limit or limit)
         room = ask.size
@@ -437,7 +439,7 @@ class Resolver:
                     break
             if len(answers) >= limit or room < 0:
                 break
-            if len(answers) % MANY == MANY - 1:
+            if len(answers) % RECORD_BATCH_SIZE == RECORD_BATCH_SIZE - 1:
                 await asyncio.sleep(0)
         if not answers and ask.kind != SRV:
             self._add_negative_answer(reply, ask.zone, exists=True)
@@ -497,7 +499,7 @@ class Resolver:
             reply.rcode = otherwise
             reply.recursion_available = otherwise == wire.SERVFAIL
             return None
-        response = await recursors.pass_on(packet, self.config, udp)
+        response = await recursors.forward_query(packet, self.config, udp)
         if response is None:
             reply.rcode = wire.SERVFAIL
         return response

@@ -14,7 +14,7 @@ from typing import NamedTuple
 KINDS = ("service", "connect", "ingress", "api-gateway", "node", "query", "addr", "virtual")
 
 
-class Asked(NamedTuple):
+class ParsedName(NamedTuple):
     """A parsed name. `kind` is one of KINDS, "apex" for the zone itself, "empty" for an existing name without records,
     or "" for one that does not exist.
     """
@@ -26,14 +26,14 @@ class Asked(NamedTuple):
     peer: str = ""
     port: str = ""
     """The requested named port of the service."""
-    instead: str = ""
+    fallback_tag: str = ""
     """The same labels read as a tag, as Consul 1.16 does; used if no instance has that port."""
 
 
-def parse(labels: list[str], own_datacenter: str) -> Asked:
+def parse(labels: list[str], own_datacenter: str) -> ParsedName:
     """Parse the labels before the domain."""
     if not labels:
-        return Asked("apex")
+        return ParsedName("apex")
     lower = [label.lower() for label in labels]
     for position in range(len(lower) - 1, max(-1, len(lower) - 4), -1):
         if lower[position] in KINDS and position >= 0:
@@ -45,45 +45,45 @@ def parse(labels: list[str], own_datacenter: str) -> Asked:
             elif qualifier == ["peer"] and lower[position] == "virtual":
                 scope = scope[:1]
             if len(scope) > 1:
-                return Asked("")
+                return ParsedName("")
             if lower[position] == "virtual" and labels[:position]:
-                return Asked("virtual", labels[position - 1], "", own_datacenter, peer=scope[0] if scope else "")
+                return ParsedName("virtual", labels[position - 1], "", own_datacenter, peer=scope[0] if scope else "")
             datacenter = scope[0] if scope else own_datacenter
             return _parse_kind(lower[position], labels[:position], datacenter)
     if len(lower) in (2, 3) and lower[0].startswith("_") and lower[1].startswith("_"):
         datacenter = lower[2] if len(lower) == 3 else own_datacenter
         return _parse_srv(labels[:2], datacenter)
-    return Asked("")
+    return ParsedName("")
 
 
-def _parse_kind(kind: str, labels: list[str], datacenter: str) -> Asked:
+def _parse_kind(kind: str, labels: list[str], datacenter: str) -> ParsedName:
     if not labels:
-        return Asked("")
+        return ParsedName("")
     if kind == "node" and len(labels) == 2 and labels[0].startswith("_") and labels[1].startswith("_"):
-        return Asked("empty")
+        return ParsedName("empty")
     if kind == "query" and len(labels) > 1 and labels[0].startswith("_") and labels[-1].startswith("_"):
-        return Asked(kind, ".".join(labels[:-1])[1:], "", datacenter)  # The usual form of SRV names.
+        return ParsedName(kind, ".".join(labels[:-1])[1:], "", datacenter)  # The usual form of SRV names.
     if kind in ("node", "query"):
-        return Asked(kind, ".".join(labels), "", datacenter)
+        return ParsedName(kind, ".".join(labels), "", datacenter)
     if kind == "addr":
-        return Asked(kind, labels[0].lower(), "", datacenter) if len(labels) == 1 else Asked("")
+        return ParsedName(kind, labels[0].lower(), "", datacenter) if len(labels) == 1 else ParsedName("")
     if kind in ("connect", "ingress", "api-gateway"):
         if labels[0].startswith("_") and len(labels) == 2:
-            return Asked("")
-        return Asked(kind, labels[-1], "", datacenter)
+            return ParsedName("")
+        return ParsedName(kind, labels[-1], "", datacenter)
     if len(labels) == 2 and labels[0].startswith("_") and labels[1].startswith("_"):
         return _parse_srv(labels, datacenter)
     preceding = [label.lower() for label in labels[-3:-1]]
     if len(preceding) == 2 and preceding[1] == "port":  # As in newer Consul versions.
-        tag, instead = ".".join(labels[:-3]), ".".join(labels[:-1])
-        return Asked("service", labels[-1], tag, datacenter, port=preceding[0], instead=instead)
+        tag, fallback_tag = ".".join(labels[:-3]), ".".join(labels[:-1])
+        return ParsedName("service", labels[-1], tag, datacenter, port=preceding[0], fallback_tag=fallback_tag)
     if len(labels) == 3 and preceding[0].startswith("_") and preceding[1] == "_tcp":  # As in RFC 2782.
-        return Asked("service", labels[-1], "", datacenter, port=preceding[0][1:])
-    return Asked("service", labels[-1], ".".join(labels[:-1]), datacenter)
+        return ParsedName("service", labels[-1], "", datacenter, port=preceding[0][1:])
+    return ParsedName("service", labels[-1], ".".join(labels[:-1]), datacenter)
 
 
-def _parse_srv(labels: list[str], datacenter: str) -> Asked:
+def _parse_srv(labels: list[str], datacenter: str) -> ParsedName:
     tag = labels[1][1:]
     if tag.lower() == "tcp":
         tag = ""
-    return Asked("service", labels[0][1:], tag, datacenter)
+    return ParsedName("service", labels[0][1:], tag, datacenter)

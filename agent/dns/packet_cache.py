@@ -119,7 +119,7 @@ class PacketCache:
         response, cacheability = resolution.packet, resolution.cacheability
         self.made += 1
         is_wanted = udp and len(packet) <= MAX_QUESTION and config is self._config and token == self._token
-        if is_wanted and response is not None and cacheability is not None and self.packets.is_worth_it(key):
+        if is_wanted and response is not None and cacheability is not None and self.packets.should_cache(key):
             self._store_response(key, response[2:], cacheability)
         return response
 

@@ -30,7 +30,7 @@ def split_address(recursor: str) -> tuple[str, int]:
     return host.strip("[]"), int(port or 53)
 
 
-async def pass_on(packet: bytes, config: Config, udp: bool) -> bytes | None:
+async def forward_query(packet: bytes, config: Config, udp: bool) -> bytes | None:
     """Return the first successful response of a recursor, marked as recursive.
 
     None when there is none, or when too many queries are waiting for one.
@@ -81,9 +81,9 @@ async def _resolve(name: Labels, kind: int, config: Config) -> list[Record]:
     from agent.dns import lookups  # Most agents never need dnslib.
 
     packet = lookups.pack_query(name, kind)
-    response = await pass_on(packet, config, True)
+    response = await forward_query(packet, config, True)
     if response is not None and response[2] & _TRUNCATED:
-        response = await pass_on(packet, config, False) or response
+        response = await forward_query(packet, config, False) or response
     if response is None:
         return []
     try:

@@ -274,7 +274,7 @@ def room(question: Question, udp: bool) -> int:
     return min(max(PLAIN_UDP, question.size), MAX_UDP) if udp else MAX_TCP
 
 
-def most_answers(size: int, udp_answer_limit: int) -> int:
+def max_answers(size: int, udp_answer_limit: int) -> int:
     """Return the maximum number of answers for `size` bytes: a few over plain UDP, else as many as could fit."""
     return min(udp_answer_limit, MAX_UDP_ANSWERS) if size <= PLAIN_UDP else size // 16
 
@@ -288,7 +288,7 @@ def pack(
     response stays within 512 bytes even if a resolver expands the names.
     """
     answers, additional = reply.answers, reply.additional
-    count = high = min(len(answers), most_answers(size, udp_answer_limit))
+    count = high = min(len(answers), max_answers(size, udp_answer_limit))
     low, best = 0, None  # The maximum that fits is in low…high; `best` has `low` answers.
     attempts = 0
     while True:

@@ -15,7 +15,7 @@ from agent.http.routing import ApiRequest, ApiResponse, Handler, route
 from model.structs.base import Query
 
 
-class Asked(NamedTuple):
+class ReadPlan(NamedTuple):
     """A query to the cluster: its method and arguments, and the function that builds the response from the reply.
 
     `answer` may raise HttpError. `cacheable`: with `?cached` the agent's cache may be used instead.
@@ -27,9 +27,9 @@ class Asked(NamedTuple):
     cacheable: bool = False
 
 
-Ask = Callable[[ApiRequest], Asked]
+Ask = Callable[[ApiRequest], ReadPlan]
 """The first half; raises HttpError for a bad request."""
-ASKS: dict[Handler, Ask] = {}
+READ_PLANNERS: dict[Handler, Ask] = {}
 """The first halves of all handlers that have two."""
 
 
@@ -44,7 +44,7 @@ def read_route(path: str, *operations: Operation, prefix: bool = False) -> Calla
                 return await answer_merged(request, query.method, query.args, query.answer)
             return await request.answer(query.method, query.args, query.answer, cached=query.cacheable)
 
-        ASKS[route("GET", path, *operations, prefix=prefix)(handler)] = ask
+        READ_PLANNERS[route("GET", path, *operations, prefix=prefix)(handler)] = ask
         return ask
 
     return register

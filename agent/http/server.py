@@ -34,7 +34,7 @@ from agent.http.routing import (
     rpc_error,
     run_handler,
 )
-from agent.http.transport.client_limits import Bodies, ConnectionLimiter, accepts_gzip
+from agent.http.transport.client_limits import BufferLimiter, ConnectionLimiter, accepts_gzip
 from agent.http.transport.early_ports import Ports
 from agent.http.transport.fallback import Fallback, too_large
 from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Respond
@@ -97,7 +97,7 @@ class HttpServer:
         if self.audit_log is not None:
             respond = Auditor(agent, self.audit_log, _find_token, self).respond
         self._record_and_respond = respond
-        bodies = Bodies()
+        bodies = BufferLimiter()
         self._fallback = Fallback(
             respond, lambda protocol: self._connections.handed.get(protocol), self._max_head, bodies
         )

@@ -57,7 +57,7 @@ class ClockCache(Generic[E]):
         self._max_bytes = max_bytes
         self._admission = Admission()
 
-    def is_worth_it(self, key: bytes) -> bool:
+    def should_cache(self, key: bytes) -> bool:
         """Return whether to cache a value under this key: true from the second time the key is seen."""
         return key in self.entries or self._admission.admit(key)
 

@@ -102,8 +102,8 @@ class Connection:
     """The server's side of a connection, with at most `max_calls` concurrent calls."""
 
     __slots__ = (
-        *("_block", "_calls", "_decoder", "_first_room", "_given_up", "_largest", "_last", "_max_calls", "_out"),
-        *("_reader", "_room", "_settled", "_unacknowledged", "_widened", "closed"),
+        *("_block", "_calls", "_decoder", "_initial_window", "_given_up", "_largest", "_last", "_max_calls", "_out"),
+        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "closed"),
     )
 
     def __init__(self, max_calls: int = MAX_CALLS) -> None:
@@ -112,13 +112,13 @@ class Connection:
         self._decoder = Decoder(MAX_HEADERS)
         self._block: tuple[int, bool, bytearray] | None = None
         """An incomplete header block: the call, whether it ends the stream, and its bytes."""
-        self._settled = False
+        self._has_settings = False
         """True once the client has sent its settings, which must come first."""
         self._calls: dict[int, _Call] = {}
         self._last = 0
         """The newest call."""
         self._room = frames.WINDOW
-        self._first_room = frames.WINDOW
+        self._initial_window = frames.WINDOW
         """The initial window of a call."""
         self._largest = frames.MAX_FRAME_PAYLOAD
         self._widened = False
@@ -196,7 +196,7 @@ class Connection:
 
     def _on_frame(self, frame: Frame, events: list[CallEvent]) -> None:
         kind, call = frame.type, frame.stream_id
-        if not self._settled and kind != frames.SETTINGS:
+        if not self._has_settings and kind != frames.SETTINGS:
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
         if self._block is not None and (kind != frames.CONTINUATION or call != self._block[0]):
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
@@ -240,14 +240,14 @@ class Connection:
             raise ConnectionBroken(ErrorCode.ENHANCE_YOUR_CALM)
 
     def _on_settings(self, frame: SettingsFrame) -> None:
-        self._settled = True
+        self._has_settings = True
         if "ACK" in frame.flags:
             return
         for name, value in frame.settings.items():
             if name == frames.INITIAL_WINDOW:
                 if value > frames.MAX_WINDOW:
                     raise ConnectionBroken(ErrorCode.FLOW_CONTROL_ERROR)
-                self._first_room = value
+                self._initial_window = value
             elif name == frames.MAX_FRAME:
                 if not frames.MAX_FRAME_PAYLOAD <= value < 1 << 24:
                     raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
@@ -264,7 +264,7 @@ class Connection:
             self._widened = True
         elif (state := self._calls.get(call)) is not None:
             state.credit += increment
-            if self._first_room + state.credit > frames.MAX_WINDOW:
+            if self._initial_window + state.credit > frames.MAX_WINDOW:
                 self._abort_call(call, ErrorCode.FLOW_CONTROL_ERROR, events)
             else:
                 self._flush(call, state)
@@ -370,7 +370,7 @@ class Connection:
         """Send as much as there is room for, and the status once nothing is queued."""
         waiting = state.outgoing
         while waiting:
-            size = min(len(waiting), self._first_room + state.credit, self._room, self._largest)
+            size = min(len(waiting), self._initial_window + state.credit, self._room, self._largest)
             if size <= 0:
                 return
             self._out += frames.encode_frame(frames.DATA, 0, call, bytes(waiting[:size]))

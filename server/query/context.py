@@ -193,7 +193,7 @@ class Context(Protocol):
 
     @property
     def edits(self) -> asyncio.Lock:
-        """Held by `one_at_a_time`."""
+        """Held by `serialize_writes`."""
 
     @property
     def document_edits(self) -> asyncio.Lock:

@@ -4,20 +4,20 @@ import heapq
 from collections.abc import Iterator
 from typing import Generic, Protocol, TypeVar
 
-GRAIN = 0.025
+RESOLUTION = 0.025
 """Resolution of deadlines, in seconds; none fires early."""
 
 
 class _Waiter(Protocol):
     tick: int
-    """The deadline, in steps of `GRAIN`; set by `Deadlines`."""
+    """The deadline, in steps of `RESOLUTION`; set by `Deadlines`."""
 
 
 W = TypeVar("W", bound=_Waiter)
 
 
 class Deadlines(Generic[W]):
-    """Waiters by deadline, in steps of `GRAIN`: thousands wait, and none has a timer of its own."""
+    """Waiters by deadline, in steps of `RESOLUTION`: thousands wait, and none has a timer of its own."""
 
     def __init__(self) -> None:
         self._by_tick: dict[int, dict[W, None]] = {}
@@ -28,7 +28,7 @@ class Deadlines(Generic[W]):
 
     def add(self, waiter: W, deadline: float) -> None:
         """Add a waiter."""
-        tick = waiter.tick = int(deadline / GRAIN) + 1
+        tick = waiter.tick = int(deadline / RESOLUTION) + 1
         waiters = self._by_tick.get(tick)
         if waiters is None:
             waiters = self._by_tick[tick] = {}
@@ -43,11 +43,11 @@ class Deadlines(Generic[W]):
 
     def next(self) -> float | None:
         """Return the earliest deadline; None when there is none."""
-        return self._ticks[0] * GRAIN if self._ticks else None
+        return self._ticks[0] * RESOLUTION if self._ticks else None
 
     def due(self, now: float) -> list[W]:
         """Remove the waiters whose deadline has passed, and return them."""
         due: list[W] = []
-        while self._ticks and self._ticks[0] * GRAIN <= now:
+        while self._ticks and self._ticks[0] * RESOLUTION <= now:
             due.extend(self._by_tick.pop(heapq.heappop(self._ticks)))
         return due

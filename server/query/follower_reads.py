@@ -28,7 +28,7 @@ from rpc.caller import Finish
 from rpc.replies import QUERIES, Encoder, T, Waiter, WouldBlock
 from server.compat.older_servers import find_older_servers
 from server.query.barrier import SharedReadBarrier
-from server.query.reads import can_serve_reads, has_reached, was_restored_lately
+from server.query.reads import can_serve_reads, has_reached, was_restored_recently
 from server.query.routing import MAX_LAG
 from server.query.state_cache import ReadWaiter, StateCache, StateQuery, StateReply
 from server.raft.errors import RaftError
@@ -63,7 +63,7 @@ class FollowerReads:
             return False
         if now >= self._recheck_at:
             self._can_ask, self._recheck_at = not find_older_servers(context, LogFormat.RELEASE_0_5), now + RECHECK
-        return self._can_ask and raft.staleness <= max_lag and context.acl.ready and not was_restored_lately(context)
+        return self._can_ask and raft.staleness <= max_lag and context.acl.ready and not was_restored_recently(context)
 
     @property
     def is_ahead(self) -> bool:

@@ -11,7 +11,7 @@ from rpc.replies import AFTER_BARRIER, FORWARD, QUERIES, CachedQuery, Encoder, R
 from server.query.barrier import SharedReadBarrier
 from server.query.context import Context
 from server.query.follower_reads import FollowerReads
-from server.query.reads import can_serve_reads, has_other_leader, has_reached, run_read_barrier, was_restored_lately
+from server.query.reads import can_serve_reads, has_other_leader, has_reached, run_read_barrier, was_restored_recently
 from server.query.routing import route_read
 from server.query.state_cache import MAX_BYTES, StateCache, StateQuery
 from server.raft.errors import RaftError
@@ -72,7 +72,7 @@ class Reader:
         this, as followers may lag behind the commit index.
         """
         context = self._context
-        if was_restored_lately(context):
+        if was_restored_recently(context):
             return True
         if not can_serve_reads(context) or has_reached(context, index):
             return False

@@ -20,7 +20,7 @@ from rpc.replies import WouldBlock
 from server.query.context import Context
 from server.query.writes import confirm_leadership
 
-SETTLING = 10.0
+RESTORE_GRACE = 10.0
 """Seconds after a restore during which clients may still send an older index, as they pause between queries."""
 _CONSISTENT_READ_TIMES = METRICS.sample("rpc.consistentRead")
 
@@ -47,9 +47,9 @@ async def run_read_barrier(context: Context) -> None:
     _CONSISTENT_READ_TIMES.add((time.perf_counter() - started) * 1000.0)
 
 
-def was_restored_lately(context: Context) -> bool:
+def was_restored_recently(context: Context) -> bool:
     """Return whether clients may still send an index from before a restore."""
-    return context.fsm.store.clock() - context.fsm.replaced_at < SETTLING
+    return context.fsm.store.clock() - context.fsm.replaced_at < RESTORE_GRACE
 
 
 def has_reached(context: Context, index: int) -> bool:

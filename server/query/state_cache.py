@@ -46,14 +46,14 @@ from server.query.reads import (
     has_other_leader,
     has_reached,
     seconds_to_wait,
-    was_restored_lately,
+    was_restored_recently,
     with_meta,
 )
 from server.query.registry import FOLLOW_UPS, READS
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
-FOREIGN_WAIT = SECOND
+FOREIGN_INDEX_WAIT = SECOND
 """Maximum wait in nanoseconds for an index that this cluster has not reached, as when its servers lost their disks."""
 SLICE = 0.001
 """Seconds spent waking readers before yielding to other tasks."""
@@ -200,11 +200,11 @@ class StateQuery:
         return not context.request_limits.must_count_read(self.method, args) and context.acl.is_local(args.token)
 
     @property
-    def is_put_off(self) -> bool:
+    def is_deferred(self) -> bool:
         """Whether the reply recently took too long for the event loop."""
         return self.retry_at > 0 and time.monotonic() < self.retry_at
 
-    def put_off(self) -> None:
+    def mark_slow(self) -> None:
         """Note that the reply took too long."""
         self.retry_at = time.monotonic() + (RETRY if self.retry_at else 0.0)
 
@@ -302,7 +302,7 @@ class StateCache:
         if query.reply is not None and query.reply.state is CACHED:
             query.reply.used = True
             return query.reply
-        if not self.kept.is_worth_it(query.key) or not acl.is_local(args.token) or not acl.never_expires(args.token):
+        if not self.kept.should_cache(query.key) or not acl.is_local(args.token) or not acl.never_expires(args.token):
             return None
         if acl.has_long_rules:
             await acl.parse_long_rules(args.token)
@@ -341,12 +341,12 @@ class StateCache:
 
     def renew(self, query: StateQuery) -> StateReply:
         """Read a reply from the state in this loop iteration. Raises RpcError, WouldBlock."""
-        if query.is_put_off:
+        if query.is_deferred:
             raise WouldBlock
         try:
             value, topics, looked_up = compute_now(lambda: self._read_state(query))
         except WouldBlock:
-            query.put_off()
+            query.mark_slow()
             raise
         reply = StateReply(query, value, topics, looked_up)
         self._store_reply(reply, CACHED)
@@ -417,12 +417,12 @@ class StateCache:
 
         Raises WouldBlock, including for a read that waited at a former leader.
         """
-        if reply.query.is_put_off or (not as_leader and has_other_leader(self.context)):
+        if reply.query.is_deferred or (not as_leader and has_other_leader(self.context)):
             raise WouldBlock
         try:
             encoded, size = compute_now(lambda: encoder.encode(reply.with_meta(as_leader)))
         except WouldBlock:
-            reply.query.put_off()
+            reply.query.mark_slow()
             raise
         if as_leader or can_serve_reads(self.context):
             self._store_encoded(reply, encoder, encoded, size)
@@ -498,11 +498,11 @@ class StateCache:
         Raises WouldBlock if the index may be from before a restore: the full call checks that.
         """
         context = self.context
-        if was_restored_lately(context):
+        if was_restored_recently(context):
             raise WouldBlock
         if has_reached(context, index):
             return max_query_time
-        return min(max_query_time or FOREIGN_WAIT, FOREIGN_WAIT)
+        return min(max_query_time or FOREIGN_INDEX_WAIT, FOREIGN_INDEX_WAIT)
 
     def hold(self, reply: StateReply, index: int, max_query_time: int, wake: Callable[[], None]) -> ReadWaiter:
         """Call `wake` when this reply, which was read or valid in this loop iteration, is superseded."""

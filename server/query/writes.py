@@ -34,7 +34,7 @@ async def confirm_leadership(context: Context) -> None:
 C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
 
 
-def one_at_a_time(function: C) -> C:
+def serialize_writes(function: C) -> C:
     """Serialize a write whose validation depends on rows that must not change before it is applied.
 
     For commands that cannot check this themselves. It keeps a row that was just deleted from coming back.

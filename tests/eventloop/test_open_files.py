@@ -8,7 +8,7 @@ import socket
 from pathlib import Path
 from typing import Any
 
-from eventloop.open_files import is_short
+from eventloop.open_files import is_in_reserve
 from tests.support.process import dev_agent
 
 FILES = 400
@@ -32,7 +32,7 @@ def test_the_last_descriptors_are_reserved() -> None:
     try:
         for number, short, short_for_peers in ((1500, False, False), (1800, True, False), (1990, True, True)):
             made = _Made(number)
-            assert (is_short(made), is_short(made, 0.5)) == (short, short_for_peers)
+            assert (is_in_reserve(made), is_in_reserve(made, 0.5)) == (short, short_for_peers)
             made.socket.close()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

@@ -49,8 +49,8 @@ USERS: dict[str, Callable[[str], Awaitable[object]]] = {
     "join": lambda name: resolve(name, 1),
     "rpc": lambda name: Dialer().dial(f"{name}:1", RAFT, 60),
     "grpc": lambda name: start_call(f"{name}:1", None, "", "/a/b"),
-    "recursor over UDP": lambda name: recursors.pass_on(bytes(12), Config("n", recursors=[name]), True),
-    "recursor over TCP": lambda name: recursors.pass_on(bytes(12), Config("n", recursors=[name]), False),
+    "recursor over UDP": lambda name: recursors.forward_query(bytes(12), Config("n", recursors=[name]), True),
+    "recursor over TCP": lambda name: recursors.forward_query(bytes(12), Config("n", recursors=[name]), False),
 }
 
 

@@ -6,7 +6,7 @@ import { place } from "./place.js";
 
 /** For each answer the agent probes other members, so a page that stays open asks only now and then. */
 const PAUSE_MS = 5 * 60_000;
-const MOST = 100;
+const LIMIT = 100;
 
 /** Text with its commands and settings between backticks. */
 const marked = (text) => text.split("`").map((part, at) => (at % 2 ? el("code", {}, part) : part));
@@ -15,7 +15,7 @@ const told = ({ Subject: [first, ...rest], Text: text, Advice: advice }) => [el(
 
 /** A row for each subject: a hundred sidecars without a proxy are one problem. */
 const problem = ([first, ...more]) => el("li", {}, state(first.Result === "fault" ? "critical" : "warning"), told(first),
-  more.length ? el("details", {}, el("summary", {}, `${more.length} more like this`), el("ul", { class: "rows inner" }, more.slice(0, MOST).map((one) => el("li", {}, told(one))))) : null);
+  more.length ? el("details", {}, el("summary", {}, `${more.length} more like this`), el("ul", { class: "rows inner" }, more.slice(0, LIMIT).map((one) => el("li", {}, told(one))))) : null);
 
 /**
  * Shows the findings in a box that `place` puts on the page; it is told whether they are urgent. Who may not see them

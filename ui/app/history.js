@@ -3,14 +3,14 @@
 import { el, sign } from "./dom.js";
 import { place } from "./place.js";
 
-const MOST = 12, seen = new Map();
+const LIMIT = 12, seen = new Map();
 
 /** Notes what a check says, and shows how it came there, once there is something to tell. */
 export function history(check) {
   const key = `${place.dc}\n${check.Node}\n${check.CheckID}`, known = seen.get(key) || [];
   if (known.at(-1)?.status !== check.Status) {
     known.push({ status: check.Status, time: new Date() });
-    if (known.length > MOST) known.shift();
+    if (known.length > LIMIT) known.shift();
     seen.set(key, known);
   }
   if (known.length < 2) return null;

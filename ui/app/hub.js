@@ -10,7 +10,7 @@
 import { headers } from "./credentials.js";
 
 /** Reads in one answer: the agent takes no more. */
-const MOST = 100;
+const LIMIT = 100;
 const STREAMS = 3, FIRST_PAUSE_MS = 500, LAST_PAUSE_MS = 8000, SILENCE_MS = 60_000, FORGOTTEN_MS = 180_000, GATHER_MS = 5;
 const LINE = /^(\d+) (\d+) (\d+) /;
 
@@ -41,7 +41,7 @@ class Line {
     this.running.abort();
     this.running = new AbortController();
     const reads = [...this.known];
-    for (let at = 0; at < reads.length; at += MOST) this.run(reads.slice(at, at + MOST), this.running.signal);
+    for (let at = 0; at < reads.length; at += LIMIT) this.run(reads.slice(at, at + LIMIT), this.running.signal);
   }
 
   async run(reads, signal) {
@@ -113,7 +113,7 @@ function plan() {
     free -= tab.seated.size;
   }
   for (const [token, paths] of wanted) {
-    free -= Math.max(0, Math.ceil(paths.size / MOST) - 1);
+    free -= Math.max(0, Math.ceil(paths.size / LIMIT) - 1);
     if (!lines.has(token)) lines.set(token, new Line(token));
     lines.get(token).want(paths);
     if (!paths.size) lines.delete(token);

@@ -5,7 +5,7 @@ import { call, json, put } from "./api.js";
 import { el } from "./dom.js";
 import { encPath } from "./place.js";
 
-const AT_ONCE = 60, MOST_BYTES = 300_000;
+const BATCH_SIZE = 60, MAX_BYTES = 300_000;
 
 /** All below a prefix, with values. */
 export const below = async (prefix) => {
@@ -15,8 +15,8 @@ export const below = async (prefix) => {
 /** Those of some rows' keys that are there already, with their values; no other key is read. */
 export async function present(rows) {
   const found = [];
-  for (let at = 0; at < rows.length; at += AT_ONCE) {
-    const { Results: results } = await put("/v1/txn", rows.slice(at, at + AT_ONCE).map(({ Key }) => ({ KV: { Verb: "get-or-empty", Key } })));
+  for (let at = 0; at < rows.length; at += BATCH_SIZE) {
+    const { Results: results } = await put("/v1/txn", rows.slice(at, at + BATCH_SIZE).map(({ Key }) => ({ KV: { Verb: "get-or-empty", Key } })));
     found.push(...(results || []).map((one) => one.KV).filter((row) => row.CreateIndex));
   }
   return found;
@@ -28,7 +28,7 @@ export async function writeAll(rows, onlyNew = false) {
   const send = async () => { if (batch.length) await put("/v1/txn", batch); batch = []; bytes = 0; };
   for (const { Key, Value, Flags } of rows) {
     const size = (Value || "").length + Key.length;
-    if (batch.length === AT_ONCE || bytes + size > MOST_BYTES) await send();
+    if (batch.length === BATCH_SIZE || bytes + size > MAX_BYTES) await send();
     batch.push({ KV: { Verb: onlyNew ? "cas" : "set", Key, Value: Value || "", Flags: Flags || 0, ...(onlyNew ? { Index: 0 } : {}) } });
     bytes += size;
   }

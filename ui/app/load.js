@@ -5,7 +5,7 @@ import { command, count, el, empty, loading, reason, state } from "./dom.js";
 import { place } from "./place.js";
 
 const PAUSE_MS = 3000;
-const MOST = 30;
+const LIMIT = 30;
 const NAMES = ["Caller", "Method", "Target"], NUMBERS = ["CPU", "Bytes", "Requests/s"];
 
 const share = (part) => `${(100 * part).toFixed(1)} %`;
@@ -22,7 +22,7 @@ function draw(body, load) {
     missing.length ? el("ul", { class: "rows" }, missing.map((server) => el("li", {}, state("critical", "no report"), el("span", { class: "name" }, server.Name), reason(server.Error)))) : "",
     load.Callers.length ? el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Callers" }, el("table", {},
       el("thead", {}, el("tr", {}, NAMES.map((name) => el("th", { scope: "col" }, name)), NUMBERS.map((name) => el("th", { scope: "col", class: "number" }, name)))),
-      el("tbody", {}, load.Callers.slice(0, MOST).map(row))))
+      el("tbody", {}, load.Callers.slice(0, LIMIT).map(row))))
       : empty("No requests in the last few seconds."));
 }
 

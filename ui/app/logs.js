@@ -3,7 +3,7 @@
 import { command, el, notice, plain } from "./dom.js";
 import { pausable, readLines } from "./stream.js";
 
-const MOST = 2000, LEVELS = ["trace", "debug", "info", "warn", "error"];
+const LIMIT = 2000, LEVELS = ["trace", "debug", "info", "warn", "error"];
 const LINE = /^(\S+) \[(\w+)\] *(.*)$/s;
 
 export function logs(main, parts, signal) {
@@ -20,10 +20,10 @@ export function logs(main, parts, signal) {
       row.hidden = !fits(row);
       return row;
     }));
-    while (list.children.length > MOST) list.firstElementChild.remove();
+    while (list.children.length > LIMIT) list.firstElementChild.remove();
     if (atEnd) list.scrollTop = list.scrollHeight;
   };
-  const [hold, take] = pausable(MOST, add);
+  const [hold, take] = pausable(LIMIT, add);
   const read = async () => {
     running.abort();
     running = new AbortController();

@@ -10,14 +10,14 @@ import { edgeKey, followRates } from "./metrics.js";
 import { enc } from "./place.js";
 import { health, isShown } from "./services.js";
 
-const MOST = 40, MOST_TEXTS = 30;
+const LIMIT = 40, MAX_TEXTS = 30;
 const RANK = { critical: 0, warning: 1, passing: 2 };
 const WORDS = { allowed: ["passing", "allowed"], denied: ["critical", "denied"], partly: ["warning", "HTTP rules"] };
 
 /** Services in boxes: each alone, or with those whose names begin alike until that group is opened. */
 export function grouped(names, opened) {
   const groups = Map.groupBy(names, (name) => name.split(/[-_.]/)[0]), boxOf = new Map();
-  const alone = names.length <= MOST;
+  const alone = names.length <= LIMIT;
   for (const [stem, members] of groups) for (const name of members) boxOf.set(name, alone || members.length < 3 || opened.has(stem) ? name : `${stem}\n`);
   return boxOf;
 }
@@ -56,7 +56,7 @@ export function map(main, parts, signal) {
     const worst = (id) => members.get(id).map((name) => health(services.get(name))).sort((a, b) => RANK[a] - RANK[b])[0];
     const busy = Map.groupBy([...edges.values()].flatMap((edge) => [edge.from, edge.to]), (id) => id);
     const ids = [...members.keys()].sort((a, b) => RANK[worst(a)] - RANK[worst(b)] || (busy.get(b)?.length || 0) - (busy.get(a)?.length || 0));
-    const kept = new Set(ids.slice(0, MOST)), lines = [...edges.values()].filter((edge) => kept.has(edge.from) && kept.has(edge.to));
+    const kept = new Set(ids.slice(0, LIMIT)), lines = [...edges.values()].filter((edge) => kept.has(edge.from) && kept.has(edge.to));
     const { columns, routes } = layers([...kept].sort(), lines.map((edge) => [edge.from, edge.to]));
     const boxes = new Map(), cells = new Map();
     for (const id of kept) boxes.set(id, box(id, members.get(id), worst(id)));
@@ -67,7 +67,7 @@ export function map(main, parts, signal) {
     }));
     const kindOf = (edge) => { const kinds = new Set(edge.calls.map(([a, b]) => verdictOf(a, b))); return kinds.size === 1 ? [...kinds][0] : "partly"; };
     picture = graph(elements, lines.map((edge, at) => ({ from: boxes.get(edge.from), to: boxes.get(edge.to), kind: kindOf(edge), back: routes[at].back, past: routes[at].past.map((id) => cells.get(id)),
-      text: () => (lines.length <= MOST_TEXTS && edge.calls.length === 1 ? rateOf(...edge.calls[0]) : "") })));
+      text: () => (lines.length <= MAX_TEXTS && edge.calls.length === 1 ? rateOf(...edge.calls[0]) : "") })));
     picture.classList.add("map");
     picture.addEventListener("keydown", (event) => walk(event, lines, boxes, elements));
     return [ids.length > kept.size ? el("p", { class: "note" }, `Showing ${kept.size} of ${ids.length} boxes, those with problems and the most connections first. Search to see others.`) : "",

@@ -7,13 +7,13 @@ import { enc, go } from "./place.js";
 /** The pages of the navigation, and what lies below them. */
 const pages = () => [...[.../** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll("nav a[data-page]"))].map((item) => [item.textContent, item.dataset.page]),
   ["Policies", "acls/policies"], ["Roles", "acls/roles"], ["Auth methods", "acls/auth-methods"]];
-const MOST = 50;
+const LIMIT = 50;
 
 /** Names that begin with the text come first, then those that contain it. */
 function matching(items, text) {
   const wanted = text.trim().toLowerCase();
   const found = items.map((item) => [item.name.toLowerCase().indexOf(wanted), item]).filter(([at]) => at >= 0);
-  return found.sort(([a], [b]) => Math.min(a, 1) - Math.min(b, 1)).slice(0, MOST).map(([, item]) => item);
+  return found.sort(([a], [b]) => Math.min(a, 1) - Math.min(b, 1)).slice(0, LIMIT).map(([, item]) => item);
 }
 
 /** Opens the palette; `acts` are pairs of a name and what to do. */

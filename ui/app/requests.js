@@ -5,7 +5,7 @@ import { command, count, el, empty, link, plain, quoted, state } from "./dom.js"
 import { enc, place } from "./place.js";
 import { pausable, readLines } from "./stream.js";
 
-const MOST = 500, PAUSE_MS = 400, AGAIN_MS = 5000, METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
+const LIMIT = 500, PAUSE_MS = 400, RETRY_MS = 5000, METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 const COLUMNS = ["Time", "Source", "Request", "Status", "Duration"];
 
 const verdict = (status) => (status >= 500 || !status ? "critical" : status >= 400 ? "warning" : "passing");
@@ -58,19 +58,19 @@ export function requests(body, name, signal) {
     failed += found.filter((one) => verdict(one.Status) === "critical").length;
     slowest = Math.max(slowest, ...found.map((one) => one.Milliseconds));
     // Each Envoy tells in its own time, so what is older than what stands there already comes below it.
-    for (const one of found.slice(-MOST).sort((a, b) => a.Time - b.Time)) {
+    for (const one of found.slice(-LIMIT).sort((a, b) => a.Time - b.Time)) {
       let before = rows.firstElementChild;
       while (before && times.get(before) > one.Time) before = before.nextElementSibling;
       const added = row(one);
       times.set(added, one.Time);
       rows.insertBefore(added, before);
     }
-    while (rows.children.length > MOST) rows.lastElementChild.remove();
+    while (rows.children.length > LIMIT) rows.lastElementChild.remove();
     table.hidden = false;
     said.replaceChildren();
     total.textContent = `${count(seen, "request")}, ${Math.round((100 * failed) / seen)}% failed, slowest ${milliseconds(slowest)}.${leftOut ? ` ${leftOut.toLocaleString()} more were skipped, because they arrived too fast.` : ""}`;
   };
-  const [hold, take] = pausable(MOST, add);
+  const [hold, take] = pausable(LIMIT, add);
 
   const read = async () => {
     running.abort();
@@ -98,7 +98,7 @@ export function requests(body, name, signal) {
         instead.hidden = true;
         if (error.status === 403) return;
       }
-      await new Promise((done) => setTimeout(done, AGAIN_MS));  // An Envoy may come meanwhile.
+      await new Promise((done) => setTimeout(done, RETRY_MS));  // An Envoy may come meanwhile.
     }
   };
   for (const control of controls) control.addEventListener("input", () => { clearTimeout(timer); timer = setTimeout(read, PAUSE_MS); });

@@ -4,12 +4,12 @@ import { put } from "./api.js";
 import { token } from "./credentials.js";
 import { el } from "./dom.js";
 
-const MOST = 60;
+const LIMIT = 60;
 let known = new Map(), waiting = [];
 addEventListener("lictor-token", () => { known = new Map(); });
 
 async function askAll() {
-  const now = waiting.splice(0, MOST);
+  const now = waiting.splice(0, LIMIT);
   if (waiting.length) setTimeout(askAll);
   try {
     const answers = await put("/v1/internal/acl/authorize", now.map(({ Resource, Access, Segment }) => ({ Resource, Access, Segment })), "POST");

@@ -9,7 +9,7 @@ import { enc, place } from "./place.js";
 import { health } from "./services.js";
 import { commandOf, whyButton } from "./why.js";
 
-const MOST = 40;
+const LIMIT = 40;
 // Where it is not a sidecar's registration that names an upstream, intentions alone tell that a call is possible.
 const SOURCES = { "default-allow": "allowed by default", "specific-intention": "allowed by an intention",
   "wildcard-intention": "allowed by an intention for all services" };
@@ -61,17 +61,17 @@ export function topology(body, name, signal) {
     const middle = el("div", { class: "box own" }, el("strong", {}, name), el("div", { class: "soft" }, found.Protocol || "tcp")), edges = [];
     lines = new Map();
     const kind = (row) => (row.Intention.HasPermissions ? "partly" : row.Intention.Allowed ? "allowed" : "denied");
-    const left = callers.slice(0, MOST).map((row) => {
+    const left = callers.slice(0, LIMIT).map((row) => {
       const label = verdict(row.Name, name, row.Intention), whole = el("div", { class: "end" }, end(row, row.Name, name), label);
       edges.push({ from: label, to: middle, kind: kind(row) });
       return whole;
     });
-    const right = upstreams.slice(0, MOST).map((row) => {
+    const right = upstreams.slice(0, LIMIT).map((row) => {
       const label = verdict(name, row.Name, row.Intention), whole = el("div", { class: "end" }, label, end(row, name, row.Name));
       edges.push({ from: middle, to: label, kind: kind(row) });
       return whole;
     });
-    const head = (text, rows) => el("h2", {}, text, rows.length > MOST ? ` (${MOST} of ${rows.length})` : "");
+    const head = (text, rows) => el("h2", {}, text, rows.length > LIMIT ? ` (${LIMIT} of ${rows.length})` : "");
     const refused = [...callers.map((row) => [row, row.Name, name]), ...upstreams.map((row) => [row, name, row.Name])].filter(([row]) => kind(row) !== "allowed");
     redrawn(picture, () => picture.replaceChildren(graph([[head("Callers", callers), left.length ? left : empty("None.")], [middle],
       [head("Upstreams", upstreams), right.length ? right : empty("None.")]], edges),

@@ -11,7 +11,7 @@ from typing import NamedTuple
 MAX_CONNECTIONS_PER_CLIENT = 200
 
 
-class Times(NamedTuple):
+class ClientTimeouts(NamedTuple):
     """Client timeouts in seconds; a connection that exceeds one is closed.
 
     `head` and `body` limit the time to receive a whole head or body. `write` applies to a client that reads none of its
@@ -61,24 +61,24 @@ class ConnectionLimiter:
         return bool(self.limit and address) and self._open[address] > 2 * self.limit
 
 
-class Bodies:
-    """Limits the bytes held in memory for clients, such as request bodies: `one` per client, `everybody` in total."""
+class BufferLimiter:
+    """Limits the bytes held in memory for clients, such as request bodies: `one` per client, `total_limit` in total."""
 
-    def __init__(self, one: int = 64 << 20, everybody: int = 256 << 20) -> None:
+    def __init__(self, one: int = 64 << 20, total_limit: int = 256 << 20) -> None:
         self.one = one
-        self.everybody = everybody
+        self.total_limit = total_limit
         self.total = 0
         self._by_client: Counter[str] = Counter()
 
     def take(self, address: str, count: int) -> bool:
         """Count further bytes of a client; return False, without counting them, if they exceed a limit."""
-        if self.total + count > self.everybody or (address and self._by_client[address] + count > self.one):
+        if self.total + count > self.total_limit or (address and self._by_client[address] + count > self.one):
             return False
         self.total += count
         self._by_client[address] += count
         return True
 
-    def give_back(self, address: str, count: int) -> None:
+    def release_bytes(self, address: str, count: int) -> None:
         """Stop counting bytes that are no longer held."""
         self.total -= count
         self._by_client[address] -= count

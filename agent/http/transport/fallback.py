@@ -17,7 +17,7 @@ from aiohttp.http_parser import RawRequestMessage
 from multidict import CIMultiDict
 
 from agent.http.routing import TEXT, HttpError
-from agent.http.transport.client_limits import Bodies
+from agent.http.transport.client_limits import BufferLimiter
 from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import escape_target, origin_form
 
@@ -25,7 +25,7 @@ log = logging.getLogger("lictor.agent.http")
 
 READ_TIMEOUT = 30.0
 """Timeout in seconds for receiving a body, and for a client to read each chunk of a streamed response."""
-SLOWEST = 64 << 10
+MIN_UPLOAD_RATE = 64 << 10
 """Minimum upload rate in bytes per second: the timeout grows by a second for each such amount of body."""
 MAX_LINE = 1 << 16
 MAX_HEADERS = 10_000
@@ -101,7 +101,7 @@ class Connection(web.RequestHandler):
             log.debug("malformed request: address=%s error=%s", request.remote, message)
         if request.writer.output_size > 0:
             raise ConnectionError("part of the answer is sent already")
-        return ended_with(status, "400 Bad Request" if status < 500 else "internal error")
+        return create_closing_response(status, "400 Bad Request" if status < 500 else "internal error")
 
 
 class Fallback(web.Server):
@@ -116,7 +116,7 @@ class Fallback(web.Server):
         respond: Callable[[Incoming], Awaitable[Outgoing]],
         connection_of: Callable[[asyncio.BaseProtocol], HttpConnection | None],
         max_head: int,
-        bodies: Bodies,
+        bodies: BufferLimiter,
     ) -> None:
         super().__init__(self._handle, request_factory=self._request)
         self._respond = respond
@@ -152,20 +152,24 @@ class Fallback(web.Server):
         connection = self._connection_of(request.protocol)
         if connection is None:
             raise ConnectionResetError("the client is gone")
-        return await connection.attend(request.method, self._compose_response(request, connection))
+        return await connection.run_request(request.method, self._compose_response(request, connection))
 
     async def _compose_response(self, request: web.BaseRequest, connection: HttpConnection) -> web.StreamResponse:
         if sum(len(name) + len(value) + 4 for name, value in request.raw_headers) > self._max_head:
-            return ended_with(431, "431 Request Header Fields Too Large")
+            return create_closing_response(431, "431 Request Header Fields Too Large")
         if request.version not in ((1, 0), (1, 1)):
-            return ended_with(505, "505 HTTP Version Not Supported")
+            return create_closing_response(505, "505 HTTP Version Not Supported")
         expect = request.headers.get("Expect", "")
         if expect and expect.lower() != "100-continue":
-            return ended_with(417, f"417 Expectation Failed: only 100-continue can be expected, not {expect[:64]!r}")
+            return create_closing_response(
+                417, f"417 Expectation Failed: only 100-continue can be expected, not {expect[:64]!r}"
+            )
 
         codings = request.headers.getall("Transfer-Encoding", ())
         if codings and [coding.lower() for coding in codings] != ["chunked"]:
-            return ended_with(501, "501 Not Implemented: the only transfer coding that is known is chunked")
+            return create_closing_response(
+                501, "501 Not Implemented: the only transfer coding that is known is chunked"
+            )
 
         held, unread, remote = 0, bool(expect), connection.remote
 
@@ -191,7 +195,7 @@ class Fallback(web.Server):
         try:
             outgoing = await self._respond(incoming)
         finally:
-            self._bodies.give_back(remote, held)
+            self._bodies.release_bytes(remote, held)
         result = outgoing.answer
         if result.stream is not None:
             return await _stream(request, outgoing)
@@ -223,7 +227,7 @@ async def _stream(request: web.BaseRequest, outgoing: Outgoing) -> web.StreamRes
     return response
 
 
-def ended_with(status: int, text: str) -> web.StreamResponse:
+def create_closing_response(status: int, text: str) -> web.StreamResponse:
     """Return a response after which the connection is closed."""
     response = web.Response(body=text.encode(), status=status, headers={"Content-Type": TEXT, "Connection": "close"})
     response.force_close()
@@ -253,7 +257,7 @@ async def _read_body(
                     body += chunk
                 else:
                     into.write(chunk)
-                timer.reschedule(began + READ_TIMEOUT + size / SLOWEST)
+                timer.reschedule(began + READ_TIMEOUT + size / MIN_UPLOAD_RATE)
     except TimeoutError:
         raise HttpError(408, "the body of the request came too slowly") from None
     except web.RequestPayloadError as error:

@@ -28,12 +28,12 @@ from agent.http.transport.client_limits import (
     TOO_MANY,
     TOO_MUCH,
     TOO_SLOW,
-    Bodies,
+    BufferLimiter,
+    ClientTimeouts,
     ConnectionLimiter,
-    Times,
 )
 from agent.http.transport.heads import HEAD_ENDS, MAX_HEAD, Plain, head, plain_head
-from eventloop.open_files import is_short
+from eventloop.open_files import is_in_reserve
 from rpc.addresses import peer_host
 
 log = logging.getLogger("lictor.agent.http")
@@ -41,12 +41,12 @@ T = TypeVar("T")
 
 MAX_AHEAD = 256 << 10
 """Maximum bytes of pipelined requests that are buffered while one is being handled."""
-COUNTED = 16 << 10
+COUNTED_BODY_SIZE = 16 << 10
 """Bodies larger than this many bytes count towards a client's memory limit."""
 GZIP_IN_THREAD = 64 << 10
 MAX_AT_ONCE = 16
 """Requests of one connection that are answered without a task before yielding to the event loop."""
-JOIN = 64 << 10
+MAX_JOINED_SIZE = 64 << 10
 """Size in bytes up to which joining a response into one buffer is cheaper than two writes."""
 
 
@@ -135,13 +135,13 @@ class Connections:
         fallback: Callable[[], asyncio.BaseProtocol],
         max_head: int = MAX_HEAD,
         clients: ConnectionLimiter | None = None,
-        times: Times = Times(),
-        bodies: Bodies | None = None,
+        times: ClientTimeouts = ClientTimeouts(),
+        bodies: BufferLimiter | None = None,
     ) -> None:
         self.max_plain_head = min(max_head, MAX_HEAD)
         self.max_head = max_head
         self.clients = clients or ConnectionLimiter(0)
-        self.bodies = bodies or Bodies()
+        self.bodies = bodies or BufferLimiter()
         self.times = times
         self.respond = respond
         self.within_limit = within_limit
@@ -238,7 +238,7 @@ class HttpConnection(asyncio.Protocol):
             self.port = peer[1]
         clients = self._connections.clients
         is_within_limit = clients.within(self.remote) if self._counted else clients.acquire(self.remote)
-        if is_short(transport):
+        if is_in_reserve(transport):
             self._enter(REFUSED)
             self._transport.write(NO_FILES)
             self._transport.close()
@@ -347,7 +347,7 @@ class HttpConnection(asyncio.Protocol):
                 self._handle_other_head()
                 return
             self._deadline = time.monotonic() + self._connections.times.body
-            if request.length > COUNTED:
+            if request.length > COUNTED_BODY_SIZE:
                 if not self._connections.bodies.take(self.remote, request.length):
                     self._refuse(TOO_MUCH)
                     return
@@ -408,7 +408,7 @@ class HttpConnection(asyncio.Protocol):
         transport = self._transport
         if transport.is_closing():
             return
-        if len(rest) > JOIN:
+        if len(rest) > MAX_JOINED_SIZE:
             transport.writelines((opening, rest))
         else:
             transport.write(opening + rest)
@@ -496,7 +496,7 @@ class HttpConnection(asyncio.Protocol):
 
     # Requests that aiohttp has parsed
 
-    async def attend(self, method: str, answering: Coroutine[object, object, T]) -> T:
+    async def run_request(self, method: str, answering: Coroutine[object, object, T]) -> T:
         """Run the coroutine that handles a request, and cancel it if it is a read and the client disconnects."""
         self._is_cancellable = method == "GET"
         task = self._loop.create_task(answering)
@@ -553,7 +553,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _release_body(self) -> None:
         """Stop counting the bytes of the body."""
-        self._connections.bodies.give_back(self.remote, self._held)
+        self._connections.bodies.release_bytes(self.remote, self._held)
         self._held = 0
 
     def _next_request(self) -> None:

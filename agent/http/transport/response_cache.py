@@ -25,7 +25,7 @@ from multidict import CIMultiDict
 from agent.http.context import AgentContext
 from agent.http.merged_reads import spans_datacenters
 from agent.http.middleware.route_metrics import MeasuredRoute
-from agent.http.reads import ASKS, Asked
+from agent.http.reads import READ_PLANNERS, ReadPlan
 from agent.http.routing import ApiRequest, ApiResponse, Handler, HttpError
 from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import header_lines, opening, plain_head
@@ -94,12 +94,12 @@ class ResponseEncoder:
     __slots__ = ("__weakref__", "_incoming", "_read", "_responder", "measured", "query", "source")
 
     def __init__(
-        self, query: CachedQuery, asked: Asked, incoming: Incoming, measured: MeasuredRoute, responder: Responder
+        self, query: CachedQuery, plan: ReadPlan, incoming: Incoming, measured: MeasuredRoute, responder: Responder
     ) -> None:
         self.query = query
         self.measured = measured
-        self.source = Source(asked.args.token, asked.method, describe_target(asked.args))
-        self._read = asked
+        self.source = Source(plan.args.token, plan.method, describe_target(plan.args))
+        self._read = plan
         self._incoming = incoming
         self._responder = responder
 
@@ -239,7 +239,7 @@ class ResponseCache:
         prepared = self._responder.prepare(incoming)
         if isinstance(prepared, ApiResponse):
             return None
-        request, ask = prepared.request, ASKS.get(prepared.handler)
+        request, ask = prepared.request, READ_PLANNERS.get(prepared.handler)
         if ask is None or request.wants_cached or spans_datacenters(request):
             return None
         args = ask(request).args

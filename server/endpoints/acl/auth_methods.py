@@ -39,7 +39,7 @@ from server.endpoints.acl.validation import check_logins_enabled, generate_id, i
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 from server.state.acl import check_uuid
 
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}", re.ASCII)
@@ -117,7 +117,7 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
 
 
 @write("ACL.AuthMethodDelete")
-@one_at_a_time
+@serialize_writes
 async def delete_method(context: Context, args: ACLAuthMethodDeleteRequest) -> bool:
     """Delete an auth method, its binding rules and the tokens of its logins; False when it does not exist."""
     check_logins_enabled(context)
@@ -150,7 +150,7 @@ def list_rules(context: Context, args: ACLBindingRuleListRequest, watch: Watch |
 
 
 @write("ACL.BindingRuleSet")
-@one_at_a_time
+@serialize_writes
 async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindingRule:
     """Create or replace a binding rule, and return it as it is stored."""
     check_logins_enabled(context)
@@ -190,7 +190,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
 
 
 @write("ACL.BindingRuleDelete")
-@one_at_a_time
+@serialize_writes
 async def delete_rule(context: Context, args: ACLBindingRuleDeleteRequest) -> bool:
     """Delete a binding rule; False when it does not exist."""
     check_logins_enabled(context)

@@ -40,7 +40,7 @@ from server.endpoints.acl.validation import (
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local, read, write
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 from server.state.acl import check_uuid
 
 _STUB_FIELDS = ACLPolicyListStub.__struct_fields__
@@ -90,7 +90,7 @@ def resolve_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Wa
 
 
 @write("ACL.PolicySet")
-@one_at_a_time
+@serialize_writes
 async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
     """Create or replace a policy, and return it as it is stored."""
     require_acl(context, args, "write")
@@ -114,7 +114,7 @@ async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
 
 
 @write("ACL.PolicyDelete")
-@one_at_a_time
+@serialize_writes
 async def delete_policy(context: Context, args: ACLPolicyDeleteRequest) -> str:
     """Delete a policy; returns its name, "" when it does not exist."""
     require_acl(context, args, "write")

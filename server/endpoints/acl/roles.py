@@ -32,7 +32,7 @@ from server.endpoints.acl.validation import (
 )
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 from server.state.acl import check_uuid
 
 
@@ -83,7 +83,7 @@ def resolve_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch |
 
 
 @write("ACL.RoleSet")
-@one_at_a_time
+@serialize_writes
 async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
     """Create or replace a role, and return it as it is stored."""
     require_acl(context, args, "write")
@@ -114,7 +114,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
 
 
 @write("ACL.RoleDelete")
-@one_at_a_time
+@serialize_writes
 async def delete_role(context: Context, args: ACLRoleDeleteRequest) -> str:
     """Delete a role; returns its name, "" when it does not exist."""
     require_acl(context, args, "write")

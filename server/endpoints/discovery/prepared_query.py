@@ -32,14 +32,14 @@ from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import follow_up, read, write
 from server.query.selection import matches_meta, sort_by_distance
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 from server.state.store import Store
 
 REDACTED = "<hidden>"
 
 
 @write("PreparedQuery.Apply")
-@one_at_a_time
+@serialize_writes
 async def apply(context: Context, args: PreparedQueryRequest) -> str:
     """Create (the reply is the new ID), update or delete a query."""
     query = args.query

@@ -26,7 +26,7 @@ from server.compat.older_servers import require_current_servers
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 from server.state.store import Store
 
 POLICY: Final = "lictor-feature-gates"
@@ -109,7 +109,7 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
 
 
 @write("Operator.FeatureGateSet")
-@one_at_a_time
+@serialize_writes
 async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGateSetResponse:
     """Enable or disable a feature, unless the policy has changed since `policy_index`."""
     authorizer(context, args).require("operator", "write")

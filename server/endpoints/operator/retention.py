@@ -20,7 +20,7 @@ from server.compat.older_servers import require_current_servers
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 from server.state.small_tables import RETENTION
 
 MAX_HISTORY_BYTES = 64 << 20
@@ -41,7 +41,7 @@ def get_retention(context: Context, args: DCSpecificRequest, watch: Watch | None
 
 
 @write("Operator.RetentionSet")
-@one_at_a_time
+@serialize_writes
 async def set_retention(context: Context, args: RetentionSetRequest) -> bool:
     """Replace the settings; False when a check-and-set did not match."""
     authorizer(context, args).require("operator", "write")

@@ -53,7 +53,7 @@ from server.peering_port import EXCHANGE
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import one_at_a_time, propose
+from server.query.writes import propose, serialize_writes
 
 MAX_TOKEN = 256 << 10
 MAX_ADDRESSES = 64
@@ -159,7 +159,7 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
 
 
 @write("Peering.GenerateToken")
-@one_at_a_time
+@serialize_writes
 async def generate_token(context: Context, args: PeeringTokenRequest) -> PeeringTokenResponse:
     """Create a token with which another cluster can connect once. It replaces an earlier one of the same name."""
     require_peering(context)
@@ -320,7 +320,7 @@ async def _exchange_secret(context: Context, token: PeeringToken) -> str:
 
 
 @write("Peering.ExchangeSecret")
-@one_at_a_time
+@serialize_writes
 async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> ExchangeSecretResponse:
     """Exchange a token's secret for one with which streams can be opened. The token is invalid afterwards."""
     require_peering(context)
@@ -340,7 +340,7 @@ async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> Exch
 
 
 @write("Peering.Delete")
-@one_at_a_time
+@serialize_writes
 async def delete(context: Context, args: PeeringDeleteRequest) -> None:
     """Delete a peering; the leader removes its imports in batches. An unknown name is not an error."""
     require_peering(context)

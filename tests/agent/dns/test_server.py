@@ -96,7 +96,7 @@ async def test_forwarded_queries_have_a_limit_of_their_own(monkeypatch: pytest.M
         silent.bind(("127.0.0.1", 0))
         config = Config("node", recursors=[f"127.0.0.1:{silent.getsockname()[1]}"], dns=DnsConfig(recursor_timeout=600))
         for _ in range(2):  # Cancelled queries make room.
-            tasks = [asyncio.create_task(recursors.pass_on(bytes(12), config, True)) for _ in range(5)]
+            tasks = [asyncio.create_task(recursors.forward_query(bytes(12), config, True)) for _ in range(5)]
             assert await asyncio.wait_for(asyncio.gather(*tasks[3:]), 60) == [None, None]
             assert all([task.cancel() for task in tasks[:3]])  # noqa: C419 (cancels each)
             await asyncio.wait(tasks)

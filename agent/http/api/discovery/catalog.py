@@ -6,7 +6,7 @@ import msgspec
 
 from agent.http.descriptions import ASK, CACHED, MERGE, NEAR, NODE_META, PEER, ROWS, Operation, Param
 from agent.http.merged_reads import PARTIAL
-from agent.http.reads import Asked, read_route
+from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.errors import PermissionDenied
 from model.go.booleans import FALSE, TRUE
@@ -95,26 +95,28 @@ async def datacenters(request: ApiRequest) -> Any:
 
 
 @read_route("/v1/catalog/nodes", Operation(query=(*ROWS, NODE_META, NEAR, PEER, PARTIAL), answer=list[Node]))
-def nodes(request: ApiRequest) -> Asked:
+def nodes(request: ApiRequest) -> ReadPlan:
     """All nodes."""
     args = DCSpecificRequest(node_meta_filters=request.node_meta(), source=source(request), **_query_options(request))
-    return Asked("Catalog.ListNodes", args, lambda reply: request.json(reply.nodes or [], reply))
+    return ReadPlan("Catalog.ListNodes", args, lambda reply: request.json(reply.nodes or [], reply))
 
 
 @read_route(
     "/v1/catalog/services", Operation(query=(*ROWS, NODE_META, CACHED, PEER, PARTIAL), answer=dict[str, list[str]])
 )
-def services(request: ApiRequest) -> Asked:
+def services(request: ApiRequest) -> ReadPlan:
     """Service names with their tags."""
     args = DCSpecificRequest(node_meta_filters=request.node_meta(), **_query_options(request))
-    return Asked("Catalog.ListServices", args, lambda reply: request.json(reply.services or {}, reply), cacheable=True)
+    return ReadPlan(
+        "Catalog.ListServices", args, lambda reply: request.json(reply.services or {}, reply), cacheable=True
+    )
 
 
-def _service_nodes(request: ApiRequest, connect: bool) -> Asked:
+def _service_nodes(request: ApiRequest, connect: bool) -> ReadPlan:
     if not request.rest:
         raise HttpError(400, "Missing service name")
     args = _service_request(request, connect)
-    return Asked(
+    return ReadPlan(
         "Catalog.ServiceNodes", args, lambda reply: request.json(reply.service_nodes or [], reply), cacheable=True
     )
 
@@ -135,59 +137,59 @@ def _service_request(request: ApiRequest, connect: bool, ingress: bool = False) 
 
 
 @read_route("/v1/catalog/service/", Operation("{name}", SERVICE, answer=list[ServiceNode]), prefix=True)
-def service(request: ApiRequest) -> Asked:
+def service(request: ApiRequest) -> ReadPlan:
     """The instances of a service."""
     return _service_nodes(request, connect=False)
 
 
 @read_route("/v1/catalog/connect/", Operation("{name}", SERVICE, answer=list[ServiceNode]), prefix=True)
-def connect_service(request: ApiRequest) -> Asked:
+def connect_service(request: ApiRequest) -> ReadPlan:
     """The proxies of a service."""
     return _service_nodes(request, connect=True)
 
 
 @read_route("/v1/catalog/node/", Operation("{node}", (*ROWS, PEER), answer=NodeServices | None), prefix=True)
-def node(request: ApiRequest) -> Asked:
+def node(request: ApiRequest) -> ReadPlan:
     """A node with its services by ID; `null` for an unknown one."""
     if not request.rest:
         raise HttpError(400, "Missing node name")
     merged = request.has("merge-central-config")
     args = NodeSpecificRequest(node=request.rest, merge_central_config=merged, **_query_options(request))
-    return Asked("Catalog.NodeServices", args, lambda reply: request.json(reply.node_services, reply))
+    return ReadPlan("Catalog.NodeServices", args, lambda reply: request.json(reply.node_services, reply))
 
 
 @read_route("/v1/catalog/node-services/", Operation("{node}", (*ROWS, PEER), answer=NodeServiceList), prefix=True)
-def node_services(request: ApiRequest) -> Asked:
+def node_services(request: ApiRequest) -> ReadPlan:
     """A node with its services as a list."""
     if not request.rest:
         raise HttpError(400, "Missing node name")
     merged = request.has("merge-central-config")
     args = NodeSpecificRequest(node=request.rest, merge_central_config=merged, **_query_options(request))
-    return Asked("Catalog.NodeServiceList", args, lambda reply: request.json(reply.node_services, reply))
+    return ReadPlan("Catalog.NodeServiceList", args, lambda reply: request.json(reply.node_services, reply))
 
 
 @read_route("/v1/catalog/gateway-services/", Operation("{gateway}", ROWS, answer=list[GatewayService]), prefix=True)
-def gateway_services(request: ApiRequest) -> Asked:
+def gateway_services(request: ApiRequest) -> ReadPlan:
     """The services behind a gateway."""
     if not request.rest:
         raise HttpError(400, "Missing gateway name")
     args = ServiceSpecificRequest(service_name=request.rest, **request.query_options())
-    return Asked("Catalog.GatewayServices", args, lambda reply: request.json(reply.services or [], reply))
+    return ReadPlan("Catalog.GatewayServices", args, lambda reply: request.json(reply.services or [], reply))
 
 
 @read_route("/v1/health/node/", Operation("{node}", (*ROWS, PEER), answer=list[HealthCheck]), prefix=True)
-def health_node(request: ApiRequest) -> Asked:
+def health_node(request: ApiRequest) -> ReadPlan:
     """The checks of a node."""
     if not request.rest:
         raise HttpError(400, "Missing node name")
     args = NodeSpecificRequest(node=request.rest, **_query_options(request))
-    return Asked("Health.NodeChecks", args, lambda reply: request.json(reply.health_checks or [], reply))
+    return ReadPlan("Health.NodeChecks", args, lambda reply: request.json(reply.health_checks or [], reply))
 
 
 @read_route(
     "/v1/health/checks/", Operation("{service}", (*ROWS, NODE_META, NEAR, PEER), answer=list[HealthCheck]), prefix=True
 )
-def health_checks(request: ApiRequest) -> Asked:
+def health_checks(request: ApiRequest) -> ReadPlan:
     """The checks of a service."""
     if not request.rest:
         raise HttpError(400, "Missing service name")
@@ -197,13 +199,13 @@ def health_checks(request: ApiRequest) -> Asked:
         source=source(request),
         **_query_options(request),
     )
-    return Asked("Health.ServiceChecks", args, lambda reply: request.json(reply.health_checks or [], reply))
+    return ReadPlan("Health.ServiceChecks", args, lambda reply: request.json(reply.health_checks or [], reply))
 
 
 @read_route(
     "/v1/health/state/", Operation("{state}", (*ROWS, NODE_META, NEAR, PEER), answer=list[HealthCheck]), prefix=True
 )
-def health_state(request: ApiRequest) -> Asked:
+def health_state(request: ApiRequest) -> ReadPlan:
     """The checks with a status."""
     if not request.rest:
         raise HttpError(400, "Missing check state")
@@ -213,7 +215,7 @@ def health_state(request: ApiRequest) -> Asked:
         source=source(request),
         **_query_options(request),
     )
-    return Asked("Health.ChecksInState", args, lambda reply: request.json(reply.health_checks or [], reply))
+    return ReadPlan("Health.ChecksInState", args, lambda reply: request.json(reply.health_checks or [], reply))
 
 
 def passing(instance: CheckServiceNode, allowed: tuple[str, ...] = (PASSING,)) -> bool:
@@ -221,14 +223,14 @@ def passing(instance: CheckServiceNode, allowed: tuple[str, ...] = (PASSING,)) -
     return all(check.status in allowed for check in instance.checks or ())
 
 
-def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -> Asked:
+def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -> ReadPlan:
     if not request.rest:
         raise HttpError(400, "Missing service name")
     args = _service_request(request, connect, ingress)
     streaming = bool(args.min_query_index) or request.wants_cached
     streaming = streaming and not request.has("near") and not ingress
     streaming = streaming and request.agent.config.use_streaming_backend
-    return Asked(
+    return ReadPlan(
         "Health.ServiceNodes", args, lambda reply: _compose_instances(request, reply, streaming), cacheable=True
     )
 
@@ -255,7 +257,7 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
     Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
     prefix=True,
 )
-def health_service(request: ApiRequest) -> Asked:
+def health_service(request: ApiRequest) -> ReadPlan:
     """The instances of a service with their checks."""
     return _health_service(request, connect=False)
 
@@ -265,7 +267,7 @@ def health_service(request: ApiRequest) -> Asked:
     Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
     prefix=True,
 )
-def health_connect(request: ApiRequest) -> Asked:
+def health_connect(request: ApiRequest) -> ReadPlan:
     """The proxies of a service with their checks."""
     return _health_service(request, connect=True)
 
@@ -275,6 +277,6 @@ def health_connect(request: ApiRequest) -> Asked:
     Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
     prefix=True,
 )
-def health_ingress(request: ApiRequest) -> Asked:
+def health_ingress(request: ApiRequest) -> ReadPlan:
     """The ingress gateways of a service with their checks."""
     return _health_service(request, connect=False, ingress=True)

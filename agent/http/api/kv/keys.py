@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 
 from agent.http.descriptions import ASK, CAS, DC, READ, NoBody, Operation, Param, Raw
 from agent.http.numbers import parse_unsigned
-from agent.http.reads import Asked, read_route
+from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Wire
@@ -65,19 +65,19 @@ _CREATING_VERBS = ("set", "cas", "lock")
     ),
     prefix=True,
 )
-def read(request: ApiRequest) -> Asked:
+def read(request: ApiRequest) -> ReadPlan:
     """One key, all keys below a prefix (`?recurse`), or their names (`?keys`)."""
     key = request.rest
     if request.has("keys"):
         separator = request.param("separator") or request.param("seperator")
         list_args = KeyListRequest(prefix=key, seperator=separator, **request.query_options())
-        return Asked("KVS.ListKeys", list_args, lambda reply: _compose_keys(request, reply))
+        return ReadPlan("KVS.ListKeys", list_args, lambda reply: _compose_keys(request, reply))
     options = request.query_options()
     recurse = request.has("recurse")
     if not key and not recurse:
         raise HttpError(400, "Missing key name")
     args = KeyRequest(key=key, **options)
-    return Asked("KVS.List" if recurse else "KVS.Get", args, lambda reply: compose_entries(request, reply))
+    return ReadPlan("KVS.List" if recurse else "KVS.Get", args, lambda reply: compose_entries(request, reply))
 
 
 def compose_entries(request: ApiRequest, reply: IndexedDirEntries) -> ApiResponse:

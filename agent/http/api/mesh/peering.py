@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from agent.http.descriptions import READ, ROWS, WRITE, Operation
-from agent.http.reads import Asked, read_route
+from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from model.errors import SecretExchangeFailed
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -89,20 +89,20 @@ async def delete(request: ApiRequest) -> ApiResponse:
 
 
 @read_route("/v1/exported-services", Operation(query=ROWS, answer=list[ResolvedExportedService]))
-def exported_services(request: ApiRequest) -> Asked:
+def exported_services(request: ApiRequest) -> ReadPlan:
     """The services that this cluster exports, with their consumers; wildcards are resolved."""
     return _list_services(request, "Internal.ExportedServices")
 
 
 @read_route("/v1/imported-services", Operation(query=ROWS, answer=list[ImportedService]))
-def imported_services(request: ApiRequest) -> Asked:
+def imported_services(request: ApiRequest) -> ReadPlan:
     """The services that peers export to this cluster."""
     return _list_services(request, "Internal.ImportedServices")
 
 
-def _list_services(request: ApiRequest, method: str) -> Asked:
+def _list_services(request: ApiRequest, method: str) -> ReadPlan:
     args = DCSpecificRequest(**request.query_options())
-    return Asked(method, args, lambda reply: request.json(reply.services or [], reply))
+    return ReadPlan(method, args, lambda reply: request.json(reply.services or [], reply))
 
 
 def _peer_name(request: ApiRequest) -> str:

@@ -8,7 +8,7 @@ import msgspec
 from agent.http.api.operator.autopilot_state import format_health, format_state
 from agent.http.descriptions import ASK, CAS, DC, READ, Operation, Param
 from agent.http.numbers import parse_unsigned
-from agent.http.reads import Asked, read_route
+from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, SMALL_BODY, TEXT, ApiRequest, ApiResponse, HttpError, meta_fields, route
 from model.codec.wire import Wire
 from model.go.json import JsonError, encode_json, from_json, parse_json, to_json
@@ -133,17 +133,17 @@ async def set_autopilot(request: ApiRequest) -> bool:
 
 
 @read_route("/v1/operator/features", Operation(query=READ, answer=list[FeatureGate]))
-def feature_gates(request: ApiRequest) -> Asked:
+def feature_gates(request: ApiRequest) -> ReadPlan:
     """The datacenter's feature gates."""
     args = FeatureGateQuery(**request.query_options())
-    return Asked("Operator.FeatureGates", args, lambda reply: request.json(reply.features or [], reply))
+    return ReadPlan("Operator.FeatureGates", args, lambda reply: request.json(reply.features or [], reply))
 
 
 @read_route("/v1/operator/feature/", Operation("{name}", READ, answer=FeatureGate), prefix=True)
-def feature_gate(request: ApiRequest) -> Asked:
+def feature_gate(request: ApiRequest) -> ReadPlan:
     """One feature gate."""
     args = FeatureGateQuery(name=_gate_name(request), **request.query_options())
-    return Asked("Operator.FeatureGates", args, lambda reply: request.json(reply.features[0], reply))
+    return ReadPlan("Operator.FeatureGates", args, lambda reply: request.json(reply.features[0], reply))
 
 
 @route(

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from agent.http.descriptions import Operation, Param, Raw
 from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
-from agent.http.transport.client_limits import Bodies, accepts_gzip
+from agent.http.transport.client_limits import BufferLimiter, accepts_gzip
 from eventloop.backoff import Backoff
 
 MAX_READS = 100
@@ -43,7 +43,7 @@ SendUpdate = Callable[[int, int, bytes], Awaitable[None]]
 """Receives a response's status, index and body."""
 _open = Counter[str]()
 """The number of followed reads, by client address."""
-_queued_responses = Bodies()
+_queued_responses = BufferLimiter()
 """Responses queued until their client has read the earlier ones."""
 
 
@@ -130,7 +130,7 @@ async def stream_reads(reads: list[str], ask: Ask, write: Callable[[bytes], Awai
             async with lock:
                 await write(data)
         finally:
-            _queued_responses.give_back(client, len(data))
+            _queued_responses.release_bytes(client, len(data))
 
     async def follow_read(number: int, read: str) -> None:
         async def send_response(status: int, index: int, body: bytes) -> None:

@@ -14,7 +14,7 @@ import uvloop
 from aiohttp import web
 
 from agent.http.routing import JSON, ApiResponse
-from agent.http.transport.client_limits import Bodies, Times
+from agent.http.transport.client_limits import BufferLimiter, ClientTimeouts
 from agent.http.transport.fast_path import NEXT_STATES, Connections, HttpConnection, Incoming, Outgoing, State
 from agent.http.transport.heads import MAX_BODY, head, opening, plain_head
 
@@ -114,7 +114,7 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 @asynccontextmanager
 async def serving(
-    times: Times = Times(half_closed=0.05), size: int = 0
+    times: ClientTimeouts = ClientTimeouts(half_closed=0.05), size: int = 0
 ) -> AsyncIterator[tuple[Application, Connections, Callable[[], Awaitable[Connection]]]]:
     application = Application(size)
     rest = web.Server(application.slowly)
@@ -239,7 +239,7 @@ async def test_closing_gives_in_flight_responses_a_grace_period() -> None:
 
 
 async def test_a_trickling_head_gets_408_and_an_idle_connection_does_not() -> None:
-    async with serving(Times(head=0.3, idle=0.3)) as (application, connections, connect):
+    async with serving(ClientTimeouts(head=0.3, idle=0.3)) as (application, connections, connect):
         reader, writer = await connect()
         silent, _ = await connect()
         for byte in PLAIN[:20]:
@@ -255,7 +255,7 @@ async def test_a_trickling_head_gets_408_and_an_idle_connection_does_not() -> No
 @pytest.mark.parametrize("plain", [True, False])
 def test_a_stalled_reader_is_disconnected_but_a_slow_one_is_not(plain: bool) -> None:
     async def scene() -> None:
-        async with serving(Times(write=1.5), size=8 << 20) as (_, connections, connect):
+        async with serving(ClientTimeouts(write=1.5), size=8 << 20) as (_, connections, connect):
             words = (
                 PLAIN if plain else PLAIN.replace(b"Host: x", b"Host: x\r\nTransfer-Encoding: chunked") + b"0\r\n\r\n"
             )
@@ -490,7 +490,7 @@ async def test_however_requests_are_split_they_get_their_responses_in_order_by_e
     monkeypatch.setattr(HttpConnection, "_enter", record)
     for seed in range(500):
         chance = random.Random(seed)
-        connections = Connections(Application(0).respond, lambda body, _: body, Fallback, bodies=Bodies(one=0))
+        connections = Connections(Application(0).respond, lambda body, _: body, Fallback, bodies=BufferLimiter(one=0))
         taker, connection = Taker(connections), connections()
         connection.connection_made(wire := Wire(connection))
         exchanges = [*chance.choices(EXCHANGES, k=seed % 5), chance.choice(LAST_EXCHANGES)]

@@ -171,7 +171,7 @@ async def test_a_wait_times_out_with_the_current_response_and_never_early() -> N
 async def test_a_past_index_returns_at_once_and_a_future_one_after_a_delay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(state_cache, "FOREIGN_WAIT", 50_000_000)
+    monkeypatch.setattr(state_cache, "FOREIGN_INDEX_WAIT", 50_000_000)
     world = World()
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))

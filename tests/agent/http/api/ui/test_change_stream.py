@@ -10,7 +10,7 @@ import pytest
 from agent.http.api.ui import change_stream
 from agent.http.api.ui.change_stream import stream_changes
 from agent.http.routing import HttpError
-from agent.http.transport.client_limits import Bodies
+from agent.http.transport.client_limits import BufferLimiter
 
 Answer = tuple[int, bytes, int]
 
@@ -97,7 +97,7 @@ async def test_one_client_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch
 
 
 async def test_little_is_buffered_for_a_slow_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    waiting = Bodies(one=100)
+    waiting = BufferLimiter(one=100)
     monkeypatch.setattr(change_stream, "_queued_responses", waiting)
 
     async def ask(path: str) -> Answer:
