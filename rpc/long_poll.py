@@ -69,7 +69,7 @@ class LongPoll(Generic[T]):
         take: Callable[[Any], T | Awaitable[T]],
         what: str,
         failed: Callable[[Exception], Awaitable[None] | None] = lambda error: None,
-        pace: PollSettings = PollSettings(),
+        poll_settings: PollSettings = PollSettings(),
     ) -> None:
         self._caller = caller
         self._method = method
@@ -77,7 +77,7 @@ class LongPoll(Generic[T]):
         self._take = take
         self.what = what
         self._failed = failed
-        self.pace = pace
+        self.poll_settings = poll_settings
         self.answer: T | None = None
         """The latest result of `take`."""
         self.version = 0
@@ -162,7 +162,7 @@ class LongPoll(Generic[T]):
                     return
                 # Retrying without servers puts no load on any, and a new one may appear.
                 has_no_servers = isinstance(error, NoServers)
-                backoff = Backoff(self.pace.first_pause, self.pace.longest_pause, UP_TO_HALF_LESS)
+                backoff = Backoff(self.poll_settings.first_pause, self.poll_settings.longest_pause, UP_TO_HALF_LESS)
                 index, failures, pause = 0, failures + 1, backoff.delay_after(0 if has_no_servers else failures)
             if pause > 0:
                 try:
@@ -175,12 +175,12 @@ class LongPoll(Generic[T]):
         await checkpoint()  # A proxy with many upstreams has hundreds of queries at once.
         if self._is_outdated:
             self._is_outdated, index = False, 0
-        loop, pace = asyncio.get_running_loop(), self.pace
+        loop, poll_settings = asyncio.get_running_loop(), self.poll_settings
         started = loop.time()
         args = self._request()
-        if not pace.poll:
+        if not poll_settings.poll:
             args = msgspec.structs.replace(
-                args, min_query_index=index, max_query_time=args.max_query_time or round(pace.wait * SECOND)
+                args, min_query_index=index, max_query_time=args.max_query_time or round(poll_settings.wait * SECOND)
             )
         if self._needs_leader:
             args = msgspec.structs.replace(args, allow_stale=False, require_consistent=True)
@@ -190,15 +190,15 @@ class LongPoll(Generic[T]):
             # A server that has just started may lag behind the one queried before. If the state really has gone back,
             # because a snapshot was restored, the leader will confirm it.
             self._needs_leader = True
-            return 0, pace.least
+            return 0, poll_settings.least
         self._needs_leader = False
         result = self._take(reply)
         self._accept(await result if inspect.isawaitable(result) else result)
         self._index = reply_index
-        if pace.poll:
-            return 0, pace.poll * random.uniform(0.9, 1.1)
+        if poll_settings.poll:
+            return 0, poll_settings.poll * random.uniform(0.9, 1.1)
         # An unchanged reply that came back quickly is from a server that does not block queries.
-        min_interval = 1.0 if reply_index == index else pace.least
+        min_interval = 1.0 if reply_index == index else poll_settings.least
         return reply_index if reply_index >= index else 0, min_interval - (loop.time() - started)
 
     async def _interruptible(self, awaitable: Awaitable[R]) -> R:

@@ -343,9 +343,11 @@ class Cache:
                 entry.lost = self._clock()
 
         wait = WAIT if self._rights_last is None else min(WAIT, max(self._rights_last, 1.0))
-        pace = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
+        poll_settings = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
         caller = _RateLimitedCaller(self._call, bucket, self._clock)
-        entry.long_poll = LongPoll(caller, method, lambda: args, on_reply, f"a kept {method}", on_failure, pace)
+        entry.long_poll = LongPoll(
+            caller, method, lambda: args, on_reply, f"a kept {method}", on_failure, poll_settings
+        )
         on_reply(reply)
         entry.long_poll.start(entry.index)
         return entry

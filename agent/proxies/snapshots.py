@@ -380,8 +380,10 @@ class ProxySnapshots:
                 self._on_reply(proxy)
 
         caller = self._leafs if isinstance(dependency, Identity) else self._caller
-        pace = PollSettings(poll=dependency.poll, least=dependency.min_interval)
-        long_poll = LongPoll(caller, dependency.method, request, dependency.extract, str(dependency), pace=pace)
+        poll_settings = PollSettings(poll=dependency.poll, least=dependency.min_interval)
+        long_poll = LongPoll(
+            caller, dependency.method, request, dependency.extract, str(dependency), poll_settings=poll_settings
+        )
         long_poll.on_change.append(on_change)
         long_poll.start()
         return long_poll

@@ -154,7 +154,9 @@ class AclReplication:
         def record_failure(error: Exception) -> None:
             self._update_status(last_error=self._now(), last_error_message=str(error))
 
-        pace = PollSettings(wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE)
+        poll_settings = PollSettings(
+            wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE
+        )
         description = f"the ACL {kind.rows} of the primary datacenter"
         return LongPoll(
             context,
@@ -163,7 +165,7 @@ class AclReplication:
             replicate,
             description,
             record_failure,
-            pace,
+            poll_settings,
         )
 
     def _update_status(self, **changes: Any) -> None:

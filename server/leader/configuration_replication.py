@@ -24,7 +24,7 @@ from server.state.config_entries import content_hash, entry_key
 
 log = logging.getLogger("lictor.leader")
 
-PACE = PollSettings(wait=60.0, least=1.0, first_pause=0.5, longest_pause=30.0)
+POLL_SETTINGS = PollSettings(wait=60.0, least=1.0, first_pause=0.5, longest_pause=30.0)
 _BASE_KINDS = (EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_DEFAULTS)
 """Kinds that others depend on: a route, say, needs a service with the protocol HTTP."""
 
@@ -65,7 +65,14 @@ class ConfigurationReplication:
         index.
         """
         description = "the configuration entries of the primary datacenter"
-        return LongPoll(self._context, "ConfigEntry.ListAll", self._request, self._replicate, description, pace=PACE)
+        return LongPoll(
+            self._context,
+            "ConfigEntry.ListAll",
+            self._request,
+            self._replicate,
+            description,
+            poll_settings=POLL_SETTINGS,
+        )
 
     def _request(self) -> ConfigEntryListAllRequest:
         context = self._context

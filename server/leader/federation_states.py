@@ -24,7 +24,7 @@ log = logging.getLogger("lictor.leader")
 
 PERIOD = 600.0
 RETRY = 5.0
-PACE = PollSettings(wait=60.0, least=1.0, first_pause=1.0, longest_pause=60.0)
+POLL_SETTINGS = PollSettings(wait=60.0, least=1.0, first_pause=1.0, longest_pause=60.0)
 
 
 class FederationStateReplication:
@@ -47,7 +47,7 @@ class FederationStateReplication:
                 if not await self.report(watch):
                     await watch.wait(store.watches, PERIOD)
                 else:
-                    await asyncio.sleep(PACE.least)
+                    await asyncio.sleep(POLL_SETTINGS.least)
             except (RpcError, RaftError) as error:
                 log.debug("cannot send the mesh gateways to the primary datacenter yet: error=%s", error)
                 await asyncio.sleep(RETRY)
@@ -81,7 +81,9 @@ class FederationStateReplication:
             return DCSpecificRequest(datacenter=context.primary_datacenter, token=context.acl.replication_secret())
 
         description = "the federation states of the primary datacenter"
-        return LongPoll(context, "FederationState.List", request, self._replicate, description, pace=PACE)
+        return LongPoll(
+            context, "FederationState.List", request, self._replicate, description, poll_settings=POLL_SETTINGS
+        )
 
     async def _replicate(self, reply: IndexedFederationStates) -> int:
         local = {_version_key(row): row for row in self._context.fsm.store.federation_states.rows}

@@ -12,7 +12,7 @@ from rpc.long_poll import LongPoll, PollSettings
 from server.query.context import Context
 from server.raft.errors import RaftError
 
-PACE = PollSettings(wait=60.0, first_pause=0.25, longest_pause=5.0)
+POLL_SETTINGS = PollSettings(wait=60.0, first_pause=0.25, longest_pause=5.0)
 """Short pauses: until there is a certificate, no proxy of this datacenter can start."""
 
 
@@ -33,7 +33,14 @@ class SecondaryCa:
         """
         self._context.ca.sign_in_primary = self._sign
         description = "the mesh's roots in the primary datacenter"
-        return LongPoll(self._context, "ConnectCA.Roots", self._request, self._update_roots, description, pace=PACE)
+        return LongPoll(
+            self._context,
+            "ConnectCA.Roots",
+            self._request,
+            self._update_roots,
+            description,
+            poll_settings=POLL_SETTINGS,
+        )
 
     def _request(self) -> DCSpecificRequest:
         context = self._context
@@ -42,8 +49,8 @@ class SecondaryCa:
         )
 
     async def _update_roots(self, reply: IndexedCARoots) -> str:
-        """Adopt the roots. Called for every reply, so at least once per `PACE.wait`, which renews the certificate
-        in time.
+        """Adopt the roots. Called for every reply, so at least once per `POLL_SETTINGS.wait`, which renews the
+        certificate in time.
         """
         try:
             return await self._context.ca.follow_primary(reply)

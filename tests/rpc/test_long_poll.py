@@ -39,7 +39,7 @@ class Servers:
 
 
 def long_poll(servers: Servers, **more: Any) -> LongPoll[Any]:
-    more = {"take": lambda reply: sorted(reply.services), "pace": QUICK, **more}
+    more = {"take": lambda reply: sorted(reply.services), "poll_settings": QUICK, **more}
     return LongPoll(servers, "Catalog.ListServices", DCSpecificRequest, what="the services", **more)
 
 
@@ -81,7 +81,7 @@ async def test_a_reply_older_than_the_starting_index_is_not_accepted() -> None:
 
 async def test_a_reply_without_an_index_is_polled() -> None:
     servers = Servers(["dc1"], ["dc1", "dc2"])
-    followed = long_poll(servers, take=list, pace=QUICK._replace(poll=0.001))
+    followed = long_poll(servers, take=list, poll_settings=QUICK._replace(poll=0.001))
     await until_held(servers, followed)
     assert (followed.answer, followed.error) == (["dc1", "dc2"], None)
 
@@ -101,7 +101,9 @@ async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCap
 async def test_it_retries_quickly_while_no_server_is_known() -> None:
     """These retries cause no load, and new denials must take effect soon after a server is back."""
     servers = Servers(*[NoServers()] * 30, 8)
-    await until_held(servers, long_poll(servers, pace=PollSettings(least=0.0, first_pause=0.001, longest_pause=10**6)))
+    await until_held(
+        servers, long_poll(servers, poll_settings=PollSettings(least=0.0, first_pause=0.001, longest_pause=10**6))
+    )
 
 
 async def test_a_reply_that_cannot_be_applied_is_fetched_again() -> None:
@@ -134,7 +136,7 @@ async def test_all_waiters_are_notified_of_a_change() -> None:
 
 async def test_a_first_failure_ends_the_wait() -> None:
     servers = Servers(PermissionDenied())
-    followed = long_poll(servers, pace=PollSettings(first_pause=600, longest_pause=600))
+    followed = long_poll(servers, poll_settings=PollSettings(first_pause=600, longest_pause=600))
     followed.start()
     async with asyncio.timeout(60):
         assert not await followed.wait(0)
@@ -160,7 +162,7 @@ async def test_it_stops_when_the_failure_callback_raises() -> None:
 
 async def test_nonblocking_endpoints_are_polled() -> None:
     servers = Servers(7, 7, 8)
-    followed = long_poll(servers, pace=PollSettings(poll=0.001))
+    followed = long_poll(servers, poll_settings=PollSettings(poll=0.001))
     await until_held(servers, followed)
     assert [one.min_query_index for one in servers.asked] == [0] * 4
     assert followed.version == 2
@@ -168,7 +170,7 @@ async def test_nonblocking_endpoints_are_polled() -> None:
 
 async def test_ask_again_between_queries_makes_the_next_one_nonblocking() -> None:
     servers = Servers(7)
-    followed = long_poll(servers, pace=QUICK._replace(least=600.0))
+    followed = long_poll(servers, poll_settings=QUICK._replace(least=600.0))
     followed.start()
     async with asyncio.timeout(60):
         await followed.wait(0)

@@ -8,7 +8,7 @@ import { SOON_DAYS, daysLeft, lasting } from "./expiry.js";
 import { enc, place } from "./place.js";
 import { health, isShown } from "./services.js";
 
-const MOST_CAUSES = 10, MOST_NAMED = 8, MOST_TILES = 120, MOST_CHANGES = 30;
+const MAX_CAUSES = 10, MAX_NAMED = 8, MAX_TILES = 120, MAX_CHANGES = 30;
 
 /** Failing checks that say the same of several instances are one cause. Aliases only repeat what others say. */
 export function causes(checks) {
@@ -29,9 +29,9 @@ const victim = (check) => el("span", {}, check.ServiceName && [link(`services/${
   link(`nodes/${enc(check.Node)}`, check.Node));
 
 function causeRow(cause) {
-  const more = cause.on.length - MOST_NAMED;
+  const more = cause.on.length - MAX_NAMED;
   return el("li", {}, state(cause.Status), el("span", { class: "name" }, cause.Name),
-    el("span", { class: "victims" }, cause.on.slice(0, MOST_NAMED).map(victim), more > 0 && `and ${more} more`),
+    el("span", { class: "victims" }, cause.on.slice(0, MAX_NAMED).map(victim), more > 0 && `and ${more} more`),
     output(cause, 600));
 }
 
@@ -73,7 +73,7 @@ function noteChanges(before, now) {
     else if (was.InstanceCount !== row.InstanceCount) say(row, health(row), `${was.InstanceCount} → ${count(row.InstanceCount, "instance")}`);
   }
   for (const row of old.values()) say(row, "critical", "deregistered");
-  changes.length = Math.min(changes.length, MOST_CHANGES);
+  changes.length = Math.min(changes.length, MAX_CHANGES);
 }
 
 export function overview(main, parts, signal) {
@@ -85,7 +85,7 @@ export function overview(main, parts, signal) {
   const checkAgain = checkup(signal, (box, urgent) => { if (urgent) checks.before(box); else checks.after(box); });
   const filter = enc('Status != "passing"');
   // Nothing fails also where nothing can be seen, so what is well is said only once there are services to see.
-  let shown = null, sees = false, most = MOST_CAUSES;
+  let shown = null, sees = false, most = MAX_CAUSES;
   const judge = () => {
     if (!shown || !(shown.length || sees)) { summary.textContent = ""; failing.replaceChildren(); return; }
     const all = causes(shown), more = all.length - most, bad = all.filter((one) => one.Status === "critical").length;
@@ -110,9 +110,9 @@ export function overview(main, parts, signal) {
     before = rows;
     drawChanges();
     if (!rows.length) return tiles.replaceChildren(empty("No services yet. Register one and it appears here."));
-    tiles.replaceChildren(el("ul", { class: "tiles" }, rows.slice(0, MOST_TILES).map((row) => el("li", { class: health(row), title: row.Reason && plain(row.Reason) },
+    tiles.replaceChildren(el("ul", { class: "tiles" }, rows.slice(0, MAX_TILES).map((row) => el("li", { class: health(row), title: row.Reason && plain(row.Reason) },
       sign(health(row)), link(`services/${enc(row.Name)}`, row.Name)))),
-    rows.length > MOST_TILES ? el("p", {}, link("services", `Show all ${rows.length.toLocaleString()}`)) : "");
+    rows.length > MAX_TILES ? el("p", {}, link("services", `Show all ${rows.length.toLocaleString()}`)) : "");
   }, { into: tiles, what: "the services" });
   json("GET", "/v1/connect/ca/roots", { signal }).then(({ Roots: found }) => {
     const active = found.find((one) => one.Active);
