@@ -330,7 +330,7 @@ def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         if key < 128:
             position += 1
         else:
-            key, position = _decode_varint(data, position)
+            key, position = _decode_varint(data, position, 32)
         wire_type = key & 7
         if wire_type == _VARINT:
             value, position = _decode_varint(data, position)
@@ -340,7 +340,7 @@ def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
             size = data[position]
             position += 1
         elif wire_type == _BYTES:
-            size, position = _decode_varint(data, position)
+            size, position = _decode_varint(data, position, 32)
         elif wire_type in (_FIXED64, _FIXED32):
             size = 8 if wire_type == _FIXED64 else 4
         else:
@@ -351,16 +351,16 @@ def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         position += size
 
 
-def _decode_varint(data: bytes, position: int) -> tuple[int, int]:
+def _decode_varint(data: bytes, position: int, bits: int = 64) -> tuple[int, int]:
     result = 0
-    for shift in range(0, 70, 7):
+    for shift in range(0, bits, 7):
         if position >= len(data):
             raise ProtobufError("a number is truncated")
         byte = data[position]
         position += 1
         result |= (byte & 127) << shift
         if byte < 128:
-            if result >> 64:
+            if result >> bits:
                 break
             return result, position
     raise ProtobufError("a number is too long")

@@ -130,11 +130,13 @@ def test_the_last_value_of_a_scalar_wins() -> None:
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"\x10", "cut short"),
-        (b"\x0a\x05abc", "cut short"),
+        (b"\x10", "truncated"),
+        (b"\x0a\x05abc", "truncated"),
         (b"\x0b", "unknown wire type"),
         (b"\x10" + b"\xff" * 10 + b"\x01", "too long"),
         (b"\x10" + b"\xff" * 9 + b"\x7f", "too long"),
+        (b"\xb0\x88\x88\x88\x88\x00\x02", "too long"),
+        (b"\x0a\x80\x80\x80\x80\x80\x00", "too long"),
         (field(0, 1), "not a valid field number"),
         (field(1, 1), "wrong wire type"),
         (b"\x0d1234", "wrong wire type"),
