@@ -49,7 +49,7 @@ def report_rules(text: str) -> RuleReport:
 def _find_unknown_keys(text: str) -> tuple[str, ...]:
     existing = {*CLUSTER_RESOURCES, *NAMED_RESOURCES, *(f"{name}_prefix" for name in NAMED_RESOURCES)}
     try:
-        parsed = parse_hcl(text) if text.strip() else {}
+        parsed = parse_hcl(text, lenient=True) if text.strip() else {}
     except HclError:
         return ()  # JSON, which has its own structure.
     return tuple(name for name in parsed if name.casefold() not in existing)

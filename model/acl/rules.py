@@ -104,7 +104,7 @@ def _parse(text: str) -> tuple[Rules, list[RulesError]]:
     if len(text) > _PLAIN_THRESHOLD and (plain := _parse_plain(text)) is not None:
         return plain, problems
     try:
-        parsed = parse_hcl(text)
+        parsed = parse_hcl(text, lenient=True)  # Stored policies keep their meaning.
     except HclError as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
     by_name: dict[str, list[Any]] = {}

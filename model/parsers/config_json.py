@@ -2,6 +2,8 @@
 
 import codecs
 import json
+import math
+import re
 from collections.abc import Callable
 from typing import Any, NoReturn
 
@@ -12,6 +14,9 @@ MAX_JSON = 4 << 20
 
 MAX_DEPTH = 32
 """Maximum nesting of objects and lists, including the outermost."""
+
+_SURROGATE = re.compile(r"(\\\\|\\u[dD][89abAB]\w\w\\u[dD][c-fC-F]\w\w)|\\u[dD][89a-fA-F][0-9a-fA-F]{2}")
+"""An escaped backslash or surrogate pair, which is preserved, or the escape of a lone surrogate."""
 
 
 class HclError(ValueError):
@@ -29,18 +34,26 @@ Pairs = Callable[[list[tuple[str, Any]]], dict[str, Any]]
 """Builds an object from its members."""
 
 
-def parse_json_text(text: str, merge_pairs: Pairs = dict) -> dict[str, Any]:
-    """Parse a JSON object; blank text is an empty one. `merge_pairs` handles duplicate keys;
-    without it the last one wins. Raises HclError.
+def parse_json_text(text: str, merge_pairs: Pairs = dict, lenient: bool = False) -> dict[str, Any]:
+    """Parse a JSON object; blank text is an empty one. Raises HclError.
+
+    `merge_pairs` handles duplicate keys; without it the last one wins. As in Go, a number that is too large is an error
+    and a lone surrogate becomes U+FFFD; with `lenient`, the number is infinite and the surrogate stays.
     """
     if len(text) > MAX_JSON:
         raise HclError(f"the text has {len(text)} characters; the limit is {MAX_JSON}")
     charge(len(text) / 64)
     if not text.strip():
         return {}
+    if not lenient:
+        charge(text.count("\\") / 4)
+        text = _SURROGATE.sub(lambda match: match[1] or r"\ufffd", text)
     try:
         value = json.loads(
-            text, parse_constant=_reject_constant, object_pairs_hook=None if merge_pairs is dict else merge_pairs
+            text,
+            parse_float=float if lenient else _parse_finite,
+            parse_constant=_reject_constant,
+            object_pairs_hook=None if merge_pairs is dict else merge_pairs,
         )
     except json.JSONDecodeError as error:
         raise HclError(f"line {error.lineno}, column {error.colno}: {error.msg}") from None
@@ -55,6 +68,13 @@ def parse_json_text(text: str, merge_pairs: Pairs = dict) -> dict[str, Any]:
     if _depth(value) > MAX_DEPTH:
         raise HclError("nested too deeply")
     return value
+
+
+def _parse_finite(digits: str) -> float:
+    number = float(digits)
+    if math.isinf(number):
+        raise HclError(f"the number {digits[:40]} is too large")
+    return number
 
 
 def _reject_constant(name: str) -> NoReturn:

@@ -50,25 +50,25 @@ MAX_DIGITS = 100
 """Maximum digits of an integer; longer ones are not even computed."""
 
 
-def parse_hcl(text: str) -> dict[str, Any]:
-    """Parse HCL 1, or JSON if the text begins with a brace. Raises HclError."""
+def parse_hcl(text: str, lenient: bool = False) -> dict[str, Any]:
+    """Parse HCL 1, or JSON if the text begins with a brace; `lenient` is that of `parse_json_text`. Raises HclError."""
     if len(text) > MAX_HCL:
         raise HclError(f"the text has {len(text)} characters; the limit is {MAX_HCL}")
     charge(len(text) / 10)
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     if text.lstrip()[:1] == "{":
-        return _parse_json(text)
+        return _parse_json(text, lenient)
     return _Parser(text).parse()
 
 
-def _parse_json(text: str) -> dict[str, Any]:
+def _parse_json(text: str, lenient: bool) -> dict[str, Any]:
     try:
-        return parse_json_text(text, _merge_pairs)
+        return parse_json_text(text, _merge_pairs, lenient)
     except HclError:
         cleaned = _COMMAS.sub(r"\1\2", text)
         if cleaned == text:
             raise
-    return parse_json_text(cleaned, _merge_pairs)
+    return parse_json_text(cleaned, _merge_pairs, lenient)
 
 
 def _merge_pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ SEEDS = [
     b'datacenter = "dc1" # comment\nports { http = 0x2134, dns = -1 }\nretry_join = ["a", "b",]\nratio = 1.5e3\n',
     b'service "web" { policy = "read" } /* comment */ service "db" "x" { on = true }\nkey { a = 010 } key { a = 2 }',
     b'a = "\\u00e9\\303\\251\\x41\\n ${f("}")} $" // comment\nb = <<-END\n  one\n  two\n  END\nc = <<E\nx\nE\n',
-    b'{"service": [{"name": "web", "port": 80,},], "service": {"tags": [, "\\u00e9", null, 1e3]}, "on": false}',
+    b'{"service": [{"name": "web", "port": 80,},], "service": {"a": [, "\\u00e9\\ud83d\\ude00", null, 1e3]}}',
 ]
 
 

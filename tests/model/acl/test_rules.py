@@ -192,3 +192,8 @@ def test_stored_rules_are_read_although_one_is_wrong() -> None:
         parse_rules(text)
     rules = parse_stored_rules(text)
     assert rules.named["key"].exact == {"b": Level.READ} and not rules.cluster and not rules.named["node"].exact
+
+
+def test_a_policy_in_json_may_have_infinite_numbers_and_lone_surrogates() -> None:
+    rules = parse_rules(r'{"ignored": 1e999, "key": {"\udc80": {"policy": "deny"}}}')
+    assert list(rules.named["key"].exact) == ["\udc80"]

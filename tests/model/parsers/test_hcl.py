@@ -126,6 +126,7 @@ def test_services_with_checks_and_upstreams_are_parsed() -> None:
         ("a = 9223372036854775808", "does not fit into 64 bits"),
         ("a = " + "9" * 5000, "does not fit into 64 bits"),
         ("a = 1e999", "too large"),
+        ('{"a": [-1e999]}', "too large"),
         ("a = \x00", r"line 1, column 5: unexpected character '\x00'"),
         ("a " + "{ a " * 1000, "nested more than 32 levels deep"),
         ("a = " + "[" * 1000, "nested more than 32 levels deep"),
@@ -190,3 +191,8 @@ def test_nesting_depth_is_limited() -> None:
     assert parse_hcl("a {" * inside + "}" * inside)
     with pytest.raises(HclError):
         parse_hcl("a {" * (inside + 1) + "}" * (inside + 1))
+
+
+def test_lone_surrogates_in_json_are_replaced() -> None:
+    text = r'{"a": ["\ud800", "\uDC00x", "\ud83d\ude00", "\\ud800", "\ud800\ud83d\ude00"]}'
+    assert parse_json_text(text) == parse_hcl(text) == {"a": ["\ufffd", "\ufffdx", "😀", r"\ud800", "\ufffd😀"]}
