@@ -111,7 +111,11 @@ def test_import_waits_out_a_rate_limit_and_reports_where_it_stopped(
 ) -> None:
     clock = Mock()
     monkeypatch.setattr("agent.cli.commands.kv.keys.time", clock)
-    monkeypatch.setattr(ApiClient, "call", Mock(side_effect=[ApiError("retry in 3s", 429), True, ApiError("no", 403)]))
+    monkeypatch.setattr(
+        ApiClient,
+        "call",
+        Mock(side_effect=[ApiError("RPC rate limit exceeded: retry in 3s", 429), True, ApiError("no", 403)]),
+    )
     assert run(["kv", "import", '[{"key": "a"}, {"key": "b"}, {"key": "c"}]']) == 1
     output = capsys.readouterr()
     assert output.out == "Imported: a\n" and "stopped at b, after 1 of 3 keys" in output.err
