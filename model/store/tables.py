@@ -234,13 +234,14 @@ class Table(Generic[Key, Row]):
         old = self._rows.get(key)
         for index in self._indexes:
             values_of = index.values_of
-            before = values_of(old) if old is not None else ()
             after = values_of(row) if row is not None else ()
-            if before != after:
+            if old is not None:
+                if (before := values_of(old)) == after:
+                    continue
                 for value in before:
                     index.discard(value, key)
-                for value in after:
-                    index.keys.setdefault(value, {})[key] = None
+            for value in after:
+                index.keys.setdefault(value, {})[key] = None
         if row is not None:
             self._rows[key] = row
             if old is None:
@@ -292,9 +293,11 @@ class Indexes:
 
     def set(self, index: int, *names: str) -> None:
         """Set the index of these parts."""
+        values = self._values
         for name in names:
-            self._journal.undo.append((self._restore, name, self._values.get(name)))
-            self._values[name] = index
+            if (old := values.get(name)) != index:  # A command often sets a part several times.
+                self._journal.undo.append((self._restore, name, old))
+                values[name] = index
         self._journal.index_changes += 1
 
     def raise_to(self, index: int, *names: str) -> None:

@@ -4,7 +4,8 @@ A read that tracks another topic than its writer touches would never wake, and i
 both sides take their topics from here, and no other module builds one.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from itertools import accumulate, repeat
 
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.names import EntryKey, NodeName, ServiceName
@@ -37,10 +38,9 @@ def tree(text: str) -> Topic:
     return TREE_KIND, text
 
 
-def enclosing_prefixes(touched: Topic) -> list[Topic]:
+def enclosing_prefixes(touched: Topic) -> Iterator[Topic]:
     """Return the topics of all prefixes of a touched key."""
-    name = touched[1]
-    return [(PREFIX_KIND, name[:end]) for end in range(len(name) + 1)]
+    return zip(repeat(PREFIX_KIND), accumulate(touched[1], initial=""))
 
 
 def overlaps_tree(tracked: Topic, touched: Topic) -> bool:

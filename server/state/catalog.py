@@ -392,8 +392,8 @@ class Catalog(CatalogTables):
             instances = self.instances_on(check.node)
         for instance in instances:
             self._touch_service(index, instance.service)
-        if check.service_name:
-            name = ServiceName(check.service_name)
+        if check.service_name and not (instances and instances[0].service.service == check.service_name):
+            name = ServiceName(check.service_name)  # Its instance is gone, or has another name now.
             self._journal.touch(topics.service(name))
             if name in self._instances_by_name:
                 self._indexes.set(index, service_part(name))

@@ -171,15 +171,15 @@ class CatalogTables:
 
     def has_instances(self, kind: str, name: str) -> bool:
         """Return whether a service has instances of a kind."""
-        return kind_and_name(kind, name) in self._instances_by_kind_and_name
+        return kind_and_name(kind, name) in self._instances_by_kind_and_name.keys
 
     def has_instances_on(self, node: str) -> bool:
         """Return whether any instance is on a node."""
-        return NodeName(node) in self._instances_by_node
+        return NodeName(node) in self._instances_by_node.keys
 
     def is_in_mesh(self, name: str) -> bool:
         """Return whether a service has proxies or native instances."""
-        return ServiceName(name) in self._instances_by_connect_name
+        return ServiceName(name) in self._instances_by_connect_name.keys
 
     def service_spelling(self, name: str) -> str:
         """Return a service's name as its instances spell it; unchanged if any has this spelling, or there are none."""
