@@ -6,7 +6,7 @@ import { erase } from "./keyfiles.js";
 import { edited, enc, encPath, goOn } from "./place.js";
 import { offerUndo } from "./undo.js";
 
-const PAUSE_MS = 250, MAX_JUDGED = 60_000;
+const PAUSE_MS = 250, MAX_CHECKED = 60_000;
 export const folderPage = (prefix) => `kv/${encPath(prefix)}`;
 export const keyPage = (path) => (path.endsWith("/") ? folderPage(path) : `kv/${encPath(path)}/edit`);
 
@@ -27,7 +27,7 @@ async function flaw(path, text) {
   if (language === "json") {
     try { JSON.parse(text); return ""; } catch (error) { return `This is not valid JSON: ${error.message}`; }
   }
-  if (!language || text.length > MAX_JUDGED) return "";
+  if (!language || text.length > MAX_CHECKED) return "";
   const found = await put(`/v1/internal/ui/text-check?language=${language}`, { Text: text }, "POST").catch(() => ({}));
   return found.Error ? `This is not valid ${language.toUpperCase()}: ${found.Error}` : "";
 }

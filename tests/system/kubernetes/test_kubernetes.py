@@ -501,7 +501,9 @@ def test_an_invalid_annotation_causes_an_event_and_the_pod_starts(kubernetes: Co
 
 def test_a_pod_that_waits_for_its_proxy_says_why(kubernetes: ControlPlane) -> None:
     kubernetes.apply(workload("lost", "lost", kubernetes_service="elsewhere"))
-    kubernetes.until(lambda: "no Service 'elsewhere'" in events(kubernetes, "WaitingForProxy"), "it has an event")
+    kubernetes.until(
+        lambda: "not selected by the Service 'elsewhere'" in events(kubernetes, "WaitingForProxy"), "it has an event"
+    )
     kubernetes.kubectl("delete", "deployment", "lost-1", "--wait=false")
 
 

@@ -46,7 +46,7 @@ def test_troubleshoot_diagnoses_a_local_envoy(tmp_path: Path) -> None:
             told = agent.until(
                 lambda: (text := agent.cli("explain", "web", "cache").stdout) and "rejects" in text and text
             )
-            assert "✗ Envoy of web-sidecar-proxy refuses a Cluster" in told
+            assert "✗ Envoy of web-sidecar-proxy rejects a Cluster" in told
         assert agent.cli("troubleshoot", "upstreams", endpoint).returncode == 1
 
 
