@@ -191,7 +191,7 @@ def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: 
 def _fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:
     """Fetch a proxy's registration from the agent, or from the catalog if a node is given."""
     if node:
-        response = api.get(f"/v1/catalog/node-services/{node}", **{"merge-central-config": ""}) or {}
+        response = api.get(f"/v1/catalog/node-services/{node}", **{"merge-central-config": True}) or {}
         for service in response.get("Services") or ():
             if service["ID"] == proxy_id:
                 return dict(service)

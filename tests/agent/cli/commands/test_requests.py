@@ -68,6 +68,10 @@ def api(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("catalog services -node=n1", "GET /v1/catalog/node/n1"),
         ("catalog services -node-meta=a=b", "GET /v1/catalog/services?node-meta=a%3Ab"),
         ("event -name=x -service=web -tag=a -node=n", "PUT /v1/event/fire/x?node=n&service=web&tag=a"),
+        (
+            "connect envoy -bootstrap -proxy-id=web-proxy -node-name=n1",
+            "GET /v1/catalog/node-services/n1?merge-central-config=",
+        ),
         ("connect tap -status=5xx a/é", "GET /v1/agent/connect/tap/a/%C3%A9?status=5xx"),
         ("maint -enable -service=web -reason=r", "PUT /v1/agent/service/maintenance/web?enable=true&reason=r"),
         ("maint -disable", "PUT /v1/agent/maintenance?enable=false"),
