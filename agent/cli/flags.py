@@ -146,10 +146,10 @@ _PARSERS: dict[str, Callable[[str], Any]] = {
 """The parsers of flags' values; all raise ValueError."""
 
 
-def check_argument_count(flags: Flags, allowed: int = 0) -> str:
-    """Return an error if there are more arguments than allowed, else ""."""
-    count = len(flags.arguments)
-    return f"Too many arguments (expected {allowed}, got {count})" if count > allowed else ""
+def limit_arguments(flags: Flags, allowed: int = 0, prefix: str = "") -> None:
+    """Raise CommandError, whose text begins with `prefix`, if there are more arguments than allowed."""
+    if len(flags.arguments) > allowed:
+        raise CommandError(f"{prefix}Too many arguments (expected {allowed}, got {len(flags.arguments)})")
 
 
 def check_format(flags: Flags) -> None:

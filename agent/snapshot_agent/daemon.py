@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, NamedTuple
 from agent.cli.async_kv import HttpKv
 from agent.cli.client import read_api_config
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.snapshot_files import download
 from agent.clouds.errors import CloudError
@@ -65,8 +65,7 @@ _TIMER_SLACK = 0.01
 
 def agent(flags: Flags) -> int:
     """Save snapshots until a signal arrives, or a single one with an interval of 0."""
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     settings = read_settings(flags)
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}

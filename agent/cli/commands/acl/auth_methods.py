@@ -7,7 +7,6 @@ from agent.cli.commands.acl.common import (
     fetch_object,
     print_object,
     read_value,
-    reject_arguments,
     require_flags,
     resolve_id,
 )
@@ -23,7 +22,7 @@ from agent.cli.commands.acl.output import (
 )
 from agent.cli.commands.acl.templates import parse_variables
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags
+from agent.cli.flags import Flags, limit_arguments
 from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
 
@@ -79,7 +78,7 @@ def _complete_config(flags: Flags, kind: str) -> Row:
 
 def create_method(flags: Flags) -> int:
     """Create an auth method."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "type", "name")
     body = {
         "Name": flags["name"],
@@ -96,14 +95,14 @@ def _fetch_method(api: ApiClient, name: str) -> Row:
 
 def read_method(flags: Flags) -> int:
     """Show an auth method."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "name")
     return print_object(flags, _fetch_method(create_client(flags), flags["name"]), METHOD, format_method)
 
 
 def update_method(flags: Flags) -> int:
     """Change the given fields of an auth method, or with -no-merge all of them."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "name")
     api = create_client(flags)
     existing = _fetch_method(api, flags["name"])
@@ -123,13 +122,13 @@ def update_method(flags: Flags) -> int:
 
 def list_methods(flags: Flags) -> int:
     """List the auth methods."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     return print_object(flags, create_client(flags).get("/v1/acl/auth-methods") or [], METHOD_IN_LIST, format_methods)
 
 
 def delete_method(flags: Flags) -> int:
     """Delete an auth method, its binding rules, and the tokens of its logins."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "name")
     create_client(flags).call("DELETE", f"/v1/acl/auth-method/{flags['name']}")
     print(f'Auth method "{flags["name"]}" deleted successfully')
@@ -150,7 +149,7 @@ _RULE_FLAGS = {"Description": "description", "BindType": "bind-type", "BindName"
 
 def create_rule(flags: Flags) -> int:
     """Create a binding rule."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "method", "bind-type", "bind-name")
     body = {
         "AuthMethod": flags["method"],
@@ -168,13 +167,13 @@ def _fetch_rule(flags: Flags, api: ApiClient) -> Row:
 
 def read_rule(flags: Flags) -> int:
     """Show a binding rule."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     return print_object(flags, _fetch_rule(flags, create_client(flags)), RULE, format_rule)
 
 
 def update_rule(flags: Flags) -> int:
     """Change the given fields of a binding rule, or with -no-merge all of them."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "id")
     if flags["no-merge"]:
         require_flags(flags, "bind-type", "bind-name")
@@ -191,14 +190,14 @@ def update_rule(flags: Flags) -> int:
 
 def list_rules(flags: Flags) -> int:
     """List all binding rules, or those of one method."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     rows = create_client(flags).get("/v1/acl/binding-rules", authmethod=flags["method"]) or []
     return print_object(flags, rows, RULE, format_rules)
 
 
 def delete_rule(flags: Flags) -> int:
     """Delete a binding rule."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "id")
     api = create_client(flags)
     rule_id = resolve_id(api, "binding-rules", flags["id"])

@@ -7,7 +7,7 @@ from typing import Any
 from agent.cli.client import create_client
 from agent.cli.commands.acl.common import print_object, read_value
 from agent.cli.commands.acl.output import TOKEN, format_token
-from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -19,9 +19,7 @@ _PATHS = {"recovery": "agent_recovery"}
 def bootstrap(flags: Flags) -> int:
     """Create the first token."""
     check_format(flags)  # Checked first, so that the token is not lost.
-    problem = check_argument_count(flags, 1)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags, 1)
     body: dict[str, Any] | None = None
     if flags.arguments:
         # Not the secret itself: command lines are visible to other users.

@@ -43,12 +43,6 @@ def require_flags(flags: Flags, *names: str) -> None:
             raise CommandError(f"Missing required '-{name}' flag")
 
 
-def reject_arguments(flags: Flags) -> None:
-    """Raise CommandError if there are arguments after the flags."""
-    if flags.arguments:
-        raise CommandError(f"Too many arguments (expected 0, got {len(flags.arguments)})")
-
-
 def read_value(value: str, description: str) -> str:
     """Return a value that may be in a file (`@path`) or on standard input (`-`). Raises CommandError."""
     try:

@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.cli.client import create_client, find_token_file, read_bearer_token
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.output_files import write_files
 from http_client.api.protocol import ApiError
@@ -23,9 +23,7 @@ LOGOUT_SUFFIX = ".oidc-logout"
 
 def login(flags: Flags) -> int:
     """Exchange a credential for a token, which is written to a file."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     if flags["type"] not in TYPES:
         return fail(f"Invalid -type {flags['type']!r}: valid types are {', '.join(TYPES[1:])}")
     for name in ("method", "token-sink-file"):
@@ -74,9 +72,7 @@ def _read_credential(flags: Flags) -> str:
 
 def logout(flags: Flags) -> int:
     """Destroy the current token, and show where to log out at its OpenID provider."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     api, opens_browser = create_client(flags), _opens_browser(flags)
     try:
         api.call("POST", "/v1/acl/logout")

@@ -5,19 +5,18 @@ from agent.cli.commands.acl.common import (
     fetch_by_name,
     print_object,
     read_value,
-    reject_arguments,
     require_flags,
     resolve_id,
     resolve_object_id,
 )
 from agent.cli.commands.acl.output import POLICY, POLICY_IN_LIST, Row, format_policies, format_policy
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags
+from agent.cli.flags import Flags, limit_arguments
 
 
 def create(flags: Flags) -> int:
     """Create a policy."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "name")
     body: Row = {"Name": flags["name"], "Description": flags["description"]}
     body |= {"Datacenters": flags["valid-datacenter"] or None, "Rules": read_value(flags["rules"], "rules")}
@@ -26,7 +25,7 @@ def create(flags: Flags) -> int:
 
 def read(flags: Flags) -> int:
     """Show a policy."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     if flags["name"] and not flags["id"]:
         return print_object(flags, fetch_by_name(api, "policy", flags["name"]), POLICY, format_policy)
@@ -37,7 +36,7 @@ def read(flags: Flags) -> int:
 
 def update(flags: Flags) -> int:
     """Change the given fields of a policy, or with -no-merge all of them."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     if not flags["id"] and not flags["name"]:
         raise CommandError("Cannot update a policy without specifying -id or -name")
     api = create_client(flags)
@@ -63,13 +62,13 @@ def update(flags: Flags) -> int:
 
 def list_all(flags: Flags) -> int:
     """List the policies."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     return print_object(flags, create_client(flags).get("/v1/acl/policies") or [], POLICY_IN_LIST, format_policies)
 
 
 def delete(flags: Flags) -> int:
     """Delete a policy."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     policy_id = resolve_object_id(flags, api, "policies")
     api.call("DELETE", f"/v1/acl/policy/{policy_id}")

@@ -10,7 +10,6 @@ from agent.cli.commands.acl.common import (
     parse_node_identities,
     parse_service_identities,
     print_object,
-    reject_arguments,
     require_flags,
     resolve_id,
     resolve_links,
@@ -19,7 +18,7 @@ from agent.cli.commands.acl.common import (
 from agent.cli.commands.acl.output import ROLE, Row, format_role, format_roles
 from agent.cli.commands.acl.templates import check_variables_are_used, merge_templated_policies, templated_policies
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags
+from agent.cli.flags import Flags, limit_arguments
 from http_client.api.blocking import ApiClient
 
 _TEMPLATED = ("templated-policy", "templated-policy-file")
@@ -28,7 +27,7 @@ _GRANTS = ("policy-name", "policy-id", "service-identity", "node-identity", *_TE
 
 def create(flags: Flags) -> int:
     """Create a role."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "name")
     if not any(flags[name] for name in _GRANTS):
         raise CommandError(f"Cannot create a role that grants nothing: specify one of -{', -'.join(_GRANTS)}")
@@ -52,7 +51,7 @@ def create(flags: Flags) -> int:
 
 def read(flags: Flags) -> int:
     """Show a role."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     if flags["name"] and not flags["id"]:
         return print_object(flags, fetch_by_name(api, "role", flags["name"]), ROLE, format_role)
@@ -65,7 +64,7 @@ def _fetch_role(api: ApiClient, role_id: str) -> Row:
 
 def update(flags: Flags) -> int:
     """Add policies and identities to a role, or with -no-merge replace them."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     if not flags["id"]:
         raise CommandError("Cannot update a role without specifying the -id parameter")
     check_variables_are_used(flags, *_TEMPLATED, *(f"append-{name}" for name in _TEMPLATED))
@@ -90,13 +89,13 @@ def update(flags: Flags) -> int:
 
 def list_all(flags: Flags) -> int:
     """List the roles."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     return print_object(flags, create_client(flags).get("/v1/acl/roles") or [], ROLE, format_roles)
 
 
 def delete(flags: Flags) -> int:
     """Delete a role."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     role_id = resolve_object_id(flags, api, "roles")
     api.call("DELETE", f"/v1/acl/role/{role_id}")

@@ -4,10 +4,10 @@ import json
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.commands.acl.common import print_object, read_value, reject_arguments, require_flags
+from agent.cli.commands.acl.common import print_object, read_value, require_flags
 from agent.cli.commands.acl.output import POLICY, Row, format_policy
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from model.parsers.config_json import HclError
 from model.parsers.hcl import parse_hcl
 
@@ -87,7 +87,7 @@ def _from_file(path: str) -> list[Row]:
 
 def list_all(flags: Flags) -> int:
     """List the templated policies."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     check_format(flags)
     rows = create_client(flags).get("/v1/acl/templated-policies")
     print(json.dumps(rows, indent=4) if flags["format"] == "json" else "\n".join(sorted(rows)))
@@ -96,7 +96,7 @@ def list_all(flags: Flags) -> int:
 
 def read(flags: Flags) -> int:
     """Show a templated policy."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     require_flags(flags, "name")
     return print_object(
         flags, create_client(flags).get(f"/v1/acl/templated-policy/name/{flags['name']}"), TEMPLATE, _lines
@@ -115,7 +115,7 @@ def _lines(row: Row, meta: bool) -> list[str]:
 
 def preview(flags: Flags) -> int:
     """Show the policies generated from templates."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     names = [flags["name"]] if flags["name"] else []
     if bool(names) == bool(flags["file"]):
         raise CommandError("Must specify either the -name or the -file parameter")

@@ -11,7 +11,6 @@ from agent.cli.commands.acl.common import (
     parse_node_identities,
     parse_service_identities,
     print_object,
-    reject_arguments,
     resolve_id,
     resolve_links,
 )
@@ -19,7 +18,7 @@ from agent.cli.commands.acl.output import EXPANDED, TOKEN, TOKEN_IN_LIST, Row, f
 from agent.cli.commands.acl.templates import check_variables_are_used, merge_templated_policies, templated_policies
 from agent.cli.commands.acl.token_details import format_expanded_token
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
 
@@ -67,7 +66,7 @@ def _resolve_token_id(flags: Flags, api: ApiClient) -> str:
 def create(flags: Flags) -> int:
     """Create a token."""
     check_format(flags)  # Checked first, so that the secret is not lost.
-    reject_arguments(flags)
+    limit_arguments(flags)
     if not any(flags[name] for name in _GRANTS):
         raise CommandError(f"Cannot create a token that grants nothing: specify one of -{', -'.join(_GRANTS)}")
     check_variables_are_used(flags, *_TEMPLATED)
@@ -95,7 +94,7 @@ def create(flags: Flags) -> int:
 
 def read(flags: Flags) -> int:
     """Show a token; with -expanded, also its rules."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     if flags["self"]:
         if flags["accessor-id"] or flags["id"]:
@@ -111,7 +110,7 @@ def read(flags: Flags) -> int:
 
 def update(flags: Flags) -> int:
     """Update a token. The given grants replace those of the same kind; appended ones are added."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     for names, merge in _GRANT_FLAGS:
         added = any(flags[f"append-{name}"] for name in names)
         if added and any(flags[name] for name in names):
@@ -153,7 +152,7 @@ def update(flags: Flags) -> int:
 def clone(flags: Flags) -> int:
     """Create a token with the grants of another."""
     check_format(flags)  # Checked first, so that the secret is not lost.
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     body = {"Description": flags["description"]} if flags["description"] else {}
     return print_object(
@@ -163,13 +162,13 @@ def clone(flags: Flags) -> int:
 
 def list_all(flags: Flags) -> int:
     """List the tokens."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     return print_object(flags, create_client(flags).get("/v1/acl/tokens") or [], TOKEN_IN_LIST, format_tokens)
 
 
 def delete(flags: Flags) -> int:
     """Delete a token."""
-    reject_arguments(flags)
+    limit_arguments(flags)
     api = create_client(flags)
     accessor_id = _resolve_token_id(flags, api)
     api.call("DELETE", f"/v1/acl/token/{accessor_id}")

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from model.go.errors import go_text
 
@@ -29,9 +29,7 @@ def openapi(flags: Flags) -> int:
 
 def _write_document(flags: Flags, rendered: bytes) -> int:
     """Write a document to the file in -out, or to standard output."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     if not flags["out"]:
         print(rendered.decode(), end="")
         return 0

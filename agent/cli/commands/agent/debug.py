@@ -14,7 +14,7 @@ from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -38,6 +38,7 @@ PROFILES = "pprof"
 
 def debug(flags: Flags) -> int:
     """Capture and save the selected targets; failed ones are reported and left out."""
+    limit_arguments(flags)
     problem = _check_flags(flags)
     if problem:
         return fail(problem)
@@ -80,8 +81,6 @@ def _requested_targets(flags: Flags) -> list[str]:
 
 def _check_flags(flags: Flags) -> str:
     """Return an error in the command line; "" if there is none."""
-    if flags.arguments:
-        return check_argument_count(flags)
     if flags["duration"] < MIN_DURATION:
         return f"duration must be at least {format_duration(MIN_DURATION)}"
     if flags["interval"] < MIN_INTERVAL:

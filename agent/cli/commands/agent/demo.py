@@ -2,15 +2,12 @@
 
 import asyncio
 
-from agent.cli.flags import Flags, check_argument_count
-from agent.cli.output import fail
+from agent.cli.flags import Flags, limit_arguments
 
 
 def demo(flags: Flags) -> int:
     """Run a complete cluster on this machine."""
     from agent.demo.cluster import run_demo
 
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     return asyncio.run(run_demo(flags["once"], flags["http-port"]))

@@ -2,16 +2,14 @@
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from http_client.api.protocol import ApiError
 
 
 def monitor(flags: Flags) -> int:
     """Print the log until a signal arrives; returns 1 when the agent ends the stream."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     params = {"loglevel": flags["log-level"], "logjson": flags["log-json"]}
     has_started = False
     try:

@@ -4,7 +4,7 @@ import json
 import time
 
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
@@ -21,8 +21,7 @@ _STATS = f"/stats?format=json&filter={LOCAL_CLUSTER}.*upstream_rq_(active|total)
 
 def run(flags: Flags) -> int:
     """Close an Envoy's inbound listeners, and wait until its calls have ended."""
-    if problem := check_argument_count(flags):
-        raise CommandError(problem)
+    limit_arguments(flags)
     try:
         admin = bind_address("-admin-bind", flags["admin-bind"].replace("localhost:", "127.0.0.1:"))
     except BootstrapError as error:

@@ -5,7 +5,7 @@ from typing import Any
 from agent.cli.client import create_client
 from agent.cli.commands.discovery.services import MAX_PORT
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -16,7 +16,8 @@ PROTOCOLS = ("tcp", "http", "http2", "grpc")
 
 def expose(flags: Flags) -> int:
     """Add the service to the gateway's entry (compare-and-set), and create an intention."""
-    problem = check_argument_count(flags) or _check_flags(flags)
+    limit_arguments(flags, prefix="Error: ")
+    problem = _check_flags(flags)
     if problem:
         return fail(f"Error: {problem}")
     api = create_client(flags)

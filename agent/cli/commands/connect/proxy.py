@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from model.go.errors import go_text
@@ -25,7 +25,7 @@ def proxy(flags: Flags) -> int:
     from agent.telemetry.logs import configure_logging
 
     upstreams = _parse_upstreams(flags)
-    if check_argument_count(flags):
+    if flags.arguments:
         return fail("Should have no non-flag arguments.")
     try:
         configure_logging(flags["log-level"], flags["log-json"])

@@ -7,7 +7,7 @@ from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.terminal import printable
 from http_client.api.protocol import ApiError
@@ -17,9 +17,7 @@ def tap(flags: Flags) -> int:
     """Print requests until a signal arrives or -max is reached; returns 1 when the agent ends the stream."""
     if not flags.arguments:
         return fail("Must specify the service whose requests to show")
-    problem = check_argument_count(flags, 1)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags, 1)
     params = {name: flags[name] for name in ("method", "path", "source", "status", "slower-than") if flags[name]}
     count = 0
     has_started = False

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import format_columns
 from agent.cli.terminal import printable
 from http_client.api.protocol import ApiError, add_brackets
@@ -30,14 +30,9 @@ MAX_RESPONSE = 1 << 28
 """Maximum size of a response from Envoy, in bytes."""
 
 
-def _reject_arguments(flags: Flags) -> None:
-    if problem := check_argument_count(flags):
-        raise CommandError(problem)
-
-
 def upstreams(flags: Flags) -> int:
     """List the upstreams of an Envoy."""
-    _reject_arguments(flags)
+    limit_arguments(flags)
     known_upstreams = list(_fetch_dump(flags["envoy-admin-endpoint"]).upstreams())
     explicit = [item for item in known_upstreams if not item.addresses]
     redirected = [item for item in known_upstreams if item.addresses]
@@ -60,7 +55,7 @@ def upstreams(flags: Flags) -> int:
 
 def proxy(flags: Flags) -> int:
     """Diagnose the connection to one upstream."""
-    _reject_arguments(flags)
+    limit_arguments(flags)
     name, address = flags["upstream-envoy-id"], flags["upstream-ip"]
     if not name and not address:
         raise CommandError(
@@ -138,7 +133,7 @@ def _query_admin(endpoint: str, path: str) -> Any:
 
 def ports(flags: Flags) -> int:
     """Report which TCP ports of a host are open."""
-    _reject_arguments(flags)
+    limit_arguments(flags)
     host = flags["host"] or _parse_host(os.environ.get("CONSUL_HTTP_ADDR", ""))
     if not host:
         raise CommandError("-host or the environment variable CONSUL_HTTP_ADDR is required")

@@ -1,7 +1,7 @@
 """`catalog`."""
 
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 
@@ -16,18 +16,14 @@ def _metadata_filters(flags: Flags) -> list[str]:
 
 def datacenters(flags: Flags) -> int:
     """List all datacenters."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     print("\n".join(create_client(flags).get("/v1/catalog/datacenters")))
     return 0
 
 
 def nodes(flags: Flags) -> int:
     """List nodes."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     api = create_client(flags)
     params = {"near": flags["near"], "node-meta": _metadata_filters(flags), "filter": flags["filter"]}
     if flags["service"]:
@@ -60,9 +56,7 @@ def nodes(flags: Flags) -> int:
 
 def services(flags: Flags) -> int:
     """List services."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     api = create_client(flags)
     if flags["node"]:
         node = api.get(f"/v1/catalog/node/{flags['node']}")

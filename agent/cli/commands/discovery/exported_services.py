@@ -6,7 +6,7 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail, format_columns
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -15,8 +15,7 @@ from model.kinds import EntryKind
 
 def export(flags: Flags) -> int:
     """Add consumers of a service to the exported-services entry."""
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     name = flags["name"]
     if not name:
         return fail("Missing the required -name flag")

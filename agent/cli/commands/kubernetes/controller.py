@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 from agent.cli.client import list_servers
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
 from eventloop.tasks import run_until_signal
@@ -25,8 +25,7 @@ def manifests(flags: Flags) -> int:
     from kubernetes_controller.manifests import manifests
     from kubernetes_controller.manifests.values import InvalidValue, Values
 
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     settings = {name.replace("-", "_"): value for name, value in flags.values.items()}
     for name in [name for name, value in settings.items() if isinstance(value, list)]:
         settings[f"{name}{'es' if name.endswith('s') else 's'}"] = tuple(settings.pop(name))
@@ -94,8 +93,7 @@ def inject(flags: Flags) -> int:
 
     from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
 
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     if not flags["f"]:
         return fail("-f is required: a file with documents, or - for standard input")
     if not flags["servers"]:
@@ -124,8 +122,7 @@ def controller(flags: Flags) -> int:
     from kubernetes_controller.pods.access_control import load_reviewer
     from kubernetes_controller.services.registrations import Options
 
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     configure_logging(flags["log-level"], flags["log-json"])
     ca = _read_file(flags["ca-file"]) if flags["ca-file"] else ""
     token = _read_file(flags["token-file"]).strip() if flags["token-file"] else ""

@@ -9,7 +9,7 @@ from typing import Any
 from agent.cli.client import create_client
 from agent.cli.commands.kv.keys import fits_path, parse_key, query_keys, retry_while_limited, transact
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable, shorten
 from http_client.api.blocking import ApiClient
@@ -102,15 +102,13 @@ def _content(pair: dict[str, Any] | None) -> tuple[str | None, int] | None:
 
 def get_retention(flags: Flags) -> int:
     """Show the retention settings."""
-    if problem := check_argument_count(flags):
-        raise CommandError(problem)
+    limit_arguments(flags)
     return _print_retention(create_client(flags).get("/v1/operator/retention"))
 
 
 def set_retention(flags: Flags) -> int:
     """Change the given retention settings (compare-and-set)."""
-    if problem := check_argument_count(flags):
-        raise CommandError(problem)
+    limit_arguments(flags)
     api = create_client(flags)
     settings = api.get("/v1/operator/retention")
     if flags["key-history"] is not None:

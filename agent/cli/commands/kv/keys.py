@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, write_bytes
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
@@ -36,9 +36,7 @@ _EXPORTED_FIELDS = (
 
 def parse_key(flags: Flags, optional: bool = False) -> str:
     """Return the key in the arguments, without a leading slash. Raises CommandError."""
-    problem = check_argument_count(flags, 1)
-    if problem:
-        raise CommandError(f"Error! {problem}")
+    limit_arguments(flags, 1, "Error! ")
     if not flags.arguments:
         if optional:
             return ""
@@ -170,9 +168,7 @@ def _read_data(text: str) -> bytes:
 
 def put(flags: Flags) -> int:
     """Write a key."""
-    problem = check_argument_count(flags, 2)
-    if problem:
-        return fail(f"Error! {problem}")
+    limit_arguments(flags, 2, "Error! ")
     key = flags.arguments[0] if flags.arguments else ""
     if not key:
         return fail("Error! Missing KEY argument")
@@ -249,9 +245,9 @@ def import_(flags: Flags) -> int:
     from model.go.json import parse_json
     from model.parsers.config_json import decode_text
 
-    problem = check_argument_count(flags, 1)
-    if problem or not flags.arguments:
-        return fail(f"Error! {problem or 'Missing DATA argument'}")
+    limit_arguments(flags, 1, "Error! ")
+    if not flags.arguments:
+        return fail("Error! Missing DATA argument")
     data = flags.arguments[0]
     try:
         document = parse_json(decode_text(_read_data(data)).encode(), allow_trailing=False)

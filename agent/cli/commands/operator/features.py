@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail, format_columns
 
 _GATE_COLUMNS = {
@@ -26,8 +26,7 @@ _GATE_STATES = {"enabled": True, "true": True, "disabled": False, "false": False
 
 def list_all(flags: Flags) -> int:
     """List the feature gates."""
-    if problem := check_argument_count(flags):
-        raise CommandError(problem)
+    limit_arguments(flags)
     return _print_gates(flags, create_client(flags).get("/v1/operator/features"))
 
 

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import format_columns
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
@@ -22,8 +22,7 @@ _MATCHES = {"caller": "Caller", "method": "Method", "key": "Key", "service": "Se
 
 def limit(flags: Flags) -> int:
     """Set, remove or list limits."""
-    if problem := check_argument_count(flags):
-        raise CommandError(problem)
+    limit_arguments(flags)
     check_format(flags)
     match = {field: flags[flag] for flag, field in _MATCHES.items() if flags[flag]}
     if flags["end"]:

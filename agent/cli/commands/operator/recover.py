@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import confirm, fail, format_columns
 from model.go.errors import go_text
 from server.raft.errors import ConfigurationError, CorruptLog
@@ -23,9 +23,7 @@ CONFIRMATION = "recover"
 
 def recover(flags: Flags) -> int:
     """Show this server's data, explain the recovery, and prepare it after a confirmation."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     if not flags["data-dir"]:
         return _recover_running(flags)
     data_dir = Path(flags["data-dir"])

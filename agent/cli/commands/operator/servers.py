@@ -4,8 +4,7 @@ import json
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 from model.go.durations import format_duration
@@ -21,12 +20,6 @@ _AUTOPILOT_FIELDS = {
     "upgrade-version-tag": "UpgradeVersionTag",
 }
 """The flags and their fields, in output order."""
-
-
-def _reject_arguments(flags: Flags) -> None:
-    problem = check_argument_count(flags)
-    if problem:
-        raise CommandError(problem)
 
 
 def raft_peers(flags: Flags) -> int:
@@ -65,7 +58,7 @@ def raft_remove(flags: Flags) -> int:
 
 def raft_transfer(flags: Flags) -> int:
     """Transfer leadership to another server."""
-    _reject_arguments(flags)
+    limit_arguments(flags)
     result = create_client(flags).call("POST", "/v1/operator/raft/transfer-leader", {"id": flags["id"]})
     if not result or not result.get("Success"):
         return fail("Error transferring leadership: the servers did not confirm it")

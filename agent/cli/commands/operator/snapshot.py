@@ -11,7 +11,7 @@ import msgpack
 
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.snapshot_files import download, open_private
 from agent.cli.terminal import printable
@@ -222,9 +222,7 @@ def _parse_file_argument(flags: Flags) -> Path:
     """Return the file in the arguments. Raises CommandError."""
     if not flags.arguments:
         raise CommandError("Missing FILE argument")
-    problem = check_argument_count(flags, 1)
-    if problem:
-        raise CommandError(problem)
+    limit_arguments(flags, 1)
     if not flags.arguments[0] or "\0" in flags.arguments[0] or not Path(flags.arguments[0]).name:
         raise CommandError(f"Error: {flags.arguments[0]!r} is not the name of a file")
     return Path(flags.arguments[0])

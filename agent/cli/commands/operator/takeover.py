@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import confirm, fail, format_columns
 
 CONFIRMATION = "takeover"
@@ -12,9 +12,7 @@ CONFIRMATION = "takeover"
 
 def take_over(flags: Flags) -> int:
     """Show the servers and any obstacles; start the takeover after a confirmation."""
-    problem = check_argument_count(flags)
-    if problem:
-        return fail(problem)
+    limit_arguments(flags)
     api = create_client(flags)
     state = api.get("/v1/operator/takeover")
     rows = [["Node", "Address", "Server of", "Votes", "Leads", "Last entry"]]

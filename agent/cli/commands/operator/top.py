@@ -7,8 +7,8 @@ import time
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count, check_format
-from agent.cli.output import fail, format_columns, write_bytes
+from agent.cli.flags import Flags, check_format, limit_arguments
+from agent.cli.output import format_columns, write_bytes
 from agent.cli.terminal import printable, shorten
 from http_client.api.protocol import ApiError
 
@@ -23,8 +23,7 @@ _HINT = "Rate-limit a caller: lictor limit -caller=CALLER -key=PREFIX"
 
 def top(flags: Flags) -> int:
     """Print the load; on a terminal, keep refreshing it."""
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     check_format(flags)
     api = create_client(flags)
     params = {"server": flags["server"], "by": flags["by"]}

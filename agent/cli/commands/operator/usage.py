@@ -3,7 +3,7 @@
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.flags import Flags, check_argument_count
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, format_columns
 
 _BILLABLE, _CONNECT = "BillableServiceInstances", "ConnectServiceInstances"
@@ -11,8 +11,7 @@ _BILLABLE, _CONNECT = "BillableServiceInstances", "ConnectServiceInstances"
 
 def instances(flags: Flags) -> int:
     """Print the counts of the agent's datacenter, or of all."""
-    if problem := check_argument_count(flags):
-        return fail(problem)
+    limit_arguments(flags)
     if flags["billable"] and flags["connect"]:
         return fail("Cannot specify both -billable and -connect flags")
     all_datacenters = flags["all-datacenters"]
