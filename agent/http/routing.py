@@ -145,6 +145,12 @@ class ApiRequest:
         """Return whether a query parameter is present, with or without a value."""
         return name in self.params
 
+    def require_rest(self, what: str) -> str:
+        """Return `rest`. Raises HttpError 400, "Missing `what`", if it is empty."""
+        if not self.rest:
+            raise HttpError(400, f"Missing {what}")
+        return self.rest
+
     @property
     def token(self) -> str:
         """The token in the request, or else the agent's default one."""

@@ -64,12 +64,6 @@ async def set_method(request: ApiRequest) -> Any:
     return await request.call("ACL.AuthMethodSet", args)
 
 
-def _method_name(request: ApiRequest) -> str:
-    if not request.rest:
-        raise HttpError(400, "Missing auth method name")
-    return request.rest
-
-
 @acl_route(
     "GET",
     "/v1/acl/auth-method/",
@@ -78,7 +72,8 @@ def _method_name(request: ApiRequest) -> str:
 )
 async def read_method(request: ApiRequest) -> Any:
     """An auth method with its settings."""
-    args = ACLAuthMethodGetRequest(auth_method_name=_method_name(request), **read_options(request))
+    name = request.require_rest("auth method name")
+    args = ACLAuthMethodGetRequest(auth_method_name=name, **read_options(request))
     reply = await request.call("ACL.AuthMethodRead", args)
     if reply.auth_method is None:
         raise not_found("auth method")
@@ -88,7 +83,8 @@ async def read_method(request: ApiRequest) -> Any:
 @acl_route("DELETE", "/v1/acl/auth-method/", Operation("{name}", query=WRITE, answer=bool), prefix=True)
 async def delete_method(request: ApiRequest) -> Any:
     """Delete an auth method, its binding rules and the tokens of its logins."""
-    args = ACLAuthMethodDeleteRequest(auth_method_name=_method_name(request), datacenter=request.datacenter)
+    name = request.require_rest("auth method name")
+    args = ACLAuthMethodDeleteRequest(auth_method_name=name, datacenter=request.datacenter)
     return deletion_result("auth method", await request.call("ACL.AuthMethodDelete", args))
 
 
@@ -122,12 +118,6 @@ async def set_rule(request: ApiRequest) -> Any:
     return await request.call("ACL.BindingRuleSet", args)
 
 
-def _rule_id(request: ApiRequest) -> str:
-    if not request.rest:
-        raise HttpError(400, "Missing binding rule ID")
-    return request.rest
-
-
 @acl_route(
     "GET",
     "/v1/acl/binding-rule/",
@@ -136,7 +126,8 @@ def _rule_id(request: ApiRequest) -> str:
 )
 async def read_rule(request: ApiRequest) -> Any:
     """A binding rule."""
-    args = ACLBindingRuleGetRequest(binding_rule_id=_rule_id(request), **read_options(request))
+    rule_id = request.require_rest("binding rule ID")
+    args = ACLBindingRuleGetRequest(binding_rule_id=rule_id, **read_options(request))
     reply = await request.call("ACL.BindingRuleRead", args)
     if reply.binding_rule is None:
         raise not_found("binding rule")
@@ -146,7 +137,8 @@ async def read_rule(request: ApiRequest) -> Any:
 @acl_route("DELETE", "/v1/acl/binding-rule/", Operation("{id}", query=WRITE, answer=bool), prefix=True)
 async def delete_rule(request: ApiRequest) -> Any:
     """Remove a binding rule."""
-    args = ACLBindingRuleDeleteRequest(binding_rule_id=_rule_id(request), datacenter=request.datacenter)
+    rule_id = request.require_rest("binding rule ID")
+    args = ACLBindingRuleDeleteRequest(binding_rule_id=rule_id, datacenter=request.datacenter)
     return deletion_result("binding rule", await request.call("ACL.BindingRuleDelete", args))
 
 
@@ -154,9 +146,8 @@ async def delete_rule(request: ApiRequest) -> Any:
 async def login(request: ApiRequest) -> Any:
     """Log in: exchange a credential for a token. The request needs no token."""
     auth = await request.body(ACLLoginParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
-    agent = request.agent
     # Not `request.call`, which would add a token: a login needs none.
-    return await agent.delegate.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=request.datacenter))
+    return await request.agent.delegate.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=request.datacenter))
 
 
 @acl_route("GET", "/v1/internal/ui/oidc-auth-methods", Operation(query=READ, answer=list[ACLAuthMethodListStub]))
@@ -175,18 +166,16 @@ async def oidc_methods(request: ApiRequest) -> Any:
 async def oidc_auth_url(request: ApiRequest) -> Any:
     """The address of the OpenID provider's login page, which returns to `RedirectURI`."""
     auth = await request.body(ACLOIDCAuthURLParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
-    agent = request.agent
     args = ACLOIDCAuthURLRequest(auth=auth, datacenter=request.datacenter)
-    return await agent.delegate.call("ACL.OIDCAuthURL", args)
+    return await request.agent.delegate.call("ACL.OIDCAuthURL", args)
 
 
 @acl_route("POST", "/v1/acl/oidc/callback", Operation(query=(DC,), body=ACLOIDCCallbackParams, answer=ACLOIDCToken))
 async def oidc_callback(request: ApiRequest) -> Any:
     """Complete an OpenID login, and return its token."""
     auth = await request.body(ACLOIDCCallbackParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
-    agent = request.agent
     args = ACLOIDCCallbackRequest(auth=auth, datacenter=request.datacenter)
-    return await agent.delegate.call("ACL.OIDCCallback", args)
+    return await request.agent.delegate.call("ACL.OIDCCallback", args)
 
 
 @acl_route("POST", "/v1/acl/logout", Operation(query=(DC,), answer=bool))

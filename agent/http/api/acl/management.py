@@ -115,9 +115,7 @@ async def _set_policy(request: ApiRequest, policy: ACLPolicy) -> Any:
 @acl_route("GET", "/v1/acl/policy/name/", Operation("{name}", READ, answer=ACLPolicy), prefix=True)
 async def policy_by_name(request: ApiRequest) -> Any:
     """A policy by its name."""
-    if not request.rest:
-        raise HttpError(400, "Missing policy Name")
-    return await _read_policy(request, policy_name=request.rest)
+    return await _read_policy(request, policy_name=request.require_rest("policy Name"))
 
 
 async def _read_policy(request: ApiRequest, **which: Any) -> Any:
@@ -140,8 +138,7 @@ async def policy(request: ApiRequest) -> Any:
         if body.id not in ("", request.rest):
             raise HttpError(400, "Policy ID in URL and payload do not match")
         return await _set_policy(request, msgspec.structs.replace(body, id=request.rest))
-    if not request.rest:
-        raise HttpError(400, "Missing policy ID")
+    request.require_rest("policy ID")
     if request.method == "DELETE":
         args = ACLPolicyDeleteRequest(policy_id=request.rest, datacenter=request.datacenter)
         return deletion_result("policy", await request.call("ACL.PolicyDelete", args))
@@ -184,9 +181,7 @@ async def _set_role(request: ApiRequest) -> Any:
 )
 async def role_by_name(request: ApiRequest) -> Any:
     """A role by its name."""
-    if not request.rest:
-        raise HttpError(400, "Missing role Name")
-    return await _read_role(request, role_name=request.rest)
+    return await _read_role(request, role_name=request.require_rest("role Name"))
 
 
 async def _read_role(request: ApiRequest, **which: Any) -> Any:
@@ -213,8 +208,7 @@ async def role(request: ApiRequest) -> Any:
     """Read, replace or delete a role."""
     if request.method == "PUT":
         return await _set_role(request)
-    if not request.rest:
-        raise HttpError(400, "Missing role ID")
+    request.require_rest("role ID")
     if request.method == "DELETE":
         args = ACLRoleDeleteRequest(role_id=request.rest, datacenter=request.datacenter)
         return deletion_result("role", await request.call("ACL.RoleDelete", args))
@@ -320,8 +314,7 @@ async def token(request: ApiRequest) -> Any:
         if body.accessor_id not in ("", request.rest):
             raise HttpError(400, "Token Accessor ID in URL and payload do not match")
         return await _set_token(request, msgspec.structs.replace(body, accessor_id=request.rest), create=False)
-    if not request.rest:
-        raise HttpError(400, "Missing token AccessorID")
+    request.require_rest("token AccessorID")
     if request.method == "DELETE":
         delete_args = ACLTokenDeleteRequest(token_id=request.rest, datacenter=request.datacenter)
         return deletion_result("token", await request.call("ACL.TokenDelete", delete_args))

@@ -2,15 +2,14 @@
 
 import functools
 from collections.abc import Callable
-from typing import Any, TypeVar
+from dataclasses import replace
+from typing import Any
 
 from agent.http.descriptions import Operation
 from agent.http.routing import ApiRequest, Handler, HttpError, route
-from model.codec.wire import Wire
 from model.errors import ACLDisabled, ACLNotFound
 from model.structs.base import Meta
 
-W = TypeVar("W", bound=Wire)
 OFF = {401: "ACLs are off.", 403: "The token lacks permission, or does not exist."}
 
 
@@ -24,14 +23,7 @@ def acl_route(methods: str, path: str, operation: Operation, prefix: bool = Fals
                 raise HttpError(401, ACLDisabled.TEXT)
             return await handler(request)
 
-        full_operation = Operation(
-            rest=operation.rest,
-            query=operation.query,
-            body=operation.body,
-            answer=operation.answer,
-            statuses={**OFF, **operation.statuses},
-            summary=operation.summary,
-        )
+        full_operation = replace(operation, statuses={**OFF, **operation.statuses})
         route(methods, path, full_operation, prefix=prefix)(wrapper)
         return handler
 
@@ -57,6 +49,6 @@ def deletion_result(what: str, known: object) -> bool:
     return True
 
 
-def read_response(request: ApiRequest, value: Any, meta: Meta, status: int = 200) -> Any:
+def read_response(request: ApiRequest, value: Any, meta: Meta) -> Any:
     """Return the response of a read, with its headers."""
-    return request.json(value, meta, consistency=False, status=status)
+    return request.json(value, meta, consistency=False)

@@ -30,8 +30,7 @@ async def templated_policies(request: ApiRequest) -> Any:
 
 
 def _find_template(request: ApiRequest) -> Template:
-    if not request.rest:
-        raise HttpError(400, "Missing templated policy Name")
+    request.require_rest("templated policy Name")
     template = TEMPLATES.get(request.rest)
     if template is None:
         raise not_found("templated policy")

@@ -163,8 +163,7 @@ def _parse_flag(request: ApiRequest, name: str) -> bool:
 )
 async def service_maintenance(request: ApiRequest) -> ApiResponse:
     """Start or end maintenance of a service."""
-    if not request.rest:
-        raise HttpError(400, "Missing service ID")
+    request.require_rest("service ID")
     enable = _parse_flag(request, "enable")
     authz, registrations = await request.authorizer(), request.agent.registrations
 

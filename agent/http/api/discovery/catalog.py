@@ -151,8 +151,7 @@ def connect_service(request: ApiRequest) -> ReadPlan:
 @read_route("/v1/catalog/node/", Operation("{node}", (*ROWS, PEER), answer=NodeServices | None), prefix=True)
 def node(request: ApiRequest) -> ReadPlan:
     """A node with its services by ID; `null` for an unknown one."""
-    if not request.rest:
-        raise HttpError(400, "Missing node name")
+    request.require_rest("node name")
     merged = request.has("merge-central-config")
     args = NodeSpecificRequest(node=request.rest, merge_central_config=merged, **_query_options(request))
     return ReadPlan("Catalog.NodeServices", args, lambda reply: request.json(reply.node_services, reply))
@@ -161,8 +160,7 @@ def node(request: ApiRequest) -> ReadPlan:
 @read_route("/v1/catalog/node-services/", Operation("{node}", (*ROWS, PEER), answer=NodeServiceList), prefix=True)
 def node_services(request: ApiRequest) -> ReadPlan:
     """A node with its services as a list."""
-    if not request.rest:
-        raise HttpError(400, "Missing node name")
+    request.require_rest("node name")
     merged = request.has("merge-central-config")
     args = NodeSpecificRequest(node=request.rest, merge_central_config=merged, **_query_options(request))
     return ReadPlan("Catalog.NodeServiceList", args, lambda reply: request.json(reply.node_services, reply))
@@ -171,8 +169,7 @@ def node_services(request: ApiRequest) -> ReadPlan:
 @read_route("/v1/catalog/gateway-services/", Operation("{gateway}", ROWS, answer=list[GatewayService]), prefix=True)
 def gateway_services(request: ApiRequest) -> ReadPlan:
     """The services behind a gateway."""
-    if not request.rest:
-        raise HttpError(400, "Missing gateway name")
+    request.require_rest("gateway name")
     args = ServiceSpecificRequest(service_name=request.rest, **request.query_options())
     return ReadPlan("Catalog.GatewayServices", args, lambda reply: request.json(reply.services or [], reply))
 
@@ -180,8 +177,7 @@ def gateway_services(request: ApiRequest) -> ReadPlan:
 @read_route("/v1/health/node/", Operation("{node}", (*ROWS, PEER), answer=list[HealthCheck]), prefix=True)
 def health_node(request: ApiRequest) -> ReadPlan:
     """The checks of a node."""
-    if not request.rest:
-        raise HttpError(400, "Missing node name")
+    request.require_rest("node name")
     args = NodeSpecificRequest(node=request.rest, **_query_options(request))
     return ReadPlan("Health.NodeChecks", args, lambda reply: request.json(reply.health_checks or [], reply))
 
@@ -191,8 +187,7 @@ def health_node(request: ApiRequest) -> ReadPlan:
 )
 def health_checks(request: ApiRequest) -> ReadPlan:
     """The checks of a service."""
-    if not request.rest:
-        raise HttpError(400, "Missing service name")
+    request.require_rest("service name")
     args = ServiceSpecificRequest(
         service_name=request.rest,
         node_meta_filters=request.node_meta(),
@@ -207,8 +202,7 @@ def health_checks(request: ApiRequest) -> ReadPlan:
 )
 def health_state(request: ApiRequest) -> ReadPlan:
     """The checks with a status."""
-    if not request.rest:
-        raise HttpError(400, "Missing check state")
+    request.require_rest("check state")
     args = ChecksInStateRequest(
         state=request.rest,
         node_meta_filters=request.node_meta(),

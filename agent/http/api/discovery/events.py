@@ -29,8 +29,7 @@ EVENT = {
 )
 async def fire(request: ApiRequest) -> Any:
     """Send a user event."""
-    if not request.rest:
-        raise HttpError(400, "Missing name")
+    request.require_rest("name")
     agent = request.agent
     try:
         event = agent.events.make(

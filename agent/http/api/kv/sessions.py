@@ -82,8 +82,7 @@ def _with_default_checks(session: Session, given: set[str]) -> Session:
 @route("PUT", "/v1/session/destroy/", Operation("{id}", WRITE, answer=bool), prefix=True)
 async def destroy(request: ApiRequest) -> bool:
     """End a session."""
-    if not request.rest:
-        raise HttpError(400, "Missing session")
+    request.require_rest("session")
     args = SessionRequest(op="destroy", session=Session(id=request.rest), datacenter=request.datacenter)
     await request.call("Session.Apply", args)
     return True
@@ -97,8 +96,7 @@ async def destroy(request: ApiRequest) -> bool:
 )
 async def renew(request: ApiRequest) -> ApiResponse:
     """Renew a session."""
-    if not request.rest:
-        raise HttpError(400, "Missing session")
+    request.require_rest("session")
     args = SessionSpecificRequest(session_id=request.rest, datacenter=request.datacenter)
     reply = await request.call("Session.Renew", args)
     if not reply.sessions:
@@ -109,8 +107,7 @@ async def renew(request: ApiRequest) -> ApiResponse:
 @route("GET", "/v1/session/info/", Operation("{id}", READ, answer=list[Session]), prefix=True)
 async def info(request: ApiRequest) -> ApiResponse:
     """One session."""
-    if not request.rest:
-        raise HttpError(400, "Missing session")
+    request.require_rest("session")
     args = SessionSpecificRequest(session_id=request.rest, **request.query_options())
     return await request.answer(
         "Session.Get", args, lambda reply: request.json(reply.sessions or [], reply, consistency=False)
@@ -130,8 +127,7 @@ async def list_sessions(request: ApiRequest) -> ApiResponse:
 @route("GET", "/v1/session/node/", Operation("{node}", ROWS, answer=list[Session]), prefix=True)
 async def node_sessions(request: ApiRequest) -> ApiResponse:
     """The sessions of a node."""
-    if not request.rest:
-        raise HttpError(400, "Missing node name")
+    request.require_rest("node name")
     args = NodeSpecificRequest(node=request.rest, **request.query_options())
     return await request.answer(
         "Session.NodeSessions", args, lambda reply: request.json(reply.sessions or [], reply, consistency=False)

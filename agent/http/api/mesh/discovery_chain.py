@@ -38,8 +38,7 @@ _OVERRIDE_KEYS = frozenset(("overrideprotocol", "overrideconnecttimeout", "overr
 )
 async def read(request: ApiRequest) -> ApiResponse:
     """The compiled discovery chain; a POST can override settings for its caller."""
-    if not request.rest:
-        raise HttpError(400, "Missing chain name")
+    request.require_rest("chain name")
     overrides = await _parse_overrides(request) if request.method == "POST" else {}
     args = DiscoveryChainRequest(
         name=request.rest,

@@ -169,8 +169,7 @@ class _FeatureGateState(Wire, frozen=True):
 
 
 def _gate_name(request: ApiRequest) -> str:
-    if not request.rest:
-        raise HttpError(400, "Missing the name of a feature gate")
+    request.require_rest("the name of a feature gate")
     return request.rest
 
 

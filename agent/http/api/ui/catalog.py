@@ -78,8 +78,7 @@ NO_NODE = NoBody("There is no such node.")
 )
 async def node(request: ApiRequest) -> ApiResponse:
     """One node with its services and checks; 404 for an unknown one."""
-    if not request.rest:
-        raise HttpError(400, "Missing node name")
+    request.require_rest("node name")
     args = NodeSpecificRequest(node=request.rest, peer_name=request.param("peer"), **request.query_options())
 
     def respond(reply: IndexedNodeDump) -> ApiResponse:
@@ -123,8 +122,7 @@ async def overview(request: ApiRequest) -> Any:
 
 
 def _gateway_name(request: ApiRequest) -> str:
-    if not request.rest:
-        raise HttpError(400, "Missing gateway name")
+    request.require_rest("gateway name")
     return request.rest
 
 
@@ -200,8 +198,7 @@ KIND = Param("kind", "Kind of the service; required, but may be empty.", require
 )
 async def service_topology(request: ApiRequest) -> ApiResponse:
     """The callers and upstreams of a service, with the decision of the intentions."""
-    if not request.rest:
-        raise HttpError(400, "Missing service name")
+    request.require_rest("service name")
     if not request.has("kind"):
         raise HttpError(400, "Missing service kind")
     kind = request.param("kind")
@@ -277,8 +274,7 @@ async def mesh_gateways(request: ApiRequest) -> ApiResponse:
 )
 async def federation_state(request: ApiRequest) -> ApiResponse:
     """The mesh gateways of one datacenter."""
-    if not request.rest:
-        raise HttpError(400, "Missing datacenter name")
+    request.require_rest("datacenter name")
     args = FederationStateQuery(target_datacenter=request.rest, **request.query_options())
     reply = await request.call("FederationState.Get", args)
     if reply.state is None:
