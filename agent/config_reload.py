@@ -110,18 +110,15 @@ def _list_config_files(path: str) -> list[Path]:
 
 
 async def reload_on_change(
-    paths: Callable[[], list[str]],
-    initial: FilesSignature,
-    on_change: Callable[[], Awaitable[None]],
-    interval: float = POLL_INTERVAL,
+    paths: Callable[[], list[str]], initial: FilesSignature, on_change: Callable[[], Awaitable[None]]
 ) -> None:
-    """Poll files; call `on_change` when they have changed and then been stable for an interval (seconds).
+    """Poll files; call `on_change` when they have changed and then been stable for `POLL_INTERVAL`.
 
     `initial` is their signature at the last load.
     """
     applied = last = initial
     while True:
-        await asyncio.sleep(interval)
+        await asyncio.sleep(POLL_INTERVAL)
         now = await asyncio.to_thread(compute_signature, paths())
         if now == last and now != applied:
             applied = now

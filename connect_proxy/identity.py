@@ -17,20 +17,12 @@ _LARGER_CURVE_OIDS = b"\x06\x05\x2b\x81\x04\x00"
 """The common prefix of the OIDs of P-384 and P-521 in keys and certificates."""
 
 
-_VERSIONS = {
-    "TLSv1_0": ssl.TLSVersion.TLSv1,
-    "TLSv1_1": ssl.TLSVersion.TLSv1_1,
-    "TLSv1_2": ssl.TLSVersion.TLSv1_2,
-    "TLSv1_3": ssl.TLSVersion.TLSv1_3,
-}
-
-
 def _configure(
     context: ssl.SSLContext, leaf: Leaf, roots: Sequence[str], alpn: Sequence[str], versions: TlsVersions
 ) -> ssl.SSLContext:
-    context.minimum_version = _VERSIONS.get(versions.minimum, ssl.TLSVersion.TLSv1_2)
-    if versions.maximum in _VERSIONS:
-        context.maximum_version = _VERSIONS[versions.maximum]
+    context.minimum_version = contexts.VERSIONS.get(versions.minimum, ssl.TLSVersion.TLSv1_2)
+    if versions.maximum in contexts.VERSIONS:
+        context.maximum_version = contexts.VERSIONS[versions.maximum]
     if ciphers := [SUITES[name] for name in versions.ciphers if name in SUITES]:
         context.set_ciphers(":".join(ciphers))
     contexts.choose_groups(context, [group for group in versions.groups if group != HYBRID or _HAS_HYBRID])

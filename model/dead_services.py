@@ -4,6 +4,7 @@ from collections.abc import Callable, Container
 from typing import NamedTuple
 
 from model.go.durations import SECOND
+from model.kinds import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from model.structs.catalog import CheckType, HealthCheckDefinition, NodeService
 
 MIN_TIMEOUT = 60 * SECOND
@@ -40,6 +41,6 @@ def is_in_maintenance(service_id: str, node: NodeState) -> bool:
     """Return whether a service, its node, or the service that it proxies is in maintenance mode."""
     service = node.find_service(service_id)
     destination = service.proxy.destination_service_id if service is not None else ""
-    return node.has_check("_node_maintenance") or any(
-        node.has_check(f"_service_maintenance:{name}") for name in (service_id, destination) if name
+    return node.has_check(NODE_MAINTENANCE) or any(
+        node.has_check(f"{SERVICE_MAINTENANCE}{name}") for name in (service_id, destination) if name
     )

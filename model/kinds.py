@@ -92,3 +92,8 @@ MAINTENANCE = HealthStatus.MAINTENANCE.value
 
 CHECK_STATUSES = (PASSING, WARNING, CRITICAL)
 """The statuses that a check can have, from best to worst."""
+
+NODE_MAINTENANCE = "_node_maintenance"
+"""The ID of the check that puts a node into maintenance."""
+SERVICE_MAINTENANCE = "_service_maintenance:"
+"""Followed by an instance's ID, the ID of the check that puts it into maintenance."""

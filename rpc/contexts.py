@@ -16,6 +16,12 @@ from pathlib import Path
 from model.go.errors import file_text
 
 MAX_FILE = 4 << 20
+VERSIONS = {
+    "TLSv1_0": ssl.TLSVersion.TLSv1,
+    "TLSv1_1": ssl.TLSVersion.TLSv1_1,
+    "TLSv1_2": ssl.TLSVersion.TLSv1_2,
+    "TLSv1_3": ssl.TLSVersion.TLSv1_3,
+}
 _CLIENT_CIPHERS = (
     "ECDHE+AESGCM:ECDHE+CHACHA20:ECDHE+AES:DHE+AESGCM:DHE+AES:RSA+AESGCM:RSA+AES:ECDHE+3DES:RSA+3DES"
     ":!aNULL:!eNULL:!aPSK:!aDSS:!AESCCM"

@@ -5,6 +5,7 @@ from gossip.coordinates import Coordinate
 from gossip.core import Member, Status
 from gossip.driver import Gossip, JoinError
 from gossip.serf.key_queries import KeyReport
+from model.go.errors import format_address
 from model.structs.coordinate import CoordinateVector
 from server.wan import WanPool
 
@@ -39,10 +40,7 @@ class GossipPools:
     def join_addresses(self) -> list[str]:
         """Return `ip:port` of the live servers in this datacenter's pool."""
         alive = [member for member in self.lan_servers() if member.status is Status.ALIVE and parse_server(member)]
-        return [
-            f"[{member.address}]:{member.port}" if ":" in member.address else f"{member.address}:{member.port}"
-            for member in alive
-        ]
+        return [format_address(member.address, member.port) for member in alive]
 
     async def join(self, addresses: list[str]) -> int:
         """Join the pool at these addresses. Raises JoinError."""

@@ -25,6 +25,7 @@ from model.commands import CommandType, encode_command
 from model.compat.newer_fields import check_receiver
 from model.durable_files import sync_directory
 from model.errors import FORWARDED, NoLeader, NoPathToDatacenter, RpcError
+from model.go.errors import format_address
 from model.load import USAGE
 from model.metrics import METRICS
 from model.store.row_keys import (
@@ -198,8 +199,7 @@ class Server(GossipPools):
             self.spawn("serving peers", lambda: serve_peers(self))
 
     def _rpc_address(self) -> str:
-        host = self.config.advertise
-        return f"[{host}]:{self.rpc_port}" if ":" in host else f"{host}:{self.rpc_port}"
+        return format_address(self.config.advertise, self.rpc_port)
 
     async def _start_raft(self) -> None:
         config = self.config

@@ -3,7 +3,7 @@
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from types import FrameType
 
@@ -16,14 +16,11 @@ class StopRequested(BaseException):
 
 
 @contextmanager
-def handle_stop_signals(on_stop: Callable[[int], None] | None = None) -> Iterator[None]:
-    """Within the block, SIGINT and SIGTERM raise Stopped, or call `on_stop` with the signal number."""
+def handle_stop_signals() -> Iterator[None]:
+    """Within the block, SIGINT and SIGTERM raise StopRequested."""
 
     def on_signal(number: int, frame: FrameType | None) -> None:
-        if on_stop is not None:
-            on_stop(number)
-        else:
-            raise StopRequested
+        raise StopRequested
 
     previous_handlers = {number: signal.signal(number, on_signal) for number in (signal.SIGINT, signal.SIGTERM)}
     try:

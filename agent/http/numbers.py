@@ -17,20 +17,20 @@ def parse_unsigned(text: str, status: int = 500, prefix: str = "") -> int:
     return value
 
 
-def parse_signed(text: str, status: int = 500, prefix: str = "") -> int:
+def parse_signed(text: str, prefix: str = "") -> int:
     """Parse a signed number of 64 bits. Raises HttpError."""
     if not re.fullmatch(r"[+-]?[0-9]+", text, re.ASCII):
-        _refuse("Atoi", text, "invalid syntax", status, prefix)
+        _refuse("Atoi", text, "invalid syntax", 500, prefix)
     value = int(text) if len(text) < 100 else 1 << 64
     if not -(1 << 63) <= value < 1 << 63:
-        _refuse("Atoi", text, "value out of range", status, prefix)
+        _refuse("Atoi", text, "value out of range", 500, prefix)
     return value
 
 
-def parse_bool(text: str, status: int = 500, prefix: str = "") -> bool:
+def parse_bool(text: str, prefix: str = "") -> bool:
     """Parse a boolean; an empty string is false. Raises HttpError."""
     if text and text not in BOOLEANS:
-        _refuse("ParseBool", text, "invalid syntax", status, prefix)
+        _refuse("ParseBool", text, "invalid syntax", 500, prefix)
     return text in TRUE
 
 

@@ -30,10 +30,10 @@ from mesh.explain.facts import (
     ProxyReport,
     ProxyReports,
     ProxyState,
-    format_endpoint,
 )
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from model.codec.wire import WireError, pack, unpack
+from model.go.errors import format_address
 from model.kinds import PROXY_KINDS
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
@@ -169,7 +169,7 @@ class ProxyInspector:
         if snapshot is None or node:  # Another host's ports cannot be tested from here.
             return ProxyReport(node=node or self._node, id=service.id, state=state)
         groups = (*snapshot.endpoints.values(), *(cluster.endpoints for cluster in snapshot.clusters))
-        known = {format_endpoint(item.address, item.port) for group in groups for item in group}
+        known = {format_address(item.address, item.port) for group in groups for item in group}
         endpoints = [item for item in dict.fromkeys(query.endpoints or ()) if item in known][:MAX_ENDPOINTS]
         errors = await asyncio.gather(*map(_try_connecting, endpoints))
         proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
@@ -240,7 +240,7 @@ async def _try_connecting(address: str) -> str:
 
 async def _test_port(name: str, endpoint: Endpoint, protocol: str) -> PortTest:
     """Test whether a service listens at a port, and speaks its protocol there."""
-    address = format_endpoint(endpoint.address, endpoint.port) if endpoint.port else endpoint.address
+    address = format_address(endpoint.address, endpoint.port) if endpoint.port else endpoint.address
     if protocol == UDP:
         is_open = await asyncio.to_thread(is_udp_port_open, endpoint.address, endpoint.port)
         problem = "unseen" if is_open is None else "" if is_open else "closed"

@@ -28,6 +28,7 @@ from mesh.naming import AgentIdentity
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.go.durations import SECOND
+from model.go.errors import format_address
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
 from rpc.caller import Caller
@@ -68,7 +69,7 @@ def server_address(join_address: str, port: int, keep_port: bool = False) -> str
     elif join_address.count(":") == 1:
         host, _, explicit_port = join_address.partition(":")
     port = int(explicit_port.removeprefix(":") or port) if keep_port else port
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return format_address(host, port)
 
 
 def certificate_request(config: Config, domain: str) -> tuple[str, str]:

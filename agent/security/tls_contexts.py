@@ -13,6 +13,7 @@ from mesh import naming
 from model.ciphers import OPENSSL_NAMES
 from model.go.errors import go_text
 from rpc.contexts import (
+    VERSIONS,
     AuthorityError,
     add_authorities,
     choose_groups,
@@ -24,13 +25,6 @@ from rpc.contexts import (
 from rpc.security import ACCEPTED_PROTOCOLS, DIALLED_PROTOCOLS, TlsRules
 
 log = logging.getLogger("lictor.agent")
-
-_VERSIONS = {
-    "TLSv1_0": ssl.TLSVersion.TLSv1,
-    "TLSv1_1": ssl.TLSVersion.TLSv1_1,
-    "TLSv1_2": ssl.TLSVersion.TLSv1_2,
-    "TLSv1_3": ssl.TLSVersion.TLSv1_3,
-}
 
 
 class AutoTlsCredentials(NamedTuple):
@@ -246,7 +240,7 @@ def _create_client_context(
 
 
 def _restrict_protocols(prefix: str, context: ssl.SSLContext, settings: TlsInterface) -> None:
-    context.minimum_version = _VERSIONS[settings.min_version]
+    context.minimum_version = VERSIONS[settings.min_version]
     if settings.min_version in ("TLSv1_0", "TLSv1_1"):
         context.set_ciphers("DEFAULT:@SECLEVEL=0")  # The default level allows no signatures for these versions.
     if settings.cipher_suites:

@@ -32,7 +32,7 @@ from model.dead_services import NodeState, removal_timeout
 from model.durable_files import StorageError
 from model.errors import RpcError
 from model.go.durations import SECOND
-from model.kinds import CRITICAL, PROXY_KINDS
+from model.kinds import CRITICAL, NODE_MAINTENANCE, PROXY_KINDS, SERVICE_MAINTENANCE
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.caller import Caller
@@ -200,7 +200,7 @@ class Registrations:
 
     def plan_maintenance(self, service_id: str, enable: bool, reason: str, token: str = "") -> Change:
         """Enable or disable maintenance mode for a service ("" for the node); `token` is for the catalog."""
-        check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"
+        check_id = f"{SERVICE_MAINTENANCE}{service_id}" if service_id else NODE_MAINTENANCE
         if enable == (check_id in self.local.checks):
             return Change()
         if not enable:

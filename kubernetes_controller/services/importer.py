@@ -29,10 +29,10 @@ BLOCKING_WAIT = "55s"
 RETRY_INTERVAL = 3.0
 
 
-def dns_aliases(names: Iterable[str], domain: str = "consul") -> dict[str, str]:
+def dns_aliases(names: Iterable[str]) -> dict[str, str]:
     """Return DNS names by the names of the Services that are their aliases."""
     lower = {name.lower() for name in names}
-    return {name: f"{name}.service.{domain}" for name in lower if _NAME.fullmatch(name) and name != "consul"}
+    return {name: f"{name}.service.consul" for name in lower if _NAME.fullmatch(name) and name != "consul"}
 
 
 class ServiceImporter:

@@ -23,8 +23,6 @@ from model.structs.intentions import (
     SourceIntention,
 )
 
-MAX_HEADERS = 3
-"""Maximum number of headers with tokens for one service."""
 _EVERY_REQUEST = IntentionHTTPPermission(path_prefix="/")
 _DENY_REST = IntentionPermission(action="deny", http=_EVERY_REQUEST)
 

@@ -140,15 +140,10 @@ def _group_related(entries: Iterable[Any]) -> dict[EntryKey, Collection[EntryKey
 
 
 def plan_changes(
-    current: Mapping[EntryKey, Any],
-    desired: Mapping[EntryKey, Any],
-    obsolete: Collection[EntryKey],
-    datacenter: str,
-    checked: bool = True,
+    current: Mapping[EntryKey, Any], desired: Mapping[EntryKey, Any], obsolete: Collection[EntryKey], datacenter: str
 ) -> list[Change]:
     """Return the changes that turn the `current` entries into the `desired` ones, without the `obsolete` ones.
 
-    If not all current entries are known, changes cannot be `checked`: they come in an order that usually works.
     Raises PlanError.
     """
     pending = [
@@ -157,8 +152,6 @@ def plan_changes(
         if key not in current or strip_server_fields(current[key]) != strip_server_fields(desired[key])
     ]
     pending += [Change(key, current[key], None) for key in sorted(obsolete, key=write_sort_key, reverse=True)]
-    if not checked:
-        return pending
     state = dict(current)
     related = _group_related([*current.values(), *desired.values()])
     steps: list[Change] = []

@@ -8,7 +8,7 @@ from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
-from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, format_endpoint
+from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.proxies import check_proxy, find_report
@@ -19,6 +19,7 @@ from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.redelivery import RETRIES
+from model.go.errors import format_address
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
 from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService
 from model.structs.config_entries import MeshConfigEntry
@@ -236,7 +237,7 @@ class _Destination(NamedTuple):
         node = row.node.node if row.node is not None else ""
         rows = self.cluster.instances(InstanceQuery(service, datacenter))
         endpoints = [
-            format_endpoint(item.service.address or (item.node.address if item.node else ""), item.service.port)
+            format_address(item.service.address or (item.node.address if item.node else ""), item.service.port)
             for item in (() if isinstance(rows, Unknown) else rows[:MAX_PROXIES])
             if item.service is not None
         ]
@@ -268,7 +269,7 @@ class _Destination(NamedTuple):
         """Return the endpoints of an instance that is called directly."""
         if row.node is None or row.node.datacenter != self.cluster.datacenter:
             return ()
-        return [format_endpoint(item.address, item.port) for item in endpoints_of([row], wan=False)]
+        return [format_address(item.address, item.port) for item in endpoints_of([row], wan=False)]
 
     def _check_endpoint(self, row: CheckServiceNode, unreachable: Mapping[str, str], findings: Findings) -> None:
         for endpoint in self._list_endpoints(row):
@@ -307,7 +308,7 @@ class _Destination(NamedTuple):
 def _check_ports(service: NodeService, report: ProxyReport, called: str, is_udp: bool, findings: Findings) -> None:
     """Check whether a service responds on its ports, using its agent's tests; calls go to the port `called`."""
     if report.ports is None:
-        address = format_endpoint(service.proxy.local_service_address or "127.0.0.1", service.proxy.local_service_port)
+        address = format_address(service.proxy.local_service_address or "127.0.0.1", service.proxy.local_service_port)
         text = f"Whether {service.id} reaches its service at {address} can only be checked where it runs"
         findings.hidden("service-unseen", text, ADDRESS=address)
     if not any(item.name.lower() == called and not item.default for item in service.proxy.local_service_ports or ()):

@@ -103,11 +103,6 @@ class PortTest(Wire, frozen=True):
     reason: Annotated[str, WIRE_OMIT] = ""
 
 
-def format_endpoint(address: str, port: int) -> str:
-    """Return the endpoint for a `ProxyQuery`."""
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
-
-
 PROXY_QUERY = "lictor:proxies"
 """The name of the gossip query whose payload is a `ProxyQuery`."""
 MAX_AGENTS = 200

@@ -9,22 +9,21 @@ from mesh.intentions import WILDCARD
 from mesh.services.idle_sidecars import remove_advice
 from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
-from mesh.snapshot.endpoints import MAINTENANCE, endpoints_of, is_reachable
-from model.kinds import CONNECT_PROXY, CRITICAL, WARNING, ServiceKind
+from mesh.snapshot.endpoints import endpoints_of, is_reachable
+from model.kinds import CONNECT_PROXY, CRITICAL, NODE_MAINTENANCE, SERVICE_MAINTENANCE, WARNING, ServiceKind
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
 
 Rows = Sequence[CheckServiceNode]
 NODE_CHECK = "serfHealth"
-_NODE_MAINTENANCE = "_node_maintenance"
 _MAX_OUTPUT = 200
 """Maximum characters of a check's output to show."""
 
 
 def is_maintenance(check: HealthCheck) -> bool:
     """Return whether the check stands for a maintenance mode of the node or the service."""
-    return check.check_id == _NODE_MAINTENANCE or check.check_id.startswith(MAINTENANCE)
+    return check.check_id == NODE_MAINTENANCE or check.check_id.startswith(SERVICE_MAINTENANCE)
 
 
 def is_alias(check: HealthCheck) -> bool:
@@ -204,8 +203,8 @@ def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, wo
     failing = [check for check in checks.values() if check.status == CRITICAL]
     causes = [check for check in failing if not is_alias(check)] or failing
     by_id = {check.check_id: check for check in causes}
-    if _NODE_MAINTENANCE in by_id:
-        findings.fault("node-maintenance", f"The node {node.node} is in maintenance: {by_id[_NODE_MAINTENANCE].notes}")
+    if NODE_MAINTENANCE in by_id:
+        findings.fault("node-maintenance", f"The node {node.node} is in maintenance: {by_id[NODE_MAINTENANCE].notes}")
     elif NODE_CHECK in by_id:
         findings.fault("node-failed", f"The node {node.node}, where {words} runs, has failed")
     elif maintenance := [check for check in causes if is_maintenance(check)]:

@@ -23,6 +23,7 @@ from mesh.identity.certificates import (
     key_pem,
     load_certificate,
     load_key,
+    subject_identifier,
     to_pem,
 )
 from mesh.naming import CaIdentity
@@ -125,7 +126,7 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
         .add_extension(_key_usage(authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         .add_extension(x509.SubjectKeyIdentifier(key_identifier(key)), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier(_identifier(root), None, None), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier(subject_identifier(root), None, None), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(root_key, hashes.SHA256())
     )
@@ -151,13 +152,6 @@ def _check_issued(certificate: x509.Certificate, root: x509.Certificate, begin: 
         policy.build_client_verifier().verify(certificate, [])
     except (VerificationError, InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError) as error:
         raise CertificateError(f"the CA may not sign this certificate: {error}") from None
-
-
-def _identifier(root: x509.Certificate) -> bytes:
-    try:
-        return root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
-    except x509.ExtensionNotFound:
-        return key_identifier(root)
 
 
 def _name(common_name: str) -> x509.Name:

@@ -26,13 +26,6 @@ def service_problems(service: NodeService) -> list[str]:
     return problems
 
 
-def format_problems(problems: list[str]) -> str:
-    """Format problems as one string: their number, and a line for each."""
-    noun = "error" if len(problems) == 1 else "errors"
-    lines = "\n\t".join(f"* {problem}" for problem in problems)
-    return f"{len(problems)} {noun} occurred:\n\t{lines}\n\n"
-
-
 def _proxy_problems(service: NodeService) -> list[str]:
     problems = []
     if not service.proxy.destination_service_name.strip():

@@ -10,15 +10,13 @@ from collections.abc import Iterable, Sequence
 
 from mesh.services.ports import find_port_number
 from mesh.snapshot.parts import Endpoint
-from model.kinds import CONNECT_PROXY, CRITICAL, WARNING
+from model.kinds import CONNECT_PROXY, CRITICAL, SERVICE_MAINTENANCE, WARNING
 from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 
 CLUSTER = "virtual"
 """The tagged address that holds a service's Kubernetes cluster IP."""
 EXPOSES_SERVERS = "consul-wan-federation"
 """The metadata key of a mesh gateway that also exposes servers; its value is "1"."""
-MAINTENANCE = "_service_maintenance:"
-"""The ID prefix of a service's maintenance check."""
 MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
 
@@ -52,7 +50,9 @@ def exposes_servers(gateway: NodeService | None) -> bool:
 
 def has_failed(row: CheckServiceNode) -> bool:
     """Return whether a check of an instance itself is critical, other than for maintenance."""
-    own = [check for check in row.checks or () if check.service_id and not check.check_id.startswith(MAINTENANCE)]
+    own = [
+        check for check in row.checks or () if check.service_id and not check.check_id.startswith(SERVICE_MAINTENANCE)
+    ]
     return any(check.status == CRITICAL for check in own)
 
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 
 from model.acl.authorizer import Authorizer
+from model.kinds import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from model.structs.catalog import HealthCheck
 
-_NODE_CHECKS = ("serfHealth", "_node_maintenance")
-_SERVICE_MAINTENANCE = "_service_maintenance:"
+_NODE_CHECKS = ("serfHealth", NODE_MAINTENANCE)
 
 
 def require_check_owner(authz: Authorizer, check: HealthCheck, node: str) -> None:
@@ -24,7 +24,7 @@ def require_reserved_id(authz: Authorizer, check: HealthCheck, node: str, servic
     """
     if check.check_id in _NODE_CHECKS:
         authz.require("node", "write", node)
-    elif check.check_id.startswith(_SERVICE_MAINTENANCE):
-        service_id = check.check_id.removeprefix(_SERVICE_MAINTENANCE)
+    elif check.check_id.startswith(SERVICE_MAINTENANCE):
+        service_id = check.check_id.removeprefix(SERVICE_MAINTENANCE)
         if service_id != check.service_id:
             require_check_owner(authz, HealthCheck(service_name=service_name(service_id)), node)

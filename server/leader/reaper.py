@@ -11,7 +11,7 @@ from model.commands import CommandType
 from model.dead_services import NodeState, is_in_maintenance, removal_timeout
 from model.errors import RpcError
 from model.go.durations import SECOND
-from model.kinds import CRITICAL
+from model.kinds import CRITICAL, NODE_MAINTENANCE
 from model.names import SERVERS_SERVICE, NodeName
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
@@ -31,7 +31,7 @@ _CHECKS_PER_TURN = 1000
 def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> int:
     """Return the nanoseconds a check may be critical before its service or node is removed; 0 means forever."""
     node = check.node
-    if catalog.check(node, "_node_maintenance") is not None or catalog.instance(node, SERVERS_SERVICE) is not None:
+    if catalog.check(node, NODE_MAINTENANCE) is not None or catalog.instance(node, SERVERS_SERVICE) is not None:
         return 0
     agent = catalog.check(node, SERF_CHECK_ID)
     if not check.service_id:

@@ -12,10 +12,11 @@ import msgspec
 from agent.config.definitions.checks import check_kind, format_interval, validate_definition
 from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import default_port, with_default_port
-from mesh.services.validation import format_problems, service_problems
+from mesh.services.validation import service_problems
 from mesh.snapshot.settings import Settings
 from model.go.durations import SECOND
 from model.go.errors import format_address
+from model.go.weak_decode import format_errors
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
 from model.structs.catalog import (
     CheckType,
@@ -155,7 +156,7 @@ def _set_upstream_types(proxy: ConnectProxyConfig) -> ConnectProxyConfig:
 
 def _raise_problems(problems: list[str]) -> None:
     if problems:
-        raise DefinitionError(f"Validation failed: {format_problems(problems)}")
+        raise DefinitionError(f"Validation failed: {format_errors(problems)}")
 
 
 def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress]:

@@ -4,8 +4,9 @@ import msgspec
 
 from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import with_default_port
-from mesh.services.validation import format_problems, service_problems
+from mesh.services.validation import service_problems
 from model.errors import RpcError
+from model.go.weak_decode import format_errors
 from model.structs.catalog import HealthCheck, HealthCheckDefinition, Node, NodeService, Weights, service_names
 from model.structs.catalog_rpc import RegisterRequest
 from model.uuids import uuid_problem
@@ -84,7 +85,7 @@ def prepare_service(service: NodeService) -> NodeService:
         raise RpcError("Invalid service name: not UTF-8")  # Its callers' proxies would reject it.
     problems = service_problems(service)
     if problems:
-        raise RpcError(format_problems(problems))
+        raise RpcError(format_errors(problems))
     weights = service.weights
     if weights is None or weights.passing < 1 or weights.warning < 0:
         weights = Weights(passing=1, warning=1)

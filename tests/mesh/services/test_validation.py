@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from mesh.services.validation import format_problems, service_problems
+from mesh.services.validation import service_problems
+from model.go.weak_decode import format_errors
 from model.structs.catalog import (
     ConnectProxyConfig,
     ExposeConfig,
@@ -97,5 +98,5 @@ def test_invalid_registrations_report_their_problems(service: NodeService, probl
 
 
 def test_problems_are_formatted_as_a_list() -> None:
-    assert format_problems(["a"]) == "1 error occurred:\n\t* a\n\n"
-    assert format_problems(["a", "b"]) == "2 errors occurred:\n\t* a\n\t* b\n\n"
+    assert format_errors(["a"]) == "1 error occurred:\n\t* a\n\n"
+    assert format_errors(["a", "b"]) == "2 errors occurred:\n\t* a\n\t* b\n\n"

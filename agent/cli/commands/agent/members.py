@@ -6,6 +6,7 @@ from agent.cli.flags import Flags
 from agent.cli.help import format_command_help
 from agent.cli.output import fail, format_columns
 from http_client.api.protocol import ApiError
+from model.go.errors import format_address
 from model.go.regexp import RegexpError, compile_regexp
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
@@ -29,8 +30,7 @@ def members(flags: Flags) -> int:
     rows = []
     for member in matches:
         tags = dict(member["Tags"])
-        host = f"[{member['Addr']}]" if ":" in member["Addr"] else member["Addr"]
-        address, status = f"{host}:{member['Port']}", _STATUS.get(member["Status"], "none")
+        address, status = format_address(member["Addr"], member["Port"]), _STATUS.get(member["Status"], "none")
         if flags["detailed"]:
             tags.setdefault("ap", "default")
             tags["segment"] = tags.get("segment") or "<all>"

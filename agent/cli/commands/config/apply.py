@@ -11,7 +11,6 @@ from agent.cli.commands.config.documents import SourceDocument, read_directory
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.api.protocol import ApiError
-from mesh.documents.names import Names
 from mesh.documents.translation import Translation, translate
 from mesh.entries.plan import format_entry
 from model.errors import UnknownMethod
@@ -23,15 +22,13 @@ CHANGES_EXIT_CODE = 2
 _PATH = "/v1/config-documents"
 
 
-def translate_documents(
-    documents: Sequence[SourceDocument], names: Names | None = None, strict: bool = False
-) -> Translation:
+def translate_documents(documents: Sequence[SourceDocument], strict: bool = False) -> Translation:
     """Translate documents to entries on their own, without the cluster.
 
     Anything without an equivalent is reported on standard error. Raises CommandError if a document is rejected, and
     with `strict` also for anything without an equivalent.
     """
-    translation = translate([item.value for item in documents], names)
+    translation = translate([item.value for item in documents])
     for item in translation.problems:
         print(f"{documents[item.position].locate(item.field)}: {item}", file=sys.stderr)
     _raise_for_problems(

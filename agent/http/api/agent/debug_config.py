@@ -9,6 +9,7 @@ from agent.config.urls import strip_credentials
 from agent.config.version import CONSUL_VERSION
 from gossip.options import PoolOptions
 from model.go.durations import SECOND, format_duration
+from model.go.errors import format_address
 
 HIDDEN = "hidden"
 """The placeholder for a secret, shown even if the secret is not set."""
@@ -371,8 +372,7 @@ def _is_secret(name: str) -> bool:
 
 
 def _format_url(address: str, port: int, scheme: str = "tcp") -> str:
-    host = f"[{address}]" if ":" in address else address
-    return f"{scheme}://{host}:{port}" if port >= 0 else ""
+    return f"{scheme}://{format_address(address, port)}" if port >= 0 else ""
 
 
 def _list_urls(addresses: Iterable[str], port: int) -> list[str]:

@@ -7,10 +7,9 @@ from agent.http.api.agent.presentation import shown_service
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import JSON, TEXT, ApiRequest, ApiResponse, HttpError, route
 from model.go.json import encode_json, to_json
-from model.kinds import CRITICAL, MAINTENANCE, PASSING, WARNING, HealthStatus
+from model.kinds import CRITICAL, MAINTENANCE, NODE_MAINTENANCE, PASSING, SERVICE_MAINTENANCE, WARNING, HealthStatus
 from model.structs.catalog import HealthCheck, NodeService
 
-NODE_MAINTENANCE = "_node_maintenance"
 TEXT_FORMAT = Param("format", "text: return only the status, as plain text.", choice=("text",))
 HEALTH_STATUSES = {
     404: "There is no such service.",
@@ -26,7 +25,7 @@ def _aggregate_status(request: ApiRequest, service_id: str) -> tuple[str, list[H
     checks = [*local.checks_of(""), *local.checks_of(service_id)]
     status = PASSING
     for check in checks:
-        if check.check_id == NODE_MAINTENANCE or check.check_id.startswith("_service_maintenance:"):
+        if check.check_id == NODE_MAINTENANCE or check.check_id.startswith(SERVICE_MAINTENANCE):
             return MAINTENANCE, checks
         if check.status == CRITICAL or (check.status == WARNING and status == PASSING):
             status = check.status

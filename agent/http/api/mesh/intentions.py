@@ -54,9 +54,9 @@ def own_name(text: str, key: str) -> str:
     return name
 
 
-def _intention_error(error: RpcError, not_found: int = 404) -> HttpError:
+def _intention_error(error: RpcError) -> HttpError:
     if isinstance(error, IntentionNotFound):
-        return HttpError(not_found, IntentionNotFound.TEXT)
+        return HttpError(404, IntentionNotFound.TEXT)
     if isinstance(error, MalformedId) and not error.text.startswith("Intention lookup"):
         return HttpError(400, error.text)
     return HttpError(403 if isinstance(error, AccessDenied) else 500, error.text)
