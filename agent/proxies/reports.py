@@ -22,15 +22,7 @@ from http_client.connection import Connection, connect_socket
 from http_client.response import ExchangeError
 from mesh import naming
 from mesh.chains import UDP
-from mesh.explain.facts import (
-    MAX_AGENTS,
-    PROXY_QUERY,
-    PortTest,
-    ProxyQuery,
-    ProxyReport,
-    ProxyReports,
-    ProxyState,
-)
+from mesh.explain import facts
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from model.codec.wire import WireError, pack, unpack
 from model.go.errors import format_address
@@ -75,7 +67,7 @@ class ProxyInspector:
         self._xds_server = xds_server
         self._responding = 0
 
-    async def collect(self, query: ProxyQuery, nodes: Collection[str]) -> list[ProxyReport]:
+    async def collect(self, query: facts.ProxyQuery, nodes: Collection[str]) -> list[facts.ProxyReport]:
         """Return the reports on a service's proxies on the given nodes; unresponsive agents are omitted.
 
         For nodes without an agent, such as Kubernetes Pods, any agent may be serving the proxies.
@@ -85,13 +77,13 @@ class ProxyInspector:
         agents = set(filter(gossip.is_alive, nodes))
         if set(nodes) - agents - {report.node for report in reports}:
             members = [member.name for member in await gossip.list_members() if member.status is Status.ALIVE]
-            agents = set([name for name in members if name != self._node][:MAX_AGENTS])
+            agents = set([name for name in members if name != self._node][: facts.MAX_AGENTS])
         agents.discard(self._node)
         for _ in range(MAX_ROUNDS):
             if not agents:
                 break
             try:
-                responses = await gossip.query(PROXY_QUERY, pack(query), agents)
+                responses = await gossip.query(facts.PROXY_QUERY, pack(query), agents)
             except GossipError as error:
                 log.debug("cannot query other agents about proxies: %s", error)
                 break
@@ -101,9 +93,11 @@ class ProxyInspector:
             query = msgspec.structs.replace(query, skip=query.skip + 1)
         return reports
 
-    async def collect_from(self, datacenter: str, service: str, nodes: Sequence[str], token: str) -> list[ProxyReport]:
+    async def collect_from(
+        self, datacenter: str, service: str, nodes: Sequence[str], token: str
+    ) -> list[facts.ProxyReport]:
         """Return the reports about a service's proxies in another datacenter. Raises RpcError."""
-        reports: list[ProxyReport] = []
+        reports: list[facts.ProxyReport] = []
         for skip in range(MAX_ROUNDS):
             args = ProxyReportsRequest(
                 datacenter=datacenter, nodes=list(nodes), service=service, skip=skip, token=token
@@ -121,17 +115,17 @@ class ProxyInspector:
             return
         self._responding += 1
         try:
-            query = unpack(ProxyQuery, received.payload)
+            query = unpack(facts.ProxyQuery, received.payload)
             pages = list(_split_reports(await self.report(query)))
             if query.skip < len(pages):
-                response = ProxyReports(more=query.skip + 1 < len(pages), reports=pages[query.skip])
+                response = facts.ProxyReports(more=query.skip + 1 < len(pages), reports=pages[query.skip])
                 self._delegate.gossip.respond(received, pack(response))
         except WireError as error:
             log.debug("cannot read a query about proxies: %s", error)
         finally:
             self._responding -= 1
 
-    async def report(self, query: ProxyQuery) -> list[ProxyReport]:
+    async def report(self, query: facts.ProxyQuery) -> list[facts.ProxyReport]:
         """Return reports about this agent's proxies of a service, or of a gateway's name."""
         keys = [
             key
@@ -141,17 +135,17 @@ class ProxyInspector:
         ]
         return list(await asyncio.gather(*(self._report_proxy(key, query) for key in keys)))
 
-    def state(self, key: str) -> ProxyState:
+    def state(self, key: str) -> facts.ProxyState:
         """Return the state of a proxy of this agent."""
         return self._inspect(key)[0]
 
-    def _inspect(self, key: str) -> tuple[ProxyState, Snapshot | None]:
+    def _inspect(self, key: str) -> tuple[facts.ProxyState, Snapshot | None]:
         reads_http = self._proxies.reads_http(key)
         if reads_http is None:
-            return ProxyState(), None
+            return facts.ProxyState(), None
         with self._proxies.track(key, reads_http) as handle:
             snapshot = handle.snapshot
-        state = ProxyState(
+        state = facts.ProxyState(
             running=True,
             complete=snapshot is not None,
             problems=[*self._xds_server.translation_problems(key), *snapshot.problems] if snapshot is not None else [],
@@ -162,12 +156,12 @@ class ProxyInspector:
         )
         return state, snapshot
 
-    async def _report_proxy(self, key: str, query: ProxyQuery) -> ProxyReport:
+    async def _report_proxy(self, key: str, query: facts.ProxyQuery) -> facts.ProxyReport:
         state, snapshot = self._inspect(key)
         service = self._registry.services[key]
         node = self._registry.catalogued.node_of(key)
         if snapshot is None or node:  # Another host's ports cannot be tested from here.
-            return ProxyReport(node=node or self._node, id=service.id, state=state)
+            return facts.ProxyReport(node=node or self._node, id=service.id, state=state)
         groups = (*snapshot.endpoints.values(), *(cluster.endpoints for cluster in snapshot.clusters))
         known = {format_address(item.address, item.port) for group in groups for item in group}
         endpoints = [item for item in dict.fromkeys(query.endpoints or ()) if item in known][:MAX_ENDPOINTS]
@@ -181,7 +175,7 @@ class ProxyInspector:
             for endpoint in cluster.endpoints
         ]
         ports = await asyncio.gather(*(_test_port(*test) for test in tests[:MAX_PORTS]))
-        return ProxyReport(
+        return facts.ProxyReport(
             node=self._node,
             id=service.id,
             state=state,
@@ -190,17 +184,17 @@ class ProxyInspector:
         )
 
 
-def _read_response(payload: bytes) -> ProxyReports:
+def _read_response(payload: bytes) -> facts.ProxyReports:
     """Return the reports of another agent; none if they cannot be read."""
     try:
-        return unpack(ProxyReports, payload)
+        return unpack(facts.ProxyReports, payload)
     except WireError:
-        return ProxyReports()
+        return facts.ProxyReports()
 
 
-def _split_reports(reports: list[ProxyReport]) -> Iterator[list[ProxyReport]]:
+def _split_reports(reports: list[facts.ProxyReport]) -> Iterator[list[facts.ProxyReport]]:
     """Yield lists of reports that fit into one response each; the last one may be empty."""
-    page: list[ProxyReport] = []
+    page: list[facts.ProxyReport] = []
     size = 0
     for report in map(_shorten, reports):
         length = len(pack(report))
@@ -212,7 +206,7 @@ def _split_reports(reports: list[ProxyReport]) -> Iterator[list[ProxyReport]]:
     yield page
 
 
-def _shorten(report: ProxyReport) -> ProxyReport:
+def _shorten(report: facts.ProxyReport) -> facts.ProxyReport:
     """Shorten the texts of a report so that it fits into one response."""
     state = report.state
     refused = {kind: reason[:MAX_TEXT] for kind, reason in list((state.refused or {}).items())[:1]}
@@ -238,26 +232,26 @@ async def _try_connecting(address: str) -> str:
     return ""
 
 
-async def _test_port(name: str, endpoint: Endpoint, protocol: str) -> PortTest:
+async def _test_port(name: str, endpoint: Endpoint, protocol: str) -> facts.PortTest:
     """Test whether a service listens at a port, and speaks its protocol there."""
     address = format_address(endpoint.address, endpoint.port) if endpoint.port else endpoint.address
     if protocol == UDP:
         is_open = await asyncio.to_thread(is_udp_port_open, endpoint.address, endpoint.port)
         problem = "unseen" if is_open is None else "" if is_open else "closed"
-        return PortTest(name=name, address=address, problem=problem, reason=UDP)
+        return facts.PortTest(name=name, address=address, problem=problem, reason=UDP)
     connection: Connection | None = None
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
             connection = await (dial(address) if endpoint.port else connect_socket(endpoint.address))
         problem = "" if protocol == "tcp" else await _test_protocol(connection, protocol)
     except TimeoutError:
-        return PortTest(name=name, address=address, problem="connection", reason="i/o timeout")
+        return facts.PortTest(name=name, address=address, problem="connection", reason="i/o timeout")
     except (DialError, ExchangeError) as error:
-        return PortTest(name=name, address=address, problem="connection", reason=str(error).rpartition(": ")[2])
+        return facts.PortTest(name=name, address=address, problem="connection", reason=str(error).rpartition(": ")[2])
     finally:
         if connection is not None:
             connection.close()
-    return PortTest(name=name, address=address, problem=problem, reason=protocol)
+    return facts.PortTest(name=name, address=address, problem=problem, reason=protocol)
 
 
 async def _test_protocol(connection: Connection, protocol: str) -> str:

@@ -9,17 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from kubernetes_controller.client.objects import Metadata, Resource
-from kubernetes_controller.gateways.objects import (
-    GROUP,
-    ClientValidation,
-    GatewaySpec,
-    Key,
-    Listener,
-    ListenerSetSpec,
-    ParentReference,
-    RouteKind,
-    RouteSpec,
-)
+from kubernetes_controller.gateways import objects
 from kubernetes_controller.gateways.references import (
     NO_AUTHORITY,
     Condition,
@@ -54,13 +44,13 @@ class AttachedListener(NamedTuple):
     which it validates clients.
     """
 
-    spec: Listener
+    spec: objects.Listener
     source: Resource
     kinds: tuple[str, ...]
     conditions: tuple[Condition, ...]
-    certificates: tuple[Key, ...]
-    routes: list[tuple[str, Key]]
-    authorities: tuple[Key, ...] = ()
+    certificates: tuple[objects.Key, ...]
+    routes: list[tuple[str, objects.Key]]
+    authorities: tuple[objects.Key, ...] = ()
 
     @property
     def name(self) -> str:
@@ -99,15 +89,15 @@ class AttachedGateway(NamedTuple):
     """
 
     document: Resource
-    spec: GatewaySpec
+    spec: objects.GatewaySpec
     listeners: tuple[AttachedListener, ...]
     accepted: Condition
     listener_sets: tuple[AttachedListenerSet, ...] = ()
-    client_certificate: Key | None = None
+    client_certificate: objects.Key | None = None
     certificate_problem: Condition | None = None
 
     @property
-    def key(self) -> Key:
+    def key(self) -> objects.Key:
         """Namespace and name."""
         return self.document.metadata.key
 
@@ -120,18 +110,18 @@ class AttachedGateway(NamedTuple):
 class ParentAttachment(NamedTuple):
     """The result for one parent of a route; `listeners` are those of `gateway` that the route is attached to."""
 
-    parent: ParentReference
+    parent: objects.ParentReference
     accepted: Condition
-    place: Key
+    place: objects.Key
     listeners: tuple[str, ...]
-    gateway: Key = ("", "")
+    gateway: objects.Key = ("", "")
 
 
 def parse_gateway(
     document: Resource,
     grants: ReferenceGrants,
     certificate_problem: ProblemOf,
-    listener_sets: Iterable[tuple[Resource, ListenerSetSpec]] = (),
+    listener_sets: Iterable[tuple[Resource, objects.ListenerSetSpec]] = (),
     labels_of: LabelsOf = lambda namespace: {},
     authority_problem: ProblemOf = lambda key: "",
 ) -> AttachedGateway:
@@ -139,7 +129,7 @@ def parse_gateway(
 
     `listener_sets` are those that name it as their parent, the oldest first.
     """
-    spec = msgspec.convert(document.spec, GatewaySpec)
+    spec = msgspec.convert(document.spec, objects.GatewaySpec)
     by_port: dict[tuple[int, bool], tuple[str, ...]] = {}
     hosts = set[tuple[tuple[int, bool], str]]()
     listeners = []
@@ -184,7 +174,7 @@ def parse_gateway(
     return AttachedGateway(document, spec, tuple(listeners), accepted, tuple(attached_sets), *own_certificate)
 
 
-def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition:
+def _listener_accepted_condition(listener: objects.Listener, conflict: str) -> Condition:
     if listener.protocol not in KINDS:
         return Condition(
             "Accepted", False, "UnsupportedProtocol", f"{listener.protocol} is not one of {', '.join(KINDS)}"
@@ -201,28 +191,28 @@ def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition
     return Condition("Accepted", True, "Accepted")
 
 
-def _allowed_kinds(listener: Listener) -> tuple[tuple[str, ...], Condition | None]:
+def _allowed_kinds(listener: objects.Listener) -> tuple[tuple[str, ...], Condition | None]:
     """Return the route kinds that a listener accepts, and a condition if it also requests unsupported ones."""
     possible = KINDS.get(listener.protocol, ())
     requested = listener.allowed_routes.kinds
     if not requested:
         return possible, None
-    invalid = [kind for kind in requested if kind.group != GROUP or kind.kind not in possible]
+    invalid = [kind for kind in requested if kind.group != objects.GROUP or kind.kind not in possible]
     kinds = tuple(kind.kind for kind in requested if kind not in invalid)
     if not invalid:
         return kinds, None
     return kinds, Condition("ResolvedRefs", False, "InvalidRouteKinds", f"{_kind_names(invalid)} cannot be bound here")
 
 
-def _kind_names(kinds: Iterable[RouteKind]) -> str:
+def _kind_names(kinds: Iterable[objects.RouteKind]) -> str:
     return ", ".join(route_kind.kind for route_kind in kinds)
 
 
 def _certificates(
-    listener: Listener, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
-) -> tuple[tuple[Key, ...], Condition | None]:
+    listener: objects.Listener, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
+) -> tuple[tuple[objects.Key, ...], Condition | None]:
     """Return the valid certificates of a listener, and a condition if some are not valid."""
-    valid: list[Key] = []
+    valid: list[objects.Key] = []
     problem: Condition | None = None
     for reference in listener.tls.certificate_refs if listener.tls is not None and listener.terminates_tls else ():
         key, invalid = resolve_certificate(reference, source, grants, problem_of)
@@ -236,7 +226,7 @@ def _certificates(
 
 def _with_clients(
     attached: AttachedListener,
-    validation: ClientValidation,
+    validation: objects.ClientValidation,
     gateway: Resource,
     grants: ReferenceGrants,
     problem_of: ProblemOf,
@@ -253,8 +243,8 @@ def _with_clients(
 
 
 def _client_certificate(
-    spec: GatewaySpec, document: Resource, grants: ReferenceGrants, problem_of: ProblemOf
-) -> tuple[Key | None, Condition | None]:
+    spec: objects.GatewaySpec, document: Resource, grants: ReferenceGrants, problem_of: ProblemOf
+) -> tuple[objects.Key | None, Condition | None]:
     """Return the certificate that a Gateway presents to Services, or else the problem of its reference."""
     reference = spec.tls.backend.client_certificate_ref
     if reference is None:
@@ -265,7 +255,7 @@ def _client_certificate(
     return None if problem else key, problem
 
 
-def _gateway_accepted_condition(spec: GatewaySpec, listeners: Iterable[AttachedListener]) -> Condition:
+def _gateway_accepted_condition(spec: objects.GatewaySpec, listeners: Iterable[AttachedListener]) -> Condition:
     if unsupported := [item.type for item in spec.addresses if item.type != "IPAddress"]:
         text = f"only an IPAddress can be requested, not a {unsupported[0]}"
         return Condition("Accepted", False, "UnsupportedAddress", text)
@@ -289,16 +279,16 @@ def _listeners_condition(listeners: Iterable[AttachedListener], is_set: bool = F
 
 def attach(
     route: Resource,
-    gateways: Mapping[Key, AttachedGateway],
+    gateways: Mapping[objects.Key, AttachedGateway],
     labels_of: LabelsOf,
-    is_service: Callable[[Key], bool],
+    is_service: Callable[[objects.Key], bool],
 ) -> Iterator[ParentAttachment]:
     """Attach a route to its parents among the Gateways and Services, and yield the results; parents of other
     controllers are left out.
 
     Raises msgspec.ValidationError for an invalid route.
     """
-    spec = msgspec.convert(route.spec, RouteSpec)
+    spec = msgspec.convert(route.spec, objects.RouteSpec)
     metadata = route.metadata
     sets = {item.document.metadata.key: (owner, item) for owner in gateways.values() for item in owner.listener_sets}
     for parent in spec.parent_refs:
@@ -312,7 +302,7 @@ def attach(
         if parent.kind == LISTENER_SET and key in sets:
             gateway, listener_set = sets[key]
             source = listener_set.document
-        if gateway is None or parent.group != GROUP or parent.kind != (source or gateway.document).kind:
+        if gateway is None or parent.group != objects.GROUP or parent.kind != (source or gateway.document).kind:
             continue
         listeners = [
             listener
@@ -343,7 +333,7 @@ def _accepts(listener: AttachedListener, kind: str, route: Metadata, labels_of: 
     return is_allowed and listener.is_accepted and kind in listener.kinds
 
 
-def _has_common_host(listener: AttachedListener, route: RouteSpec) -> bool:
+def _has_common_host(listener: AttachedListener, route: objects.RouteSpec) -> bool:
     return listener.spec.protocol in ("TCP", "UDP") or bool(
         common_hosts(listener.spec.hostname or ANY, route.hostnames)
     )

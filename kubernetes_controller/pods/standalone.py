@@ -2,17 +2,8 @@
 
 from collections.abc import Iterator
 
+from kubernetes_controller.client import objects
 from kubernetes_controller.client.informer import Key
-from kubernetes_controller.client.objects import (
-    Conditions,
-    Endpoint,
-    EndpointSlice,
-    Metadata,
-    Pod,
-    Reference,
-    Service,
-    ServiceSpec,
-)
 from kubernetes_controller.pods.annotations import PREFIX, STATUS, PodSettings
 
 _Words = tuple[str, ...]
@@ -30,7 +21,7 @@ def pod_of(key: Key) -> Key | None:
     return (key[0], key[1][1:]) if key[1].startswith(_KEY_MARK) else None
 
 
-def is_in_mesh(pod: Pod) -> bool:
+def is_in_mesh(pod: objects.Pod) -> bool:
     """Return whether a Pod has a proxy and has not terminated."""
     return pod.metadata.annotations.get(STATUS) == "injected" and pod.status.phase not in ("Succeeded", "Failed")
 
@@ -42,7 +33,7 @@ class Selectors:
         self._by_namespace: dict[str, dict[_Words, dict[_Words, set[str]]]] = {}
         """Service names by selector keys (a namespace has few combinations of them), then by selector values."""
 
-    def update(self, before: Service | None, after: Service | None) -> None:
+    def update(self, before: objects.Service | None, after: objects.Service | None) -> None:
         """Update the index after a Service changed."""
         if before is not None and before.spec.selector:
             (namespace, name), (keys, values) = before.metadata.key, _split(before.spec.selector)
@@ -59,7 +50,7 @@ class Selectors:
             (namespace, name), (keys, values) = after.metadata.key, _split(after.spec.selector)
             self._by_namespace.setdefault(namespace, {}).setdefault(keys, {}).setdefault(values, set()).add(name)
 
-    def selecting(self, pod: Pod) -> Iterator[str]:
+    def selecting(self, pod: objects.Pod) -> Iterator[str]:
         """Yield the names of the Services that select a Pod. Their slices may not list it yet."""
         labels = pod.metadata.labels
         for keys, by_values in self._by_namespace.get(pod.metadata.namespace, {}).items():
@@ -72,20 +63,20 @@ def _split(selector: dict[str, str]) -> tuple[_Words, _Words]:
     return keys, tuple(selector[key] for key in keys)
 
 
-def synthetic_service(pod: Pod, settings: PodSettings) -> tuple[Service, EndpointSlice]:
+def synthetic_service(pod: objects.Pod, settings: PodSettings) -> tuple[objects.Service, objects.EndpointSlice]:
     """Return a synthetic Service for a Pod, named by its annotations, or else after its service account."""
     namespace = pod.metadata.namespace
-    service = Service(
-        metadata=Metadata(
+    service = objects.Service(
+        metadata=objects.Metadata(
             name=settings.service or pod.spec.service_account_name,
             namespace=namespace,
             annotations={f"{PREFIX}service-sync": "false"},
         ),
-        spec=ServiceSpec(cluster_ip="None"),
+        spec=objects.ServiceSpec(cluster_ip="None"),
     )
-    endpoint = Endpoint(
+    endpoint = objects.Endpoint(
         addresses=[pod.status.pod_ip] if pod.status.pod_ip else [],
-        conditions=Conditions(ready=pod.status.phase == "Running"),
-        target_ref=Reference("Pod", namespace, pod.metadata.name),
+        conditions=objects.Conditions(ready=pod.status.phase == "Running"),
+        target_ref=objects.Reference("Pod", namespace, pod.metadata.name),
     )
-    return service, EndpointSlice(metadata=Metadata(namespace=namespace), endpoints=[endpoint])
+    return service, objects.EndpointSlice(metadata=objects.Metadata(namespace=namespace), endpoints=[endpoint])

@@ -16,24 +16,16 @@ from model.go.durations import MILLISECOND, SECOND
 from model.go.json import decode_base64
 from model.go.weak_decode import format_errors
 from model.kinds import EntryKind
+from model.structs import jwt
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequirement
-from model.structs.jwt import (
-    JWKSCluster,
-    JWKSRetryPolicy,
-    JWTLocation,
-    JWTProviderConfigEntry,
-    LocalJWKS,
-    RemoteJWKS,
-    RetryPolicyBackOff,
-)
 
 CLOCK_SKEW = 30
 _YEAR = 365 * 86400 * SECOND
 _DISCOVERY_TYPES = ("", "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
 
 
-def normalize_provider(entry: JWTProviderConfigEntry) -> JWTProviderConfigEntry:
+def normalize_provider(entry: jwt.JWTProviderConfigEntry) -> jwt.JWTProviderConfigEntry:
     """Return the stored form of a provider. Raises RpcError."""
     if not entry.name:
         raise RpcError("Name is required")
@@ -58,16 +50,16 @@ def normalize_provider(entry: JWTProviderConfigEntry) -> JWTProviderConfigEntry:
     )
 
 
-def provider_problem(entry: JWTProviderConfigEntry) -> str:
+def provider_problem(entry: jwt.JWTProviderConfigEntry) -> str:
     """Return why proxies cannot use a provider, or "": they would reject all services that require it.
 
     Consul accepts all of this, so it may come from a snapshot.
     """
     keys = entry.json_web_key_set
-    remote = (keys.remote if keys is not None else None) or RemoteJWKS()
-    retries = remote.retry_policy or JWKSRetryPolicy()
-    backoff = retries.retry_policy_back_off or RetryPolicyBackOff()
-    cluster = remote.jwks_cluster or JWKSCluster()
+    remote = (keys.remote if keys is not None else None) or jwt.RemoteJWKS()
+    retries = remote.retry_policy or jwt.JWKSRetryPolicy()
+    backoff = retries.retry_policy_back_off or jwt.RetryPolicyBackOff()
+    cluster = remote.jwks_cluster or jwt.JWKSCluster()
     counts = {
         "ClockSkewSeconds": entry.clock_skew_seconds,
         "CacheConfig.Size": entry.cache_config.size if entry.cache_config is not None else 0,
@@ -109,7 +101,7 @@ def _is_http_url(text: str) -> bool:
         return False
 
 
-def _check_local(keys: LocalJWKS) -> None:
+def _check_local(keys: jwt.LocalJWKS) -> None:
     if bool(keys.jwks) == bool(keys.filename):
         raise RpcError("must specify exactly one of String or filename for local keyset")
     try:
@@ -118,7 +110,7 @@ def _check_local(keys: LocalJWKS) -> None:
         raise RpcError("JWKS must be valid base64 encoded string") from None
 
 
-def _check_remote(keys: RemoteJWKS) -> None:
+def _check_remote(keys: jwt.RemoteJWKS) -> None:
     if not keys.uri:
         raise RpcError("Remote JWKS URI is required")
     try:
@@ -136,7 +128,7 @@ def _check_remote(keys: RemoteJWKS) -> None:
         _check_cluster(keys.jwks_cluster)
 
 
-def _check_cluster(cluster: JWKSCluster) -> None:
+def _check_cluster(cluster: jwt.JWKSCluster) -> None:
     if cluster.discovery_type not in _DISCOVERY_TYPES:
         raise RpcError(f'unsupported jwks cluster discovery type: "{cluster.discovery_type}"')
     tls = cluster.tls_certificates
@@ -157,7 +149,7 @@ def _check_cluster(cluster: JWKSCluster) -> None:
         )
 
 
-def _location_problems(location: JWTLocation) -> list[str]:
+def _location_problems(location: jwt.JWTLocation) -> list[str]:
     locations = {"header": location.header, "query param": location.query_param, "cookie": location.cookie}
     configured = [
         (location_kind, location_part)

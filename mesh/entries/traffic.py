@@ -32,23 +32,8 @@ from model.filter.grammar import parse as parse_filter
 from model.go.durations import MILLISECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp
 from model.kinds import EntryKind
+from model.structs import routing
 from model.structs.config_entries import IngressService
-from model.structs.routing import (
-    HashPolicy,
-    LoadBalancer,
-    ServiceResolverConfigEntry,
-    ServiceResolverFailover,
-    ServiceResolverFailoverTarget,
-    ServiceResolverRedirect,
-    ServiceResolverSubset,
-    ServiceRoute,
-    ServiceRouteDestination,
-    ServiceRouteHTTPMatch,
-    ServiceRouteMatch,
-    ServiceRouterConfigEntry,
-    ServiceSplit,
-    ServiceSplitterConfigEntry,
-)
 
 _SUBSET_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", re.ASCII)
 _METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"))
@@ -74,7 +59,7 @@ def require_name(name: str) -> None:
 # Resolvers
 
 
-def normalize_resolver(entry: ServiceResolverConfigEntry) -> ServiceResolverConfigEntry:
+def normalize_resolver(entry: routing.ServiceResolverConfigEntry) -> routing.ServiceResolverConfigEntry:
     """Return the stored form of a service-resolver."""
     require_name(entry.name)
     for subset, definition in (entry.subsets or {}).items():
@@ -115,12 +100,12 @@ def _check_subset(name: str, expression: str) -> None:
             raise RpcError(f'Filter for subset "{name}" is not a valid expression: {error}') from None
 
 
-def _has_subset(entry: ServiceResolverConfigEntry, name: str) -> bool:
+def _has_subset(entry: routing.ServiceResolverConfigEntry, name: str) -> bool:
     return not name or name in (entry.subsets or {})
 
 
-def _check_redirect(entry: ServiceResolverConfigEntry, redirect: ServiceResolverRedirect) -> None:
-    if redirect == ServiceResolverRedirect():
+def _check_redirect(entry: routing.ServiceResolverConfigEntry, redirect: routing.ServiceResolverRedirect) -> None:
+    if redirect == routing.ServiceResolverRedirect():
         raise RpcError("Redirect is empty")
     for field, value in (("Namespace", redirect.namespace), ("Partition", redirect.partition)):
         if value not in ("", "default"):
@@ -149,11 +134,13 @@ def _check_redirect(entry: ServiceResolverConfigEntry, redirect: ServiceResolver
         raise RpcError("Redirect and Failover cannot both be set")
 
 
-def _check_failover(entry: ServiceResolverConfigEntry, subset: str, failover: ServiceResolverFailover) -> None:
+def _check_failover(
+    entry: routing.ServiceResolverConfigEntry, subset: str, failover: routing.ServiceResolverFailover
+) -> None:
     bad = f'Bad Failover["{subset}"]'
     if subset != "*" and subset not in (entry.subsets or {}):
         raise RpcError(f"{bad}: not a valid subset subset")
-    if failover == ServiceResolverFailover(policy=failover.policy):
+    if failover == routing.ServiceResolverFailover(policy=failover.policy):
         required = "one of Service, ServiceSubset, Namespace, Targets, SamenessGroup, or Datacenters is required"
         raise RpcError(f"{bad}: {required}")
     if failover.namespace not in ("", DEFAULT_NAMESPACE):
@@ -185,8 +172,10 @@ def _check_failover(entry: ServiceResolverConfigEntry, subset: str, failover: Se
             _check_target(entry, f"{bad}.Targets[{number}]", target)
 
 
-def _check_target(entry: ServiceResolverConfigEntry, bad: str, target: ServiceResolverFailoverTarget) -> None:
-    if target == ServiceResolverFailoverTarget():
+def _check_target(
+    entry: routing.ServiceResolverConfigEntry, bad: str, target: routing.ServiceResolverFailoverTarget
+) -> None:
+    if target == routing.ServiceResolverFailoverTarget():
         raise RpcError(f"{bad}: one of Service, ServiceSubset, Namespace, Partition, Peer or Datacenter is required")
     if target.peer:
         for field, value in (
@@ -203,14 +192,14 @@ def _check_target(entry: ServiceResolverConfigEntry, bad: str, target: ServiceRe
         raise RpcError(f'{bad}: ServiceSubset "{target.service_subset}" is not a valid subset of "{entry.name}"')
 
 
-def _check_connection_settings(settings: ServiceResolverConfigEntry | ServiceResolverSubset) -> None:
+def _check_connection_settings(settings: routing.ServiceResolverConfigEntry | routing.ServiceResolverSubset) -> None:
     if settings.connect_timeout < 0:
         raise RpcError(f"Bad ConnectTimeout '{format_duration(settings.connect_timeout)}', must be >= 0")
     if settings.load_balancer is not None:
         _check_balancer(settings.load_balancer)
 
 
-def _check_balancer(balancer: LoadBalancer) -> None:
+def _check_balancer(balancer: routing.LoadBalancer) -> None:
     policy = balancer.policy
     if policy not in _BALANCING:
         raise RpcError(f'Bad LoadBalancer policy: "{policy}" is not supported')
@@ -244,7 +233,7 @@ def _check_balancer(balancer: LoadBalancer) -> None:
             raise RpcError(f"Bad LoadBalancer HashPolicy[{number}]: {problem}")
 
 
-def _hash_policy_problem(policy: HashPolicy) -> str:
+def _hash_policy_problem(policy: routing.HashPolicy) -> str:
     cookie = policy.cookie_config
     if policy.field and policy.field not in _HASH_FIELDS:
         return f'"{policy.field}" is not a supported field'
@@ -266,7 +255,7 @@ def _hash_policy_problem(policy: HashPolicy) -> str:
 # Splitters
 
 
-def normalize_splitter(entry: ServiceSplitterConfigEntry) -> ServiceSplitterConfigEntry:
+def normalize_splitter(entry: routing.ServiceSplitterConfigEntry) -> routing.ServiceSplitterConfigEntry:
     """Return the stored form of a service-splitter, with weights rounded to hundredths."""
     require_name(entry.name)
     if not entry.splits:
@@ -311,7 +300,7 @@ def _check_weight(weight: float) -> None:
 # Routers
 
 
-def normalize_router(entry: ServiceRouterConfigEntry) -> ServiceRouterConfigEntry:
+def normalize_router(entry: routing.ServiceRouterConfigEntry) -> routing.ServiceRouterConfigEntry:
     """Return the stored form of a service-router: methods are uppercased."""
     require_name(entry.name)
     routes = [_uppercase_methods(route) for route in entry.routes or ()]
@@ -322,7 +311,7 @@ def normalize_router(entry: ServiceRouterConfigEntry) -> ServiceRouterConfigEntr
     return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_ROUTER, routes=routes or None)
 
 
-def _uppercase_methods(route: ServiceRoute) -> ServiceRoute:
+def _uppercase_methods(route: routing.ServiceRoute) -> routing.ServiceRoute:
     match = route.match
     if match is None or match.http is None or not match.http.methods:
         return route
@@ -330,10 +319,10 @@ def _uppercase_methods(route: ServiceRoute) -> ServiceRoute:
     return msgspec.structs.replace(route, match=msgspec.structs.replace(match, http=http))
 
 
-def _route_problem(route: ServiceRoute) -> str:
+def _route_problem(route: routing.ServiceRoute) -> str:
     http = route.match.http if route.match is not None else None
     destination = route.destination
-    problem = _ports_problem(route.match or ServiceRouteMatch()) or (http_match_problem(http) if http else "")
+    problem = _ports_problem(route.match or routing.ServiceRouteMatch()) or (http_match_problem(http) if http else "")
     if problem or destination is None:
         return problem
     has_prefix = http is not None and bool(http.path_exact or http.path_prefix)
@@ -348,20 +337,20 @@ def _route_problem(route: ServiceRoute) -> str:
     )
 
 
-def _ports_problem(match: ServiceRouteMatch) -> str:
+def _ports_problem(match: routing.ServiceRouteMatch) -> str:
     if match.dialed_port and (match.port or not 0 < match.dialed_port <= 65535):
         return "DialedPort must be from 1 to 65535, and cannot be set with Port"
     return port_problem(match.port)
 
 
-def header_changes_problem(changing: ServiceRouteDestination | ServiceSplit | IngressService) -> str:
+def header_changes_problem(changing: routing.ServiceRouteDestination | routing.ServiceSplit | IngressService) -> str:
     """Return what is wrong with the changes to headers of requests and responses, or ""."""
     return headers_problem("RequestHeaders", changing.request_headers) or headers_problem(
         "ResponseHeaders", changing.response_headers
     )
 
 
-def retry_problem(destination: ServiceRouteDestination) -> str:
+def retry_problem(destination: routing.ServiceRouteDestination) -> str:
     """Return what is wrong with the retries and timeouts of a route, or "". A negative total timeout means none."""
     for condition in destination.retry_on or ():
         if condition not in _RETRY_ON:
@@ -382,7 +371,7 @@ def retry_problem(destination: ServiceRouteDestination) -> str:
     return ""
 
 
-def _lictor_fields_problem(destination: ServiceRouteDestination, has_prefix: bool) -> str:
+def _lictor_fields_problem(destination: routing.ServiceRouteDestination, has_prefix: bool) -> str:
     """Return what is wrong with the fields that only lictor's routers have."""
     redirect = destination.redirect
     if redirect is not None and redirect.path and not redirect.whole and not has_prefix:
@@ -406,7 +395,7 @@ def _lictor_fields_problem(destination: ServiceRouteDestination, has_prefix: boo
     )
 
 
-def http_match_problem(http: ServiceRouteHTTPMatch) -> str:
+def http_match_problem(http: routing.ServiceRouteHTTPMatch) -> str:
     """Return what is wrong with the conditions of a route, or ""."""
     for field, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
         if path and not path.startswith("/"):

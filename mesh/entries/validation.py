@@ -7,6 +7,7 @@ from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_l
 from mesh.intention_changes import check_entry
 from mesh.intentions import normalize_intentions
 from model.errors import RpcError
+from model.structs import config_entries
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
@@ -15,21 +16,13 @@ from model.structs.api_gateway import (
     InlineCertificateConfigEntry,
     TCPRouteConfigEntry,
 )
-from model.structs.config_entries import (
-    ExportedServicesConfigEntry,
-    GlobalRateLimitConfigEntry,
-    IngressGatewayConfigEntry,
-    MeshConfigEntry,
-    ProxyConfigEntry,
-    ServiceConfigEntry,
-    ServiceIntentionsConfigEntry,
-    TerminatingGatewayConfigEntry,
-)
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
 
 
-def _normalize_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+def _normalize_intentions(
+    entry: config_entries.ServiceIntentionsConfigEntry,
+) -> config_entries.ServiceIntentionsConfigEntry:
     if not entry.sources:
         raise RpcError("At least one source is required")
     check_entry(entry)
@@ -37,16 +30,16 @@ def _normalize_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntenti
 
 
 _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
-    ServiceConfigEntry: defaults.normalize_service_defaults,
-    ProxyConfigEntry: defaults.normalize_proxy_defaults,
-    ExportedServicesConfigEntry: defaults.normalize_exported_services,
-    MeshConfigEntry: defaults.normalize_mesh,
-    ServiceIntentionsConfigEntry: _normalize_intentions,
+    config_entries.ServiceConfigEntry: defaults.normalize_service_defaults,
+    config_entries.ProxyConfigEntry: defaults.normalize_proxy_defaults,
+    config_entries.ExportedServicesConfigEntry: defaults.normalize_exported_services,
+    config_entries.MeshConfigEntry: defaults.normalize_mesh,
+    config_entries.ServiceIntentionsConfigEntry: _normalize_intentions,
     ServiceRouterConfigEntry: traffic.normalize_router,
     ServiceSplitterConfigEntry: traffic.normalize_splitter,
     ServiceResolverConfigEntry: traffic.normalize_resolver,
-    IngressGatewayConfigEntry: gateways.normalize_ingress,
-    TerminatingGatewayConfigEntry: gateways.normalize_terminating,
+    config_entries.IngressGatewayConfigEntry: gateways.normalize_ingress,
+    config_entries.TerminatingGatewayConfigEntry: gateways.normalize_terminating,
     JWTProviderConfigEntry: jwt_providers.normalize_provider,
     APIGatewayConfigEntry: api_gateways.normalize_gateway,
     HTTPRouteConfigEntry: api_gateways.normalize_http_route,
@@ -54,7 +47,7 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
     InlineCertificateConfigEntry: api_gateways.normalize_certificate,
     FileSystemCertificateConfigEntry: api_gateways.normalize_certificate_files,
     BoundAPIGatewayConfigEntry: lambda entry: entry,
-    GlobalRateLimitConfigEntry: rate_limits.normalize_rate_limit,
+    config_entries.GlobalRateLimitConfigEntry: rate_limits.normalize_rate_limit,
 }
 
 

@@ -15,17 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
 from mesh import naming
-from mesh.identity.certificates import (
-    CertificateError,
-    PrivateKey,
-    generate_key,
-    key_identifier,
-    key_pem,
-    load_certificate,
-    load_key,
-    subject_identifier,
-    to_pem,
-)
+from mesh.identity import certificates
 from mesh.naming import CaIdentity
 
 Role = Literal["server", "client", "cli"]
@@ -64,7 +54,7 @@ def create_authority(
     `now` is in seconds since the epoch; `constraints` are the only DNS domains it may sign for. Raises
     CertificateError.
     """
-    key = generate_key()
+    key = certificates.generate_key()
     serial = x509.random_serial_number()
     name = _name(common_name or f"Consul Agent CA {serial}")
     identity = CaIdentity(naming.trust_domain_of(cluster_id, domain))
@@ -80,15 +70,15 @@ def create_authority(
         .not_valid_after(end)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(_key_usage(authority=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier(key_identifier(key)), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier(key_identifier(key), None, None), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier(certificates.key_identifier(key)), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier(certificates.key_identifier(key), None, None), critical=False)
     )
     if uris:
         builder = builder.add_extension(x509.SubjectAlternativeName(uris), critical=False)
     if constraints:
         permitted = [_dns_name(constraint) for constraint in constraints]
         builder = builder.add_extension(x509.NameConstraints(permitted, None), critical=True)
-    return CertificateAndKey(to_pem(builder.sign(key, hashes.SHA256())), key_pem(key))
+    return CertificateAndKey(certificates.to_pem(builder.sign(key, hashes.SHA256())), certificates.key_pem(key))
 
 
 def role_name(spec: CertificateSpec) -> str:
@@ -101,7 +91,7 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
 
     Raises CertificateError when `authority` is not a CA, or may not sign this certificate.
     """
-    root, root_key = load_certificate(authority.certificate), load_key(authority.key)
+    root, root_key = certificates.load_certificate(authority.certificate), certificates.load_key(authority.key)
     _check_authority(root, root_key)
     dns = [role_name(spec), *spec.dns_names, "localhost"]
     if spec.node:
@@ -112,7 +102,7 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if spec.role != "cli":
         uses.insert(0, ExtendedKeyUsageOID.SERVER_AUTH)
-    key = generate_key()
+    key = certificates.generate_key()
     begin, end = _validity(now, spec.days)
     certificate = (
         x509.CertificateBuilder()
@@ -125,23 +115,23 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(x509.SubjectKeyIdentifier(key_identifier(key)), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier(subject_identifier(root), None, None), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier(certificates.key_identifier(key)), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier(certificates.subject_identifier(root), None, None), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(root_key, hashes.SHA256())
     )
     _check_issued(certificate, root, begin)
-    return CertificateAndKey(to_pem(certificate), key_pem(key))
+    return CertificateAndKey(certificates.to_pem(certificate), certificates.key_pem(key))
 
 
-def _check_authority(root: x509.Certificate, key: PrivateKey) -> None:
+def _check_authority(root: x509.Certificate, key: certificates.PrivateKey) -> None:
     try:
         if not root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
-            raise CertificateError("the CA's certificate is not that of an authority")
+            raise certificates.CertificateError("the CA's certificate is not that of an authority")
     except (x509.ExtensionNotFound, ValueError):
-        raise CertificateError("the CA's certificate is not that of an authority") from None
+        raise certificates.CertificateError("the CA's certificate is not that of an authority") from None
     if root.public_key() != key.public_key():
-        raise CertificateError("the CA's certificate and key do not belong together")
+        raise certificates.CertificateError("the CA's certificate and key do not belong together")
 
 
 def _check_issued(certificate: x509.Certificate, root: x509.Certificate, begin: datetime.datetime) -> None:
@@ -151,34 +141,34 @@ def _check_issued(certificate: x509.Certificate, root: x509.Certificate, begin: 
         policy = PolicyBuilder().store(Store([root])).time(begin + datetime.timedelta(minutes=2))
         policy.build_client_verifier().verify(certificate, [])
     except (VerificationError, InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError) as error:
-        raise CertificateError(f"the CA may not sign this certificate: {error}") from None
+        raise certificates.CertificateError(f"the CA may not sign this certificate: {error}") from None
 
 
 def _name(common_name: str) -> x509.Name:
     try:
         return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     except ValueError as error:
-        raise CertificateError(f"{common_name!r} is not a common name: {error}") from None
+        raise certificates.CertificateError(f"{common_name!r} is not a common name: {error}") from None
 
 
 def _dns_name(name: str) -> x509.DNSName:
     try:
         return x509.DNSName(name)
     except ValueError:
-        raise CertificateError(f"{name!r} is not a DNS name") from None
+        raise certificates.CertificateError(f"{name!r} is not a DNS name") from None
 
 
 def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     try:
         return ipaddress.ip_address(text)
     except ValueError:
-        raise CertificateError(f"{text!r} is not an IP address") from None
+        raise certificates.CertificateError(f"{text!r} is not an IP address") from None
 
 
 def _validity(now: float, days: int) -> tuple[datetime.datetime, datetime.datetime]:
     """Return a validity period that starts a minute ago, to allow for clock skew."""
     if not 1 <= days <= MAX_DAYS:
-        raise CertificateError(f"days must be between 1 and {MAX_DAYS}, not {days}")
+        raise certificates.CertificateError(f"days must be between 1 and {MAX_DAYS}, not {days}")
     begin = datetime.datetime.fromtimestamp(int(now) - 60, datetime.UTC)
     return begin, begin + datetime.timedelta(days=days, minutes=1)
 

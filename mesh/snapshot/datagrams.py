@@ -9,19 +9,9 @@ from collections.abc import Sequence
 import msgspec
 
 from mesh import naming
+from mesh.snapshot import parts
 from mesh.snapshot.dependencies import FailingInstances
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.parts import (
-    Cluster,
-    FilterChain,
-    Limits,
-    Listener,
-    TcpProxy,
-    Tunneling,
-    UdpListener,
-    UdpTunnel,
-    tunnel_protocol,
-)
 from mesh.snapshot.redelivery import connect_attempts
 from mesh.snapshot.settings import Settings
 from model.structs.catalog import NodeService, Upstream
@@ -57,40 +47,40 @@ def find_outbound_obstacle(upstream: Upstream, is_envoy: bool) -> str:
     return ""
 
 
-def compose_tunnel_chains(draft: Draft, chain: FilterChain, ports: Sequence[str]) -> list[FilterChain]:
+def compose_tunnel_chains(draft: Draft, chain: parts.FilterChain, ports: Sequence[str]) -> list[parts.FilterChain]:
     """Return the chain, if any, for the datagrams to the port of an inbound TCP chain; `ports` are its names."""
     if obstacle := find_inbound_obstacle(draft.service, draft.registration.reads_http):
         draft.add_problem(f"{draft.service.proxy.destination_service_name} {NO_DATAGRAMS}: {obstacle}")
         return []
     tcp, proxy = chain.proxy, draft.service.proxy
-    assert isinstance(tcp, TcpProxy)
+    assert isinstance(tcp, parts.TcpProxy)
     assert tcp.authorization is not None
     failing = draft.require(FailingInstances(proxy.destination_service_name, draft.datacenter)) or ()
-    tunnel = UdpTunnel(
+    tunnel = parts.UdpTunnel(
         tcp.clusters[0].cluster,
         tcp.authorization,
         tcp.max_connections or MAX_INBOUND_SESSIONS,
         is_failing=(proxy.destination_service_id, draft.service.address or draft.registration.node_address) in failing,
     )
-    protocols = tuple(map(tunnel_protocol, ports))
-    return [FilterChain(tunnel, naming.tunnel_stats(chain.stat_prefix), chain.tls, protocols=protocols)]
+    protocols = tuple(map(parts.tunnel_protocol, ports))
+    return [parts.FilterChain(tunnel, naming.tunnel_stats(chain.stat_prefix), chain.tls, protocols=protocols)]
 
 
-def add_udp_listener(draft: Draft, tcp_listener: Listener, upstream: Upstream, settings: Settings) -> None:
+def add_udp_listener(draft: Draft, tcp_listener: parts.Listener, upstream: Upstream, settings: Settings) -> None:
     """Add the listener for the datagrams to an upstream, beside the one for its connections."""
     if obstacle := find_outbound_obstacle(upstream, draft.registration.reads_http):
         draft.add_problem(f"upstream {upstream.destination_name} {NO_DATAGRAMS}: {obstacle}")
         return
     (chain,) = tcp_listener.chains
-    assert isinstance(chain.proxy, TcpProxy)
+    assert isinstance(chain.proxy, parts.TcpProxy)
     cluster = _add_tunnel_cluster(draft, draft.clusters[chain.proxy.clusters[0].cluster], upstream.destination_port)
     idle_timeout = settings.milliseconds("udp_idle_timeout_ms") or IDLE_TIMEOUT
-    tunneling = Tunneling(idle_timeout, connect_attempts(has_failover=bool(cluster.failover)))
+    tunneling = parts.Tunneling(idle_timeout, connect_attempts(has_failover=bool(cluster.failover)))
     name, address, port = naming.udp_listener_name(tcp_listener.name), tcp_listener.address, tcp_listener.port
-    draft.udp_listeners.append(UdpListener(name, address, port, cluster.name, chain.stat_prefix, tunneling))
+    draft.udp_listeners.append(parts.UdpListener(name, address, port, cluster.name, chain.stat_prefix, tunneling))
 
 
-def _add_tunnel_cluster(draft: Draft, cluster: Cluster, port: str) -> Cluster:
+def _add_tunnel_cluster(draft: Draft, cluster: parts.Cluster, port: str) -> parts.Cluster:
     """Add the cluster for tunnels to the instances of another one, also to those of its failover targets."""
     members = [_add_tunnel_cluster(draft, draft.clusters[name], port) for name in cluster.failover]
     sessions = (members[0] if members else cluster).limits.connections or MAX_UPSTREAM_SESSIONS
@@ -99,8 +89,8 @@ def _add_tunnel_cluster(draft: Draft, cluster: Cluster, port: str) -> Cluster:
         name=naming.udp_cluster(cluster.name),
         failover=tuple(member.name for member in members),
         protocol="tunnel",
-        tls=cluster.tls and msgspec.structs.replace(cluster.tls, alpn=(tunnel_protocol(port),)),
-        limits=Limits(sessions, sessions, sessions),
+        tls=cluster.tls and msgspec.structs.replace(cluster.tls, alpn=(parts.tunnel_protocol(port),)),
+        limits=parts.Limits(sessions, sessions, sessions),
         custom="",
     )
     draft.add_cluster(tunnels, draft.endpoints.get(cluster.name))

@@ -9,19 +9,10 @@ import msgspec
 
 from mesh.entries.api_gateways import responds_locally
 from mesh.naming import NO_CLUSTER
+from mesh.snapshot import requests
 from mesh.snapshot.dependencies import Chain, Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options
-from mesh.snapshot.requests import (
-    CorsPolicy,
-    HeaderChanges,
-    HeaderMatch,
-    QueryMatch,
-    Redirect,
-    RequestMatch,
-    Route,
-    WeightedCluster,
-)
 from mesh.snapshot.route_filters import compose_fault, compose_persistence
 from mesh.snapshot.traffic import (
     Traffic,
@@ -55,14 +46,14 @@ from model.structs.api_gateway import (
 from model.structs.config_entries import IngressServiceConfig
 from model.structs.routing import HTTPRedirect
 
-Condition = TypeVar("Condition", HeaderMatch, QueryMatch)
+Condition = TypeVar("Condition", requests.HeaderMatch, requests.QueryMatch)
 Rank = tuple[int, ...]
 """A rule's priority: the matching rule with the lowest rank applies; among equals, the first."""
 _PORTS = {"http": 80, "https": 443}
 _NO_SERVICE = single_cluster_traffic(NO_CLUSTER, "http")
 
 
-def ranked_matches(route: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, RequestMatch, HTTPRouteRule]]:
+def ranked_matches(route: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, requests.RequestMatch, HTTPRouteRule]]:
     """Yield the conditions of a route, each with its rank and its rule."""
     pairs = [(_request_match(match), rule) for rule in route.rules or () for match in rule.matches or (HTTPMatch(),)]
     ranks: Iterable[Rank] = (_specificity(match) for match, _ in pairs)
@@ -106,7 +97,7 @@ class RouteComposer:
             self._traffic_by_target[key] = chain_traffic(self._draft, dependency, self._trust_domain, options)
         return self._traffic_by_target[key]
 
-    def route(self, rule: HTTPRouteRule, port: int) -> Route | None:
+    def route(self, rule: HTTPRouteRule, port: int) -> requests.Route | None:
         """Return the route of a rule at a port, without conditions; None while none of its services is known."""
         fault = compose_fault(rule.filters.fault)
         responses = _merge_header_changes((rule.response_filters,))
@@ -114,7 +105,9 @@ class RouteComposer:
         if responds_locally(rule):
             target = _compose_redirect(rule.filters.redirect, port) if rule.filters.redirect is not None else None
             response = compose_direct_response(rule.filters.direct_response)
-            return Route((), RequestMatch(), target, response, response_headers=responses, cors=cors, fault=fault)
+            return requests.Route(
+                (), requests.RequestMatch(), target, response, response_headers=responses, cors=cors, fault=fault
+            )
         reached = [(item, self.traffic(item)) for item in rule.services or ()]
         # The gateway does the routing, so of the services' own routes only the default one applies.
         reachable = [(item, traffic.routes[-1]) for item, traffic in reached if traffic is not None and traffic.routes]
@@ -122,7 +115,7 @@ class RouteComposer:
         if not total:
             return None
         clusters = [
-            WeightedCluster(
+            requests.WeightedCluster(
                 share.cluster,
                 max(1, round(share.weight * service.weight / total)),
                 _merge_header_changes((service.filters,), share.request_headers),
@@ -145,7 +138,7 @@ class RouteComposer:
         timeout = first.timeout
         if timeouts is not None and (timeouts.request_timeout or not timeouts.idle_timeout):
             timeout = max(timeouts.request_timeout, 0) / SECOND
-        return Route(
+        return requests.Route(
             clusters=tuple(clusters),
             prefix_rewrite="" if rewrite.whole else rewrite.path,
             path_rewrite=rewrite.path if rewrite.whole else "",
@@ -193,9 +186,9 @@ def _merge_limits(first: IngressServiceConfig, second: IngressServiceConfig) -> 
     )
 
 
-def _compose_cors(config: HTTPCors) -> CorsPolicy:
+def _compose_cors(config: HTTPCors) -> requests.CorsPolicy:
     """Return the policy of a route. A `*` in the host of an origin stands for any number of labels."""
-    return CorsPolicy(
+    return requests.CorsPolicy(
         origins=tuple(
             ".*" if origin == "*" else re.escape(origin).replace(r"\*", "[^/:]+")
             for origin in config.allow_origins or ()
@@ -208,30 +201,30 @@ def _compose_cors(config: HTTPCors) -> CorsPolicy:
     )
 
 
-def _specificity(match: RequestMatch) -> Rank:
+def _specificity(match: requests.RequestMatch) -> Rank:
     """Return a rank that is lowest for the most specific match."""
     kind = 0 if match.path_exact else 1 if match.path_regex else 2
     return kind, -len(match.path_prefix or match.path_below), not match.methods, -len(match.headers), -len(match.query)
 
 
-def _request_match(match: HTTPMatch) -> RequestMatch:
+def _request_match(match: HTTPMatch) -> requests.RequestMatch:
     kind, value = match.path.match, match.path.value
-    return RequestMatch(
+    return requests.RequestMatch(
         path_exact=value if kind == "exact" else "",
         path_prefix=value if kind == "prefix" else "" if kind else "/",
         path_below=(value.rstrip("/") or "/") if kind == "below" else "",
         path_regex=value if kind == "regex" else "",
         methods=(match.method,) if match.method else (),
         headers=tuple(item for condition in match.headers or () for item in _header_matches(condition)),
-        query=tuple(_with_condition(QueryMatch(condition.name), condition) for condition in match.query or ()),
+        query=tuple(_with_condition(requests.QueryMatch(condition.name), condition) for condition in match.query or ()),
     )
 
 
-def _header_matches(config: HTTPHeaderMatch) -> Iterable[HeaderMatch]:
+def _header_matches(config: HTTPHeaderMatch) -> Iterable[requests.HeaderMatch]:
     """Yield the conditions for a header. An inverted comparison is only met by requests that have the header."""
     if config.invert and config.match != "present":
-        yield HeaderMatch(config.name, present=True)
-    yield msgspec.structs.replace(_with_condition(HeaderMatch(config.name), config), invert=config.invert)
+        yield requests.HeaderMatch(config.name, present=True)
+    yield msgspec.structs.replace(_with_condition(requests.HeaderMatch(config.name), config), invert=config.invert)
 
 
 def _with_condition(part: Condition, config: HTTPHeaderMatch | HTTPQueryMatch) -> Condition:
@@ -239,7 +232,7 @@ def _with_condition(part: Condition, config: HTTPHeaderMatch | HTTPQueryMatch) -
     return msgspec.structs.replace(part, **{config.match: config.match == "present" or config.value})
 
 
-def _compose_redirect(config: HTTPRedirect, port: int) -> Redirect:
+def _compose_redirect(config: HTTPRedirect, port: int) -> requests.Redirect:
     """Return a redirect for a listener on `port`: callers stay on that port, unless the scheme implies another."""
     if port in _PORTS.values():
         port = 0  # These are the callers' defaults.
@@ -249,12 +242,12 @@ def _compose_redirect(config: HTTPRedirect, port: int) -> Redirect:
 
 
 def _merge_header_changes(
-    filters: Iterable[HTTPFilters | HTTPResponseFilters | None], first: HeaderChanges | None = None
-) -> HeaderChanges:
+    filters: Iterable[HTTPFilters | HTTPResponseFilters | None], first: requests.HeaderChanges | None = None
+) -> requests.HeaderChanges:
     """Return the changes of several filters as one."""
     if not any(filter_ is not None and filter_.headers for filter_ in filters):
-        return first or HeaderChanges()
-    parts = [first or HeaderChanges()]
+        return first or requests.HeaderChanges()
+    parts = [first or requests.HeaderChanges()]
     parts += [header_changes(header) for filter_ in filters if filter_ is not None for header in filter_.headers or ()]
     return msgspec.structs.replace(
         parts[0],

@@ -14,24 +14,16 @@ from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions
 from mesh.snapshot.traffic import alpn_protocols
 from model.kinds import EntryKind
-from model.structs.api_gateway import (
-    APIGatewayConfigEntry,
-    APIGatewayListener,
-    BoundAPIGatewayListener,
-    FileSystemCertificateConfigEntry,
-    HTTPRouteConfigEntry,
-    InlineCertificateConfigEntry,
-    ResourceReference,
-)
+from model.structs import api_gateway
 from model.structs.config_entries import GatewayTLSConfig
 
 
-def add_key_pair(draft: Draft, reference: ResourceReference) -> KeyPair | None:
+def add_key_pair(draft: Draft, reference: api_gateway.ResourceReference) -> KeyPair | None:
     """Add the certificate of an entry to the draft, and return it; None if there is no such entry."""
     entry = draft.require(Entry(reference.kind or EntryKind.INLINE_CERTIFICATE, reference.name, draft.datacenter))
-    if isinstance(entry, InlineCertificateConfigEntry):
+    if isinstance(entry, api_gateway.InlineCertificateConfigEntry):
         pair = KeyPair(entry.name, entry.certificate, entry.private_key)
-    elif isinstance(entry, FileSystemCertificateConfigEntry):  # An inline one may have the same name.
+    elif isinstance(entry, api_gateway.FileSystemCertificateConfigEntry):  # An inline one may have the same name.
         pair = KeyPair(f"{entry.kind}/{entry.name}", entry.certificate, entry.private_key, in_files=True)
     else:
         return None
@@ -42,7 +34,7 @@ def add_key_pair(draft: Draft, reference: ResourceReference) -> KeyPair | None:
 class PortChains:
     """Collects the filter chains of one port."""
 
-    def __init__(self, draft: Draft, gateway: APIGatewayConfigEntry) -> None:
+    def __init__(self, draft: Draft, gateway: api_gateway.APIGatewayConfigEntry) -> None:
         self._draft = draft
         self._gateway = gateway
         self._chains: list[FilterChain] = []
@@ -62,8 +54,8 @@ class PortChains:
 
     def add(
         self,
-        listener: APIGatewayListener,
-        bound: BoundAPIGatewayListener,
+        listener: api_gateway.APIGatewayListener,
+        bound: api_gateway.BoundAPIGatewayListener,
         handler: TcpProxy | HttpProxy,
         hosts: tuple[str, ...] = (),
     ) -> None:
@@ -104,7 +96,9 @@ class PortChains:
             if number and others:
                 self._extra_chains.append(FilterChain(handler, stat_prefix, context, server_names=others))
 
-    def _own_tls(self, listener: APIGatewayListener, bound: BoundAPIGatewayListener) -> ServerTls:
+    def _own_tls(
+        self, listener: api_gateway.APIGatewayListener, bound: api_gateway.BoundAPIGatewayListener
+    ) -> ServerTls:
         """Return TLS with the certificate of the gateway, which is valid for the hosts of the listener."""
         draft, common, own = self._draft, self._gateway.tls or GatewayTLSConfig(), listener.tls
         versions = TlsVersions(
@@ -120,12 +114,12 @@ class PortChains:
         draft.dns_names.update(host for host in (listener.hostname,) if host not in ("", ANY))
         for reference in bound.routes or ():
             route = draft.require(Entry(reference.kind, reference.name, draft.datacenter))
-            if isinstance(route, HTTPRouteConfigEntry):
+            if isinstance(route, api_gateway.HTTPRouteConfigEntry):
                 draft.dns_names.update(hosts_of(route))
         return ServerTls(False, alpn=protocols, versions=versions)
 
 
-def _validating_clients(tls: ServerTls, listener: APIGatewayListener) -> ServerTls:
+def _validating_clients(tls: ServerTls, listener: api_gateway.APIGatewayListener) -> ServerTls:
     validation = listener.tls.client_validation
     if validation is None:
         return tls

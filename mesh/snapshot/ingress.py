@@ -3,19 +3,10 @@
 from collections.abc import Iterable
 
 from mesh import naming
+from mesh.snapshot import parts
 from mesh.snapshot.dependencies import Chain, Entry, GatewayServices
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateways import listener_addresses
-from mesh.snapshot.parts import (
-    FilterChain,
-    HttpProxy,
-    Limits,
-    Listener,
-    OutlierDetection,
-    ServerTls,
-    TcpProxy,
-    TlsVersions,
-)
 from mesh.snapshot.requests import RouteTable, VirtualHost
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
@@ -64,13 +55,13 @@ def _add_listener(
     if not routed:
         return
     tls = _compose_tls(draft, entry.tls, listener, routed)
-    chains: list[FilterChain] = []
+    chains: list[parts.FilterChain] = []
     label = listener.protocol
     if protocol == "tcp":
         _, link, traffic = routed[0]
         label = link.service.name
         stat_prefix = naming.upstream_stats(label, draft.datacenter)
-        chains.append(FilterChain(TcpProxy(traffic.clusters), stat_prefix, tls))
+        chains.append(parts.FilterChain(parts.TcpProxy(traffic.clusters), stat_prefix, tls))
     else:
         table = naming.gateway_routes(listener.port)
         draft.routes[table] = RouteTable(
@@ -86,14 +77,16 @@ def _add_listener(
                 for service, link, traffic in sorted(routed, key=lambda item: item[1].service.name)
             ),
         )
-        handler = with_filters(HttpProxy(table, protocol), (item for *_, traffic in routed for item in traffic.routes))
+        handler = with_filters(
+            parts.HttpProxy(table, protocol), (item for *_, traffic in routed for item in traffic.routes)
+        )
         stat_prefix = naming.ingress_stats(listener.port)
         for service, link, _ in routed:
             service_sds = service.tls.sds if service.tls is not None else None
             if service_sds is not None and service_sds.cert_resource:
                 # A host with a certificate of its own is selected by the server name that the caller requests.
-                versions = tls.versions if tls is not None else TlsVersions()
-                own_tls = ServerTls(
+                versions = tls.versions if tls is not None else parts.TlsVersions()
+                own_tls = parts.ServerTls(
                     False,
                     (),
                     service_sds.cert_resource,
@@ -101,11 +94,11 @@ def _add_listener(
                     alpn_protocols(protocol),
                     versions,
                 )
-                chains.append(FilterChain(handler, stat_prefix, own_tls, server_names=tuple(link.hosts or ())))
-        chains.append(FilterChain(handler, stat_prefix, tls))
+                chains.append(parts.FilterChain(handler, stat_prefix, own_tls, server_names=tuple(link.hosts or ())))
+        chains.append(parts.FilterChain(handler, stat_prefix, tls))
     for address in listener_addresses(draft):
         name = naming.listener_name(label, address, listener.port)
-        draft.listeners.append(Listener(name, address, listener.port, "outbound", tuple(chains)))
+        draft.listeners.append(parts.Listener(name, address, listener.port, "outbound", tuple(chains)))
 
 
 def compose_upstream_options(
@@ -113,13 +106,13 @@ def compose_upstream_options(
 ) -> UpstreamOptions:
     """Return the limits and the health checks for a service: its own, or else the gateway's."""
     common = defaults or IngressServiceConfig()
-    limits = Limits(
+    limits = parts.Limits(
         connections=_positive_or_none(service.max_connections or common.max_connections),
         pending_requests=_positive_or_none(service.max_pending_requests or common.max_pending_requests),
         requests=_positive_or_none(service.max_concurrent_requests or common.max_concurrent_requests),
     )
     health = service.passive_health_check or common.passive_health_check or PassiveHealthCheck()
-    outliers = OutlierDetection(
+    outliers = parts.OutlierDetection(
         interval=health.interval / SECOND or None,
         consecutive_failures=health.consecutive_5xx or health.max_failures or None,
         enforcing_percent=health.enforcing_consecutive_5xx,
@@ -159,13 +152,13 @@ def _compose_tls(
     gateway_tls: GatewayTLSConfig,
     listener: IngressListener,
     routed: list[tuple[IngressService, GatewayService, Traffic]],
-) -> ServerTls | None:
+) -> parts.ServerTls | None:
     """Return the TLS of a listener: its own settings, and the gateway's where it has none."""
     listener_tls = listener.tls or GatewayTLSConfig()
     sds = listener_tls.sds or gateway_tls.sds
     if not (listener_tls.enabled or gateway_tls.enabled or (sds is not None and sds.cert_resource)):
         return None
-    versions = TlsVersions(
+    versions = parts.TlsVersions(
         listener_tls.tls_min_version or gateway_tls.tls_min_version,
         listener_tls.tls_max_version or gateway_tls.tls_max_version,
         tuple(listener_tls.cipher_suites or gateway_tls.cipher_suites or ()),
@@ -173,9 +166,9 @@ def _compose_tls(
     protocols = alpn_protocols(draft.protocol(listener.protocol))
     if sds is not None and sds.cert_resource:
         cluster = sds.cluster_name or (gateway_tls.sds.cluster_name if gateway_tls.sds is not None else "")
-        return ServerTls(False, (), sds.cert_resource, cluster, protocols, versions)
+        return parts.ServerTls(False, (), sds.cert_resource, cluster, protocols, versions)
     for domain in draft.registration.domains:
         draft.dns_names.update(naming.gateway_wildcards("ingress", draft.datacenter, domain))
     for _, link, _ in routed:
         draft.dns_names.update(host for host in link.hosts or () if host != "*")
-    return ServerTls(False, alpn=protocols, versions=versions)
+    return parts.ServerTls(False, alpn=protocols, versions=versions)

@@ -7,18 +7,7 @@ import msgspec
 
 from mesh.documents import consul
 from mesh.documents.document import Fields
-from mesh.documents.gateway_api.route_rules import (
-    FILTERS,
-    ROOT,
-    filter_field,
-    read_attempts,
-    read_grpc_path,
-    read_header_values,
-    read_path_rewrite,
-    read_percent,
-    read_persistence,
-    read_redirect,
-)
+from mesh.documents.gateway_api import route_rules
 from mesh.documents.names import INVALID_KIND, NOT_FOUND
 from model.go.durations import SECOND
 from model.structs.api_gateway import (
@@ -114,8 +103,8 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
     jwt: IntentionJWTRequirement | None = None
     for item in fields.objects("filters"):
         kind = item.required("type")
-        settings = item.object(filter_field(kind))
-        if settings is None or kind not in (*FILTERS, "CORS", "ExtensionRef"):
+        settings = item.object(route_rules.filter_field(kind))
+        if settings is None or kind not in (*route_rules.FILTERS, "CORS", "ExtensionRef"):
             fields.document.note(item.path, f"{kind} has no counterpart, so these requests are answered with 500")
             raise _UnsupportedFilter
         if kind == "RequestHeaderModifier":
@@ -123,10 +112,10 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
         elif kind == "ResponseHeaderModifier":
             responses.append(_read_headers(settings))
         elif kind == "URLRewrite":
-            path, is_full_path = read_path_rewrite(settings)
+            path, is_full_path = route_rules.read_path_rewrite(settings)
             rewrite = URLRewrite(path, is_full_path, settings.string("hostname"))
         elif kind == "RequestRedirect":
-            redirect = read_redirect(settings)
+            redirect = route_rules.read_redirect(settings)
         elif kind == "CORS":
             cors = _read_cors(settings)
         elif kind == "ExtensionRef":
@@ -135,7 +124,7 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
             reference = settings.object("backendRef")
             if reference is None:
                 raise settings.refuse("backendRef", "is required")
-            mirrored, percent = references.backend(reference), read_percent(settings)
+            mirrored, percent = references.backend(reference), route_rules.read_percent(settings)
             if mirrored is not None:
                 mirrors.append(HTTPMirror(mirrored.name, percent, mirrored.outside, mirrored.port, mirrored.tls))
     retry, timeout = _read_attempts(fields)
@@ -148,7 +137,7 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
         mirrors=mirrors or None,
         cors=cors,
         jwt=jwt,
-        session_persistence=read_persistence(fields),
+        session_persistence=route_rules.read_persistence(fields),
     )
     return result, HTTPResponseFilters(responses) if responses else None
 
@@ -167,8 +156,8 @@ def _read_cors(fields: Fields) -> HTTPCors:
 
 def _read_headers(fields: Fields) -> HTTPHeaderFilter:
     return HTTPHeaderFilter(
-        add=read_header_values(fields, "add"),
-        set=read_header_values(fields, "set"),
+        add=route_rules.read_header_values(fields, "add"),
+        set=route_rules.read_header_values(fields, "set"),
         remove=fields.strings("remove") or None,
     )
 
@@ -189,7 +178,7 @@ def _read_auth_filter(fields: Fields, references: RuleReferences, is_second: boo
 
 def _read_attempts(fields: Fields) -> tuple[RetryFilter | None, TimeoutFilter | None]:
     has_timeouts = "timeouts" in fields
-    how = read_attempts(fields)
+    how = route_rules.read_attempts(fields)
     retry = RetryFilter(
         how.num_retries, how.retry_on, how.retry_on_status_codes, False, how.per_try_timeout, how.retry_backoff
     )
@@ -204,7 +193,7 @@ def _read_http_match(fields: Fields) -> HTTPMatch:
     return HTTPMatch(
         headers=list(_read_header_matches(fields)) or None,
         method=fields.string("method"),
-        path=HTTPPathMatch(_PATHS[kind], path.string("value", ROOT)),
+        path=HTTPPathMatch(_PATHS[kind], path.string("value", route_rules.ROOT)),
         query=[HTTPQueryMatch(*_read_condition(item)) for item in _first_by_name(fields.objects("queryParams"))]
         or None,
     )
@@ -215,7 +204,7 @@ _PATHS = {"PathPrefix": "below", "Exact": "exact", "RegularExpression": "regex"}
 
 def _read_grpc_match(fields: Fields) -> HTTPMatch:
     method = fields.object("method")
-    path = HTTPPathMatch() if method is None else HTTPPathMatch(*read_grpc_path(method))
+    path = HTTPPathMatch() if method is None else HTTPPathMatch(*route_rules.read_grpc_path(method))
     return HTTPMatch(headers=list(_read_header_matches(fields)) or None, path=path)
 
 

@@ -11,19 +11,10 @@ from mesh.chains import merge_header_modifiers
 from mesh.documents.document import Fields
 from mesh.documents.names import Place
 from mesh.documents.routing import Backend, Route, fixed_response
-from model.structs.routing import (
-    HTTPHeaderModifiers,
-    HTTPMirror,
-    HTTPRedirect,
-    ServiceRouteDestination,
-    ServiceRouteHTTPMatch,
-    ServiceRouteHTTPMatchHeader,
-    ServiceRouteHTTPMatchQueryParam,
-    SessionPersistence,
-)
+from model.structs import routing
 
 ROOT = "/"
-_NO_SETTINGS = ServiceRouteDestination()
+_NO_SETTINGS = routing.ServiceRouteDestination()
 BackendReader = Callable[[Fields], Place]
 """Returns the service of a reference. Raises DocumentRefused."""
 
@@ -35,7 +26,7 @@ class _UnsupportedFilter(Exception):
 class _Filters(NamedTuple):
     """The changes to requests. `prefix` replaces the one that matched."""
 
-    how: ServiceRouteDestination = ServiceRouteDestination()
+    how: routing.ServiceRouteDestination = routing.ServiceRouteDestination()
     prefix: str = ""
 
 
@@ -59,7 +50,7 @@ def read_rule(fields: Fields, is_grpc: bool, resolve_service: BackendReader) -> 
         settings, backends = fixed_response(500).how, ()
     routes = []
     for match in matches:
-        by_path: dict[str, list[ServiceRouteHTTPMatch]] = {}
+        by_path: dict[str, list[routing.ServiceRouteHTTPMatch]] = {}
         for condition, path in (
             _read_grpc_conditions(match) if is_grpc else _read_http_conditions(match, filters.prefix)
         ):
@@ -73,7 +64,7 @@ def read_rule(fields: Fields, is_grpc: bool, resolve_service: BackendReader) -> 
     return [item for item in routes if item]
 
 
-def _replace_prefix(settings: ServiceRouteDestination, prefix: str) -> ServiceRouteDestination:
+def _replace_prefix(settings: routing.ServiceRouteDestination, prefix: str) -> routing.ServiceRouteDestination:
     """Return the settings of a route with a prefix that replaces the matched one, if there is one."""
     if not prefix or settings.direct_response is not None:
         return settings
@@ -82,15 +73,15 @@ def _replace_prefix(settings: ServiceRouteDestination, prefix: str) -> ServiceRo
     return msgspec.structs.replace(settings, prefix_rewrite=prefix)
 
 
-def _simplify_matches(matches: list[ServiceRouteHTTPMatch]) -> tuple[ServiceRouteHTTPMatch, ...]:
-    return () if matches == [ServiceRouteHTTPMatch()] else tuple(matches)
+def _simplify_matches(matches: list[routing.ServiceRouteHTTPMatch]) -> tuple[routing.ServiceRouteHTTPMatch, ...]:
+    return () if matches == [routing.ServiceRouteHTTPMatch()] else tuple(matches)
 
 
 def _read_backend(fields: Fields, service_of: BackendReader) -> Backend:
     """Read a backend with its weight. Raises _UnsupportedFilter."""
     weight, filters = fields.integer("weight"), _read_filters(fields, service_of)
     how = filters.how
-    plain = ServiceRouteDestination(request_headers=how.request_headers, response_headers=how.response_headers)
+    plain = routing.ServiceRouteDestination(request_headers=how.request_headers, response_headers=how.response_headers)
     if filters != _Filters(plain):
         fields.document.note(
             fields.path_of("filters"), "has a counterpart for changed headers only, so the response is 500"
@@ -102,11 +93,11 @@ def _read_backend(fields: Fields, service_of: BackendReader) -> Backend:
 
 def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
     """Read the filters of a rule or a backend. Raises _UnsupportedFilter."""
-    request: HTTPHeaderModifiers | None = None
-    response: HTTPHeaderModifiers | None = None
+    request: routing.HTTPHeaderModifiers | None = None
+    response: routing.HTTPHeaderModifiers | None = None
     changes: dict[str, Any] = {}
     prefix = ""
-    mirrors = list[HTTPMirror]()
+    mirrors = list[routing.HTTPMirror]()
     for item in fields.objects("filters"):
         kind = item.required("type")
         settings = item.object(filter_field(kind))
@@ -130,8 +121,8 @@ def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
             if reference is None:
                 raise settings.refuse("backendRef", "is required")
             place = service_of(reference)
-            mirrors.append(HTTPMirror(place.service, read_percent(settings), port=place.port))
-    how = ServiceRouteDestination(
+            mirrors.append(routing.HTTPMirror(place.service, read_percent(settings), port=place.port))
+    how = routing.ServiceRouteDestination(
         request_headers=request, response_headers=response, mirrors=mirrors or None, **changes
     )
     return _Filters(how, prefix)
@@ -156,10 +147,10 @@ def read_path_rewrite(fields: Fields) -> tuple[str, bool]:
     return path.string("replacePrefixMatch") or ROOT, False
 
 
-def read_redirect(fields: Fields) -> HTTPRedirect:
+def read_redirect(fields: Fields) -> routing.HTTPRedirect:
     """Translate a RequestRedirect."""
     path, is_full_path = read_path_rewrite(fields)
-    return HTTPRedirect(
+    return routing.HTTPRedirect(
         scheme=fields.string("scheme"),
         host=fields.string("hostname"),
         port=fields.integer("port") or 0,
@@ -169,8 +160,8 @@ def read_redirect(fields: Fields) -> HTTPRedirect:
     )
 
 
-def _read_modifiers(fields: Fields) -> HTTPHeaderModifiers:
-    return HTTPHeaderModifiers(
+def _read_modifiers(fields: Fields) -> routing.HTTPHeaderModifiers:
+    return routing.HTTPHeaderModifiers(
         add=read_header_values(fields, "add"),
         set=read_header_values(fields, "set"),
         remove=fields.strings("remove") or None,
@@ -192,7 +183,9 @@ def read_percent(mirror: Fields) -> float:
     return 100.0 if percentage is None else percentage
 
 
-def read_attempts(fields: Fields, how: ServiceRouteDestination = _NO_SETTINGS) -> ServiceRouteDestination:
+def read_attempts(
+    fields: Fields, how: routing.ServiceRouteDestination = _NO_SETTINGS
+) -> routing.ServiceRouteDestination:
     """Read the timeouts and retries of a rule into the settings of a route. A timeout of 0s means none."""
     timeouts = fields.object("timeouts") or Fields({}, fields.path_of("timeouts"), fields.document)
     unlimited = -1 if timeouts.names() else 0
@@ -215,7 +208,7 @@ def read_attempts(fields: Fields, how: ServiceRouteDestination = _NO_SETTINGS) -
     )
 
 
-def read_persistence(rule: Fields) -> SessionPersistence | None:
+def read_persistence(rule: Fields) -> routing.SessionPersistence | None:
     """Read a rule's session persistence. Unnamed ones get a name per rule, as rules must not share sessions."""
     fields = rule.object("sessionPersistence")
     if fields is None:
@@ -226,12 +219,12 @@ def read_persistence(rule: Fields) -> SessionPersistence | None:
         raise fields.refuse("type", "must be Cookie or Header")
     cookie = fields.object("cookieConfig")
     if cookie is not None and cookie.string("lifetimeType") == "Permanent" and kind == "Cookie":
-        return SessionPersistence(cookie=name, lifetime=fields.duration("absoluteTimeout"))
+        return routing.SessionPersistence(cookie=name, lifetime=fields.duration("absoluteTimeout"))
     fields.report_unsupported("has a counterpart for a Permanent cookie only", "absoluteTimeout")
-    return SessionPersistence(cookie=name) if kind == "Cookie" else SessionPersistence(header=name)
+    return routing.SessionPersistence(cookie=name) if kind == "Cookie" else routing.SessionPersistence(header=name)
 
 
-def _read_http_conditions(fields: Fields, prefix: str) -> Iterator[tuple[ServiceRouteHTTPMatch, str]]:
+def _read_http_conditions(fields: Fields, prefix: str) -> Iterator[tuple[routing.ServiceRouteHTTPMatch, str]]:
     """Yield the conditions of a match, each with its prefix replacement, derived from `prefix`.
 
     The prefix /a matches everything below it, and /a itself.
@@ -239,7 +232,7 @@ def _read_http_conditions(fields: Fields, prefix: str) -> Iterator[tuple[Service
     path = fields.object("path") or Fields({}, fields.path_of("path"), fields.document)
     kind, value = path.string("type", "PathPrefix"), path.string("value", ROOT)
     method = fields.string("method")
-    common = ServiceRouteHTTPMatch(
+    common = routing.ServiceRouteHTTPMatch(
         methods=[method] if method else None,
         header=_read_headers(fields) or None,
         query_param=_read_parameters(fields) or None,
@@ -261,17 +254,17 @@ def _read_http_conditions(fields: Fields, prefix: str) -> Iterator[tuple[Service
         yield common, f"{prefix.rstrip(ROOT)}/" if prefix else ""
 
 
-def _read_headers(fields: Fields) -> list[ServiceRouteHTTPMatchHeader]:
+def _read_headers(fields: Fields) -> list[routing.ServiceRouteHTTPMatchHeader]:
     return [
-        ServiceRouteHTTPMatchHeader(name=header.required("name"), **_read_value(header))
+        routing.ServiceRouteHTTPMatchHeader(name=header.required("name"), **_read_value(header))
         for header in fields.objects("headers")
     ]
 
 
-def _read_parameters(fields: Fields) -> list[ServiceRouteHTTPMatchQueryParam]:
+def _read_parameters(fields: Fields) -> list[routing.ServiceRouteHTTPMatchQueryParam]:
     parameters = fields.objects("queryParams")
     return [
-        ServiceRouteHTTPMatchQueryParam(name=parameter.required("name"), **_read_value(parameter))
+        routing.ServiceRouteHTTPMatchQueryParam(name=parameter.required("name"), **_read_value(parameter))
         for parameter in parameters
     ]
 
@@ -283,9 +276,9 @@ def _read_value(fields: Fields) -> dict[str, Any]:
     return {"exact" if kind == "Exact" else "regex": value}
 
 
-def _read_grpc_conditions(fields: Fields) -> Iterator[tuple[ServiceRouteHTTPMatch, str]]:
+def _read_grpc_conditions(fields: Fields) -> Iterator[tuple[routing.ServiceRouteHTTPMatch, str]]:
     """Yield the conditions of a match."""
-    common = ServiceRouteHTTPMatch(header=_read_headers(fields) or None)
+    common = routing.ServiceRouteHTTPMatch(header=_read_headers(fields) or None)
     method = fields.object("method")
     if method is not None:
         kind, path = read_grpc_path(method)

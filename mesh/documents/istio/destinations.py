@@ -9,17 +9,8 @@ from mesh.documents.draft import Draft
 from mesh.services.localities import NEAR_FIRST
 from model.go.durations import format_duration
 from model.kinds import EntryKind
+from model.structs import routing
 from model.structs.catalog import EnvoyExtension
-from model.structs.routing import (
-    CookieConfig,
-    HashPolicy,
-    LeastRequestConfig,
-    LoadBalancer,
-    PrioritizeByLocality,
-    RingHashConfig,
-    ServiceResolverConfigEntry,
-    ServiceResolverSubset,
-)
 
 _BALANCING = {
     "ROUND_ROBIN": "round_robin",
@@ -41,10 +32,10 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
     for item in spec.objects("subsets"):
         labels, name = item.mapping("labels"), names.subset_name(item.required("name"))
         policy = _Policy(item.object("trafficPolicy"))
-        subsets[name] = ServiceResolverSubset(filter=names.label_filter(labels), **policy.settings())
+        subsets[name] = routing.ServiceResolverSubset(filter=names.label_filter(labels), **policy.settings())
         subset_policies.append((name, policy))
     service_policy = _Policy(spec.object("trafficPolicy"))
-    resolver = ServiceResolverConfigEntry(
+    resolver = routing.ServiceResolverConfigEntry(
         kind=EntryKind.SERVICE_RESOLVER,
         name=service,
         subsets=subsets or None,
@@ -53,7 +44,7 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
     )
     # Those of subsets come last, as they override those of the whole service.
     extensions = [*service_policy.extensions(), *(x for name, item in subset_policies for x in item.extensions(name))]
-    has_resolver = resolver != ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=service)
+    has_resolver = resolver != routing.ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=service)
     if host.startswith("*.") and service == "*" and (extensions or has_resolver):
         document.note("spec.host", "has no counterpart for all services of one namespace, so the rule has no effect")
         return
@@ -80,12 +71,14 @@ class _Policy:
             "connect_timeout": self.tcp.duration("connectTimeout") if self.tcp is not None else 0,
         }
 
-    def locality_policy(self) -> PrioritizeByLocality | None:
+    def locality_policy(self) -> routing.PrioritizeByLocality | None:
         """Return whether callers prefer nearby instances, which is a setting of the whole service."""
         setting = self.balancer.object("localityLbSetting") if self.balancer is not None else None
         if setting is None:
             return None
-        return PrioritizeByLocality(mode=NEAR_FIRST if "enabled" not in setting or setting.flag("enabled") else "none")
+        return routing.PrioritizeByLocality(
+            mode=NEAR_FIRST if "enabled" not in setting or setting.flag("enabled") else "none"
+        )
 
     def extensions(self, subset: str = "") -> Iterator[EnvoyExtension]:
         """Yield the settings of the callers' proxies, as extensions of the called service."""
@@ -127,7 +120,7 @@ def _check_tls(policy: Fields) -> None:
         policy.document.note(tls.path_of("mode"), "has no counterpart: services of the mesh speak mutual TLS")
 
 
-def _read_balancer(fields: Fields) -> LoadBalancer | None:
+def _read_balancer(fields: Fields) -> routing.LoadBalancer | None:
     simple = fields.string("simple")
     hashed = fields.object("consistentHash")
     if hashed is None:
@@ -137,27 +130,27 @@ def _read_balancer(fields: Fields) -> LoadBalancer | None:
             fields.document.note(fields.path_of("simple"), f"has no counterpart for {simple}")
             return None
         policy = _BALANCING[simple]
-        least = LeastRequestConfig(choice_count=2) if policy == "least_request" else None
-        return LoadBalancer(policy=policy, least_request_config=least) if policy else None
+        least = routing.LeastRequestConfig(choice_count=2) if policy == "least_request" else None
+        return routing.LoadBalancer(policy=policy, least_request_config=least) if policy else None
     ring = hashed.object("ringHash")
     maglev = hashed.object("maglev")
     smallest = (ring.integer("minimumRingSize") if ring is not None else None) or hashed.integer("minimumRingSize")
-    return LoadBalancer(
+    return routing.LoadBalancer(
         policy="maglev" if maglev is not None else "ring_hash",
         hash_policies=[_read_hash_policy(hashed)],
-        ring_hash_config=RingHashConfig(minimum_ring_size=smallest) if smallest else None,
+        ring_hash_config=routing.RingHashConfig(minimum_ring_size=smallest) if smallest else None,
     )
 
 
-def _read_hash_policy(hashed: Fields) -> HashPolicy:
+def _read_hash_policy(hashed: Fields) -> routing.HashPolicy:
     for name, field in (("httpHeaderName", "header"), ("httpQueryParameterName", "query_parameter")):
         if name in hashed:
-            return HashPolicy(field=field, field_value=hashed.string(name))
+            return routing.HashPolicy(field=field, field_value=hashed.string(name))
     if hashed.flag("useSourceIp"):
-        return HashPolicy(source_ip=True)
+        return routing.HashPolicy(source_ip=True)
     cookie = hashed.object("httpCookie")
     if cookie is None:
         raise hashed.refuse("", "requires a hash source")
     lifetime = cookie.duration("ttl")
-    config = CookieConfig(path=cookie.string("path"), session=not lifetime, ttl=lifetime)
-    return HashPolicy(field="cookie", field_value=cookie.required("name"), cookie_config=config)
+    config = routing.CookieConfig(path=cookie.string("path"), session=not lifetime, ttl=lifetime)
+    return routing.HashPolicy(field="cookie", field_value=cookie.required("name"), cookie_config=config)

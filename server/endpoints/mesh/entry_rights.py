@@ -4,6 +4,7 @@ from typing import Any
 
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
+from model.structs import config_entries
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
@@ -11,15 +12,6 @@ from model.structs.api_gateway import (
     HTTPRouteConfigEntry,
     InlineCertificateConfigEntry,
     TCPRouteConfigEntry,
-)
-from model.structs.config_entries import (
-    ExportedServicesConfigEntry,
-    GlobalRateLimitConfigEntry,
-    IngressGatewayConfigEntry,
-    MeshConfigEntry,
-    ProxyConfigEntry,
-    ServiceIntentionsConfigEntry,
-    TerminatingGatewayConfigEntry,
 )
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
@@ -30,11 +22,11 @@ from server.state.config_entries import entry_name
 from server.state.store import Store
 
 _MESH_ENTRIES = (
-    ProxyConfigEntry,
-    MeshConfigEntry,
-    IngressGatewayConfigEntry,
-    TerminatingGatewayConfigEntry,
-    ExportedServicesConfigEntry,
+    config_entries.ProxyConfigEntry,
+    config_entries.MeshConfigEntry,
+    config_entries.IngressGatewayConfigEntry,
+    config_entries.TerminatingGatewayConfigEntry,
+    config_entries.ExportedServicesConfigEntry,
     JWTProviderConfigEntry,
     APIGatewayConfigEntry,
     HTTPRouteConfigEntry,
@@ -61,9 +53,9 @@ def require_write(authz: Authorizer, entry: Any) -> None:
         raise PermissionDenied("only writeable by controller")
     if isinstance(entry, _MESH_ENTRIES):
         authz.require("mesh", "write")
-    elif isinstance(entry, GlobalRateLimitConfigEntry):
+    elif isinstance(entry, config_entries.GlobalRateLimitConfigEntry):
         authz.require("operator", "write")
-    elif isinstance(entry, ServiceIntentionsConfigEntry):
+    elif isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
         authz.require("intention", "write", entry_name(entry))
     else:
         authz.require("service", "write", entry_name(entry))
@@ -74,7 +66,7 @@ def require_write(authz: Authorizer, entry: Any) -> None:
 def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
     """Return an entry as it is stored. Raises RpcError unless a token may write it with this content."""
     require_write(authz, entry)
-    if isinstance(entry, ServiceIntentionsConfigEntry):
+    if isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
         require_destination(store, authz, entry.name)
         for identifier in {source.legacy_id for source in entry.sources or ()} - {""}:
             holders = store.config_entries.intentions_with_id(identifier)

@@ -10,21 +10,8 @@ from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
 from model.kinds import ServiceKind
+from model.structs import catalog_rpc
 from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo
-from model.structs.catalog_rpc import (
-    DCSpecificRequest,
-    IndexedMeshCalls,
-    IndexedNodeDump,
-    IndexedNodesWithGateways,
-    IndexedServiceDump,
-    IndexedServiceTopology,
-    IntentionDecisionSummary,
-    MeshCall,
-    NodeSpecificRequest,
-    ServiceDumpRequest,
-    ServiceSpecificRequest,
-    ServiceTopology,
-)
 from model.structs.config_rpc import FederationState, FederationStateQuery
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
@@ -41,7 +28,7 @@ async def nodes(request: ApiRequest) -> ApiResponse:
     """All nodes with their services and checks."""
     return await request.answer(
         "Internal.NodeDump",
-        DCSpecificRequest(**request.query_options()),
+        catalog_rpc.DCSpecificRequest(**request.query_options()),
         lambda reply: request.json([_node_row(node) for node in reply.dump or ()], reply, consistency=False),
     )
 
@@ -79,9 +66,11 @@ NO_NODE = NoBody("There is no such node.")
 async def node(request: ApiRequest) -> ApiResponse:
     """One node with its services and checks; 404 for an unknown one."""
     request.require_rest("node name")
-    args = NodeSpecificRequest(node=request.rest, peer_name=request.param("peer"), **request.query_options())
+    args = catalog_rpc.NodeSpecificRequest(
+        node=request.rest, peer_name=request.param("peer"), **request.query_options()
+    )
 
-    def respond(reply: IndexedNodeDump) -> ApiResponse:
+    def respond(reply: catalog_rpc.IndexedNodeDump) -> ApiResponse:
         if not reply.dump:
             return ApiResponse(status=404)
         return request.json(_node_row(reply.dump[0]), reply, consistency=False)
@@ -95,9 +84,9 @@ REASONS = Param("reasons", "Add a `Reason` to services that are not passing: the
 @route("GET", "/v1/internal/ui/services", Operation(query=(*ROWS, PEER, REASONS), answer=list[dict[str, Any]]))
 async def services(request: ApiRequest) -> ApiResponse:
     """All services with counts of their checks."""
-    args = ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
+    args = catalog_rpc.ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
 
-    def respond(reply: IndexedNodesWithGateways) -> ApiResponse:
+    def respond(reply: catalog_rpc.IndexedNodesWithGateways) -> ApiResponse:
         summaries = summarize(reply.nodes or (), reply.gateways or ())
         rows = [summary.connected_row(request.has("reasons")) for summary in summaries.values()]
         return request.json(rows, reply, consistency=False)
@@ -105,20 +94,20 @@ async def services(request: ApiRequest) -> ApiResponse:
     return await request.answer("Internal.ServiceDump", args, respond)
 
 
-@route("GET", "/v1/internal/ui/mesh", Operation(query=READ, answer=list[MeshCall]))
+@route("GET", "/v1/internal/ui/mesh", Operation(query=READ, answer=list[catalog_rpc.MeshCall]))
 async def mesh(request: ApiRequest) -> ApiResponse:
     """All calls that upstreams and gateways define, with the decision of the intentions."""
 
-    def respond(reply: IndexedMeshCalls) -> ApiResponse:
+    def respond(reply: catalog_rpc.IndexedMeshCalls) -> ApiResponse:
         return request.json(to_json(reply.calls or []), reply, consistency=False)
 
-    return await request.answer("Internal.MeshCalls", DCSpecificRequest(**request.query_options()), respond)
+    return await request.answer("Internal.MeshCalls", catalog_rpc.DCSpecificRequest(**request.query_options()), respond)
 
 
 @route("GET", "/v1/internal/ui/catalog-overview", Operation(query=READ, answer=dict[str, Any]))
 async def overview(request: ApiRequest) -> Any:
     """Counts of nodes, services and checks by health."""
-    return await request.call("Internal.CatalogOverview", DCSpecificRequest(**request.query_options()))
+    return await request.call("Internal.CatalogOverview", catalog_rpc.DCSpecificRequest(**request.query_options()))
 
 
 def _gateway_name(request: ApiRequest) -> str:
@@ -134,13 +123,13 @@ def _gateway_name(request: ApiRequest) -> str:
 )
 async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
     """The services behind a gateway with counts of their checks, and where an ingress gateway serves them."""
-    args = ServiceSpecificRequest(service_name=_gateway_name(request), **request.query_options())
+    args = catalog_rpc.ServiceSpecificRequest(service_name=_gateway_name(request), **request.query_options())
     return await request.answer(
         "Internal.GatewayServiceDump", args, lambda reply: _compose_gateway_services(request, reply)
     )
 
 
-def _compose_gateway_services(request: ApiRequest, reply: IndexedServiceDump) -> ApiResponse:
+def _compose_gateway_services(request: ApiRequest, reply: catalog_rpc.IndexedServiceDump) -> ApiResponse:
     summaries: dict[str, Summary] = {}
     addresses: dict[str, dict[str, None]] = {}
     for info in reply.dump or ():
@@ -179,7 +168,7 @@ async def gateway_intentions(request: ApiRequest) -> ApiResponse:
 @route("GET", "/v1/internal/ui/exported-services", Operation(query=(*READ, PEER), answer=list[str]))
 async def exported_services(request: ApiRequest) -> ApiResponse:
     """The services that a peer may use."""
-    args = ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
+    args = catalog_rpc.ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
     return await request.answer(
         "Internal.ExportedServicesForPeer",
         args,
@@ -204,12 +193,12 @@ async def service_topology(request: ApiRequest) -> ApiResponse:
     kind = request.param("kind")
     if kind not in ("", ServiceKind.INGRESS_GATEWAY):
         raise HttpError(400, f'Unsupported service kind "{kind}"')
-    args = ServiceSpecificRequest(service_name=request.rest, service_kind=kind, **request.query_options())
+    args = catalog_rpc.ServiceSpecificRequest(service_name=request.rest, service_kind=kind, **request.query_options())
     return await request.answer("Internal.ServiceTopology", args, lambda reply: _topology(request, reply))
 
 
-def _topology(request: ApiRequest, reply: IndexedServiceTopology) -> ApiResponse:
-    topology = reply.service_topology or ServiceTopology()
+def _topology(request: ApiRequest, reply: catalog_rpc.IndexedServiceTopology) -> ApiResponse:
+    topology = reply.service_topology or catalog_rpc.ServiceTopology()
     explain = request.has("reasons")
     body = {
         "Protocol": topology.metrics_protocol,
@@ -228,7 +217,7 @@ def _topology(request: ApiRequest, reply: IndexedServiceTopology) -> ApiResponse
 def _connected_services(
     instances: list[CheckServiceNode] | None,
     sources: dict[str, str] | None,
-    decisions: dict[str, IntentionDecisionSummary] | None,
+    decisions: dict[str, catalog_rpc.IntentionDecisionSummary] | None,
     explain: bool,
 ) -> list[dict[str, Any]]:
     """Return rows for the services at the other end of calls, if they have instances; proxies only add to a row."""
@@ -248,7 +237,7 @@ def _federation_row(state: FederationState) -> dict[str, Any]:
 @route("GET", "/v1/internal/federation-states", Operation(query=READ, answer=list[FederationState]))
 async def federation_states(request: ApiRequest) -> ApiResponse:
     """The mesh gateways of all datacenters, with the time of their last update."""
-    reply = await request.call("FederationState.List", DCSpecificRequest(**request.query_options()))
+    reply = await request.call("FederationState.List", catalog_rpc.DCSpecificRequest(**request.query_options()))
     return request.json([_federation_row(state) for state in reply.states or ()], reply, consistency=False)
 
 
@@ -259,7 +248,9 @@ async def federation_states(request: ApiRequest) -> ApiResponse:
 )
 async def mesh_gateways(request: ApiRequest) -> ApiResponse:
     """The mesh gateways by datacenter."""
-    reply = await request.call("FederationState.ListMeshGateways", DCSpecificRequest(**request.query_options()))
+    reply = await request.call(
+        "FederationState.ListMeshGateways", catalog_rpc.DCSpecificRequest(**request.query_options())
+    )
     gateways = {
         name: [to_bare_json(row) for row in rows or ()] for name, rows in (reply.datacenter_nodes or {}).items()
     }
