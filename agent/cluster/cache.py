@@ -150,7 +150,7 @@ class Cache:
         last_write: Callable[[], float] = lambda: -math.inf,
     ) -> None:
         self._call = call
-        self._rights_last = acl_ttl
+        self._acl_ttl = acl_ttl
         self._last_write = last_write
         self.limit = limit
         """The rate limit for refreshing an entry; existing entries keep their old limit."""
@@ -180,8 +180,8 @@ class Cache:
         async with self._lock_query(key):
             entry = self._find_entry(key, KEEP_PLAIN)
             limit = 0.0 if control.must_revalidate else control.max_age
-            if self._rights_last is not None:
-                limit = self._rights_last if limit is None else min(limit, self._rights_last)
+            if self._acl_ttl is not None:
+                limit = self._acl_ttl if limit is None else min(limit, self._acl_ttl)
             if entry is not None:
                 age = self._clock() - entry.heard
                 if limit is None or age < limit:
@@ -342,7 +342,7 @@ class Cache:
             if entry.lost is None:
                 entry.lost = self._clock()
 
-        wait = WAIT if self._rights_last is None else min(WAIT, max(self._rights_last, 1.0))
+        wait = WAIT if self._acl_ttl is None else min(WAIT, max(self._acl_ttl, 1.0))
         poll_settings = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
         caller = _RateLimitedCaller(self._call, bucket, self._clock)
         entry.long_poll = LongPoll(
