@@ -35,6 +35,15 @@ class ApiClient:
     def get(self, path: str, **params: Any) -> Any:
         return self.call("GET", path, params)
 
+    def find(self, path: str, **params: Any) -> Any:
+        """Like `get`, but return None for status 404."""
+        try:
+            return self.get(path, **params)
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            return None
+
     def put(self, path: str, body: Any = None, **params: Any) -> Any:
         return self.call("PUT", path, params, body)
 

@@ -94,15 +94,7 @@ def fetch_by_name(api: ApiClient, kind: str, name: str) -> Row:
 
 def fetch_object(api: ApiClient, path: str, kind: str, selector: str) -> Row:
     """Fetch an object. Raises CommandError when there is none, ApiError."""
-    from http_client.api.protocol import ApiError
-
-    try:
-        row: Row | None = api.get(path)
-    except ApiError as error:
-        if error.status == 404:
-            row = None
-        else:
-            raise
+    row: Row | None = api.find(path)
     if row is None:
         raise CommandError(f"There is no {kind} with {selector}")
     return row

@@ -164,11 +164,7 @@ def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: 
     agent, authorities = _find_agent_address(flags, api)
     defaults: dict[str, Any] = {}
     if not flags["no-central-config"]:
-        try:
-            defaults = api.get("/v1/config/proxy-defaults/global")
-        except ApiError as error:
-            if error.status != 404:
-                raise
+        defaults = api.find("/v1/config/proxy-defaults/global") or {}
     if (defaults.get("Config") or {}).get(telemetry_socket.SETTING):
         print(f"{telemetry_socket.SETTING} has no effect with -host", file=sys.stderr)
     return Bootstrap(

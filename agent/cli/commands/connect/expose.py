@@ -50,13 +50,8 @@ def _check_flags(flags: Flags) -> str:
 
 def _fetch_entry(api: ApiClient, gateway: str) -> dict[str, Any]:
     """Return the gateway's configuration entry, or a new one. Raises ApiError."""
-    try:
-        entry: dict[str, Any] = api.get(f"/v1/config/{EntryKind.INGRESS_GATEWAY}/{gateway}")
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        return {"Kind": EntryKind.INGRESS_GATEWAY, "Name": gateway}
-    return entry
+    entry = api.find(f"/v1/config/{EntryKind.INGRESS_GATEWAY}/{gateway}")
+    return entry or {"Kind": EntryKind.INGRESS_GATEWAY, "Name": gateway}
 
 
 def add_service(entry: dict[str, Any], port: int, protocol: str, service: str, hosts: list[str]) -> bool:

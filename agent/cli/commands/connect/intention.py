@@ -89,12 +89,7 @@ def _write_intention(api: ApiClient, body: dict[str, Any], replace: bool) -> Non
 
 def _fetch_exact(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:
     """Fetch the intention between two services; None when there is none. Raises ApiError."""
-    try:
-        intention: dict[str, Any] = api.get("/v1/connect/intentions/exact", source=source, destination=destination)
-    except ApiError as error:
-        if error.status == 404:
-            return None
-        raise
+    intention: dict[str, Any] | None = api.find("/v1/connect/intentions/exact", source=source, destination=destination)
     return intention
 
 

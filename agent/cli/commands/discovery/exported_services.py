@@ -9,7 +9,6 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail, format_columns
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 
 
@@ -75,13 +74,7 @@ def _parse_names(flags: Flags, flag: str) -> list[str]:
 
 def _fetch_entry(api: ApiClient) -> dict[str, Any]:
     """Return the current entry, or an empty one."""
-    try:
-        entry: dict[str, Any] = api.get(f"/v1/config/{EntryKind.EXPORTED_SERVICES}/default")
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        return {"Name": "default"}
-    return entry
+    return api.find(f"/v1/config/{EntryKind.EXPORTED_SERVICES}/default") or {"Name": "default"}
 
 
 def _add_consumers(services: list[dict[str, Any]], name: str, consumers: list[dict[str, str]]) -> list[dict[str, Any]]:
