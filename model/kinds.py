@@ -93,6 +93,8 @@ MAINTENANCE = HealthStatus.MAINTENANCE.value
 CHECK_STATUSES = (PASSING, WARNING, CRITICAL)
 """The statuses that a check can have, from best to worst."""
 
+SERF_HEALTH = "serfHealth"
+"""The ID of the check that says whether a node's agent is alive."""
 NODE_MAINTENANCE = "_node_maintenance"
 """The ID of the check that puts a node into maintenance."""
 SERVICE_MAINTENANCE = "_service_maintenance:"

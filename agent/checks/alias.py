@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from agent.checks.probe import Result
-from model.kinds import CRITICAL, PASSING, WARNING
+from model.kinds import CRITICAL, PASSING, SERF_HEALTH, WARNING
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
 from rpc.caller import Caller
@@ -12,7 +12,7 @@ from rpc.long_poll import LongPoll, PollSettings
 
 DEBOUNCE = 0.05
 """Seconds between two evaluations of this agent's checks."""
-_OWN_SERF_CHECK = HealthCheck(check_id="serfHealth", status=PASSING)
+_OWN_SERF_CHECK = HealthCheck(check_id=SERF_HEALTH, status=PASSING)
 """An alias that names a node also covers its `serfHealth`, which only the catalog has."""
 
 

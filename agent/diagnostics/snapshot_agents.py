@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from model.kinds import PASSING
+from model.kinds import PASSING, SERF_HEALTH
 from model.structs.catalog import CheckServiceNode
 
 DEFAULT_SERVICE = "consul-snapshot"
@@ -37,7 +37,7 @@ def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[Snapshot
             continue
         alive, saving = checks[ALIVE_CHECK], checks.get(SAVING_CHECK)
         # The checks of a failed node keep their last status.
-        has_failed = any(check.check_id == "serfHealth" and check.status != PASSING for check in checks.values())
+        has_failed = any(check.check_id == SERF_HEALTH and check.status != PASSING for check in checks.values())
         agent = SnapshotAgent(alive.service_name, alive.node, alive.status == PASSING and not has_failed)
         if saving is not None:
             agent = agent._replace(is_saving=saving.status == PASSING, output=saving.output[:MAX_OUTPUT])

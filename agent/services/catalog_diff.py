@@ -8,10 +8,10 @@ from typing import NamedTuple
 import msgspec
 
 from model.budget import charge
+from model.kinds import SERF_HEALTH
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService
 
 CONSUL_SERVICE = "consul"
-SERF_HEALTH = "serfHealth"
 
 
 class CatalogDiff(NamedTuple):

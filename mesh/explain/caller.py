@@ -9,7 +9,7 @@ from mesh.chains import UDP
 from mesh.explain.extensions import accepts_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Findings, Level
-from mesh.explain.instances import NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
+from mesh.explain.instances import Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.naming import PREPARED_QUERY
 from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
@@ -19,7 +19,7 @@ from mesh.services.validation import service_problems
 from mesh.snapshot.datagrams import find_outbound_obstacle
 from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
-from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS, EntryKind, ServiceKind
+from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS, SERF_HEALTH, EntryKind, ServiceKind
 from model.names import ServiceName
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
@@ -113,7 +113,7 @@ class _ProxyCheck:
         for check in self._row.checks or ():
             if check.status != CRITICAL or is_maintenance(check) or is_alias(check) or is_stopping(check):
                 continue
-            if check.check_id == NODE_CHECK:
+            if check.check_id == SERF_HEALTH:
                 self._findings.fault(
                     "source-node-failed", f"The node {node}, where {self._call.source} runs, has failed"
                 )

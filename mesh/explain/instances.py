@@ -10,13 +10,20 @@ from mesh.services.idle_sidecars import remove_advice
 from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
 from mesh.snapshot.endpoints import endpoints_of, is_reachable
-from model.kinds import CONNECT_PROXY, CRITICAL, NODE_MAINTENANCE, SERVICE_MAINTENANCE, WARNING, ServiceKind
+from model.kinds import (
+    CONNECT_PROXY,
+    CRITICAL,
+    NODE_MAINTENANCE,
+    SERF_HEALTH,
+    SERVICE_MAINTENANCE,
+    WARNING,
+    ServiceKind,
+)
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
 
 Rows = Sequence[CheckServiceNode]
-NODE_CHECK = "serfHealth"
 _MAX_OUTPUT = 200
 """Maximum characters of a check's output to show."""
 
@@ -205,7 +212,7 @@ def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, wo
     by_id = {check.check_id: check for check in causes}
     if NODE_MAINTENANCE in by_id:
         findings.fault("node-maintenance", f"The node {node.node} is in maintenance: {by_id[NODE_MAINTENANCE].notes}")
-    elif NODE_CHECK in by_id:
+    elif SERF_HEALTH in by_id:
         findings.fault("node-failed", f"The node {node.node}, where {words} runs, has failed")
     elif maintenance := [check for check in causes if is_maintenance(check)]:
         text = f"{maintenance[0].service_id} is in maintenance: {maintenance[0].notes}"

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from model.kinds import CRITICAL
+from model.kinds import CRITICAL, SERF_HEALTH
 from model.structs.catalog import CheckServiceNode, HealthCheck
 
 CHECK_ID = "_agent_stopping"
@@ -26,7 +26,7 @@ def stopping_check(node: str) -> HealthCheck:
 
 def is_stopping(check: HealthCheck) -> bool:
     """Return whether a check only reports that the agent is stopping or has stopped."""
-    return check.check_id == CHECK_ID or (check.check_id == "serfHealth" and check.output == STOPPED_OUTPUT)
+    return check.check_id == CHECK_ID or (check.check_id == SERF_HEALTH and check.output == STOPPED_OUTPUT)
 
 
 def ignore_stopping(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:

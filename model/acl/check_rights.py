@@ -3,10 +3,10 @@
 from collections.abc import Callable
 
 from model.acl.authorizer import Authorizer
-from model.kinds import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from model.kinds import NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE
 from model.structs.catalog import HealthCheck
 
-_NODE_CHECKS = ("serfHealth", NODE_MAINTENANCE)
+_NODE_CHECKS = (SERF_HEALTH, NODE_MAINTENANCE)
 
 
 def require_check_owner(authz: Authorizer, check: HealthCheck, node: str) -> None:

@@ -39,6 +39,12 @@ def format_errors(problems: list[str]) -> str:
     return f"{len(problems)} {noun} occurred:\n\t{lines}\n\n"
 
 
+def _raise_for(problems: list[str]) -> None:
+    if problems:
+        lines = "\n".join(f"* {problem}" for problem in sorted(problems))
+        raise WeakError(f"{len(problems)} error(s) decoding:\n\n{lines}")
+
+
 def decode_weakly(cls: type[W], value: dict[str, Any], ignored: frozenset[str] = frozenset()) -> W:
     """Convert parsed JSON or HCL to a struct.
 
@@ -48,9 +54,7 @@ def decode_weakly(cls: type[W], value: dict[str, Any], ignored: frozenset[str] =
     decoder = _Decoder()
     relevant = {key: item for key, item in value.items() if key.lower() not in ignored}
     result = decoder.decode_struct(cls, relevant, "")
-    if decoder.problems:
-        lines = "\n".join(f"* {problem}" for problem in sorted(decoder.problems))
-        raise WeakError(f"{len(decoder.problems)} error(s) decoding:\n\n{lines}")
+    _raise_for(decoder.problems)
     if decoder.unknown:
         raise WeakError(format_errors([_unknown_key_error(path) for path in decoder.unknown]))
     return typing.cast(W, result)
@@ -60,9 +64,7 @@ def decode_ignoring_unknown(cls: type[W], value: dict[str, Any] | None) -> W:
     """Convert parsed JSON or HCL to a struct, ignoring unknown keys. Raises WeakError."""
     decoder = _Decoder()
     result = decoder.decode_struct(cls, value or {}, "")
-    if decoder.problems:
-        lines = "\n".join(f"* {problem}" for problem in sorted(decoder.problems))
-        raise WeakError(f"{len(decoder.problems)} error(s) decoding:\n\n{lines}")
+    _raise_for(decoder.problems)
     return typing.cast(W, result)
 
 
@@ -77,9 +79,7 @@ def decode_settings(cls: type[W], value: dict[str, Any] | None) -> W:
     problems = list(decoder.problems)
     if decoder.unknown:
         problems.append(f"'' has invalid keys: {', '.join(sorted(decoder.unknown))}")
-    if problems:
-        lines = "\n".join(f"* {problem}" for problem in sorted(problems))
-        raise WeakError(f"{len(problems)} error(s) decoding:\n\n{lines}")
+    _raise_for(problems)
     return typing.cast(W, result)
 
 

@@ -11,12 +11,11 @@ from model.commands import CommandType
 from model.dead_services import NodeState, is_in_maintenance, removal_timeout
 from model.errors import RpcError
 from model.go.durations import SECOND
-from model.kinds import CRITICAL, NODE_MAINTENANCE
+from model.kinds import CRITICAL, NODE_MAINTENANCE, SERF_HEALTH
 from model.names import SERVERS_SERVICE, NodeName
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.operator import Retention
-from server.leader.reconcile import SERF_CHECK_ID
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -33,7 +32,7 @@ def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> i
     node = check.node
     if catalog.check(node, NODE_MAINTENANCE) is not None or catalog.instance(node, SERVERS_SERVICE) is not None:
         return 0
-    agent = catalog.check(node, SERF_CHECK_ID)
+    agent = catalog.check(node, SERF_HEALTH)
     if not check.service_id:
         checks = [agent] if agent is not None else catalog.instance_checks(node, "")
         return settings.dead_node_timeout if checks and all(map(_is_critical, checks)) else 0
@@ -100,7 +99,7 @@ class Reaper:
             log.info("deregistering dead service: node=%s service=%s", node, service_id)
         else:
             log.info("deregistering dead node: node=%s", node)
-            if context.fsm.store.catalog.check(node, SERF_CHECK_ID) is not None:
+            if context.fsm.store.catalog.check(node, SERF_HEALTH) is not None:
                 context.force_leave(node, prune=True)
         request = DeregisterRequest(datacenter=context.datacenter, node=node, service_id=service_id)
         await propose(context, CommandType.DEREGISTER, request)

@@ -18,7 +18,7 @@ from gossip.core import Member, Status
 from mesh.services import stopped_agents
 from model.commands import CommandType
 from model.errors import RpcError
-from model.kinds import CRITICAL, PASSING
+from model.kinds import CRITICAL, PASSING, SERF_HEALTH
 from model.names import NodeName
 from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
@@ -33,7 +33,6 @@ from server.state.store import Store
 
 log = logging.getLogger("lictor.leader")
 
-SERF_CHECK_ID = "serfHealth"
 ALIVE_OUTPUT = "Agent alive and reachable"
 FAILED_OUTPUT = "Agent not live or unreachable"
 VERSION_KEY = "consul-version"
@@ -55,7 +54,7 @@ def serf_check(node: str, alive: bool) -> HealthCheck:
     """Return the check by which the catalog shows whether a member is alive."""
     return HealthCheck(
         node=node,
-        check_id=SERF_CHECK_ID,
+        check_id=SERF_HEALTH,
         name="Serf Health Status",
         status=PASSING if alive else CRITICAL,
         output=ALIVE_OUTPUT if alive else FAILED_OUTPUT,
@@ -92,7 +91,7 @@ def missing_registration(store: Store, member: Member, datacenter: str) -> Regis
     """Return the registration for a member that is alive or failed; None when the catalog has it already."""
     alive = member.status is Status.ALIVE
     node = store.catalog.node(member.name)
-    check = store.catalog.check(member.name, SERF_CHECK_ID)
+    check = store.catalog.check(member.name, SERF_HEALTH)
     server = parse_server(member)
     service = consul_service(member, server) if server is not None and alive else None
     instance = store.catalog.instance(member.name, "consul") if service is not None else None
@@ -298,7 +297,7 @@ class Reconciler:
         Its check fails at once, which ends its sessions and frees its name.
         """
         catalog, node, now = self._context.fsm.store.catalog, member.name, self._clock()
-        row, current = catalog.node(node), catalog.check(node, SERF_CHECK_ID)
+        row, current = catalog.node(node), catalog.check(node, SERF_HEALTH)
         if row is None or catalog.check(node, stopped_agents.CHECK_ID) is None:
             return False
         if self._removals.setdefault(node, (now + stopped_agents.GRACE_PERIOD, member))[0] <= now:
@@ -324,7 +323,7 @@ class Reconciler:
         self._ids = {name: node_id for name, node_id in self._ids.items() if name in member_names}
         catalog, now = self._context.fsm.store.catalog, self._clock()
         nodes = (node.node for node in catalog.nodes if NodeName(node.node) not in member_names)
-        self._absent = {node: self._absent.get(node, now) for node in nodes if catalog.check(node, SERF_CHECK_ID)}
+        self._absent = {node: self._absent.get(node, now) for node in nodes if catalog.check(node, SERF_HEALTH)}
         for node, since in self._absent.items():
             if now - since >= ABSENCE_TIMEOUT:
                 log.info("deregistering member: member=%s reason=unknown", node)

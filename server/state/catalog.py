@@ -8,7 +8,7 @@ from kv.sessions import Sessions
 from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.kinds import CRITICAL
+from model.kinds import CRITICAL, SERF_HEALTH
 from model.names import SERVERS_SERVICE, NodeName, ServiceName
 from model.store import topics
 from model.store.row_keys import (
@@ -32,8 +32,6 @@ from server.state.catalog_tables import (
     service_part,
 )
 from server.state.virtual_ips import VirtualIps
-
-SERF_HEALTH = "serfHealth"
 
 
 class Catalog(CatalogTables):

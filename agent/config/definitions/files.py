@@ -4,7 +4,7 @@ import functools
 import typing
 from typing import Any, NamedTuple
 
-from agent.config.schema import merge_values
+from agent.config.schema import fold_key, merge_values
 from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.go.json import JsonError, from_json
 from model.structs.catalog import CheckType, ServiceDefinition, Weights
@@ -46,17 +46,13 @@ _FILE_NAMES = {"args": "ScriptArgs", "id": "ID", "serviceid": "ServiceID", "toke
 """Names in files that do not exist in the API, or have another meaning there."""
 
 
-def _fold_key(key: str) -> str:
-    return key.lower().replace("_", "")
-
-
 def _convert_stanza(raw: dict[str, Any], cls: type[Wire]) -> dict[str, Any]:
     """Return a stanza with the names of a struct, and each value in the shape of its field."""
-    fields: dict[str, Field] = {_fold_key(field.name): field for field in fields_of(cls)}
+    fields: dict[str, Field] = {fold_key(field.name): field for field in fields_of(cls)}
     converted: dict[str, Any] = {}
     checks: dict[str, list[Any]] = {}
     for key, value in raw.items():
-        folded = _fold_key(key)
+        folded = fold_key(key)
         field = fields.get(folded)
         if cls is ServiceDefinition and folded in ("check", "checks"):
             items = value if isinstance(value, list) else [value]

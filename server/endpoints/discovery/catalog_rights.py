@@ -6,11 +6,10 @@ needs permission for each stored row that it replaces or removes.
 
 from model.acl.check_rights import require_check_owner, require_reserved_id
 from model.errors import PermissionDenied
-from model.kinds import CRITICAL
+from model.kinds import CRITICAL, SERF_HEALTH
 from model.structs.catalog import HealthCheck, Node, NodeService, service_names
 from server.endpoints.mesh.code_rights import require_service_code
 from server.query.authorizer import Authorizer
-from server.state.catalog import SERF_HEALTH
 from server.state.store import Store
 
 

@@ -9,10 +9,11 @@ from gossip.core import Member, Status
 from mesh.services.stopped_agents import GRACE_PERIOD, is_stopping, stopping_check
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
+from model.kinds import SERF_HEALTH
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from server.fsm import Fsm
-from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, SERF_CHECK_ID, Reconciler, missing_registration
+from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, Reconciler, missing_registration
 from tests.server.endpoints.fake import FakeServer
 
 NODE_ID = "a0000000-0000-0000-0000-000000000000"
@@ -27,7 +28,7 @@ def test_a_node_that_registers_itself_meanwhile_keeps_its_meta_data() -> None:
     machine.apply(5, 1, encode_command(CommandType.REGISTER, own))
     machine.apply(6, 1, encode_command(CommandType.REGISTER, wanted))
     assert machine.store.catalog.node("n1").meta == {"rack": "7"}  # type: ignore[union-attr]
-    assert machine.store.catalog.check("n1", SERF_CHECK_ID) is not None
+    assert machine.store.catalog.check("n1", SERF_HEALTH) is not None
     assert missing_registration(machine.store, MEMBER, "dc1") is None
 
 
@@ -70,7 +71,7 @@ async def test_a_node_whose_proxies_keep_running_stays_for_a_while() -> None:
         await reconciler.reconcile_member(MEMBER)
         await server.call("Catalog.Register", node="n1", id=NODE_ID, address="10.0.0.1", check=stopping_check("n1"))
         await reconciler.remove_member(left)
-        check = catalog.check("n1", SERF_CHECK_ID)
+        check = catalog.check("n1", SERF_HEALTH)
         assert check is not None and check.status == "critical" and is_stopping(check)
         assert reconciler.seconds_until_removal == GRACE_PERIOD
 

@@ -8,6 +8,7 @@ from agent.http.descriptions import READ, ROWS, WRITE, NoBody, Operation, Param
 from agent.http.routing import JSON, SMALL_BODY, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.go.durations import SECOND
 from model.go.json import JsonError, encode_json, from_json, parse_json
+from model.kinds import SERF_HEALTH
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest
 from model.structs.coordinate import Coordinate, CoordinateUpdateRequest, DatacenterMap, IndexedCoordinates
@@ -19,7 +20,6 @@ DEFAULT_LOCK_DELAY = 15 * SECOND
 SMALL_DELAY = 1000
 """A lock delay below this value (including a negative one) is taken as seconds, whatever unit it was given in."""
 MIN_DELAY = -(1 << 63)
-SERF_HEALTH = "serfHealth"
 
 
 @route("PUT", "/v1/session/create", Operation(query=WRITE, body=Session | None, answer={"ID": str}))
