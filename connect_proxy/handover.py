@@ -7,6 +7,7 @@ the address where the proxy accepts calls from the mesh, which no other proxy of
 
 import asyncio
 import contextlib
+import hashlib
 import json
 import logging
 import os
@@ -22,6 +23,8 @@ log = logging.getLogger("lictor.connect.proxy")
 MAX_SOCKETS = 200
 """Maximum sockets handed over; the kernel allows at most 253 in one message."""
 TIMEOUT = 5.0
+MAX_NAME = 108
+"""Maximum bytes in the name of a Unix socket."""
 
 
 def socket_name(snapshot: Snapshot) -> str:
@@ -29,7 +32,10 @@ def socket_name(snapshot: Snapshot) -> str:
     addresses = [
         f"{listener.address}:{listener.port}" for listener in snapshot.listeners if listener.direction == "inbound"
     ]
-    return f"\0lictor-proxy/{os.geteuid()}/{snapshot.proxy_id}@{addresses[0] if addresses else ''}"
+    prefix, proxy = f"\0lictor-proxy/{os.geteuid()}/", f"{snapshot.proxy_id}@{addresses[0] if addresses else ''}"
+    if len(os.fsencode(prefix + proxy)) > MAX_NAME:
+        proxy = hashlib.sha256(os.fsencode(proxy)).hexdigest()
+    return prefix + proxy
 
 
 def inherit_sockets(name: str) -> dict[ListenAddress, socket.socket]:

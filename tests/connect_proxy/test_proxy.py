@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 import ssl
 
 import msgspec
@@ -147,6 +148,13 @@ async def test_a_resumed_handshake_is_authorized_just_as_strictly(mesh: Mesh) ->
     assert accepted == [True]
     await mesh.change_web(listeners=(public(Rule("api", action="deny")),))
     assert await mesh.call() == b""
+
+
+async def test_proxies_with_long_ids_have_distinct_handover_sockets(mesh: Mesh) -> None:
+    names = [socket_name(msgspec.structs.replace(mesh.web_snapshot, proxy_id="é" * 40 + end)) for end in "ab"]
+    with socket.socket(socket.AF_UNIX) as first, socket.socket(socket.AF_UNIX) as second:
+        first.bind(names[0])
+        second.bind(names[1])
 
 
 async def test_the_next_process_takes_the_sockets_over(mesh: Mesh) -> None:
