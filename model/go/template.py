@@ -18,6 +18,7 @@ _ACTION = re.compile(
     r"\{\{(?P<left>-(?=\s))?" + f'(?:{_COMMENT}|(?P<code>(?:{_STRING}|[^"`])*?))' + r"(?P<right>(?<=\s)-)?\}\}"
 )
 _TOKEN = re.compile(rf"\s*({_STRING}|[+-]?[\w$.]+|:=|[|(),])")
+_ESCAPE = re.compile(r"\\(x[0-7][0-9a-fA-F]|u(?![dD][89a-fA-F])[0-9a-fA-F]{4}|.)")
 _NUMBER = re.compile(r"[+-]?\d{1,100}")
 _KEYWORDS = frozenset(("range", "with", "if", "else", "end", "define", "template", "block", "break", "continue"))
 _BUILTINS: dict[str, Callable[..., Any]] = {
@@ -102,17 +103,24 @@ def _tokenize(code: str) -> list[str]:
     return tokens
 
 
+def _unescape(escape: re.Match[str]) -> str:
+    code = escape[1]
+    return chr(int(code[1:], 16)) if len(code) > 1 else {"n": "\n", "r": "\r", "t": "\t"}.get(code, code)
+
+
 def _parse_nodes(pieces: Iterator[str | list[str]], depth: int) -> tuple[list[_Node], list[str]]:
     """Parse up to the next `else` or `end` of an outer block; return the nodes and its tokens, none at the end."""
     if depth > MAX_DEPTH:
         raise TemplateError("blocks are nested too deeply")
     nodes: list[_Node] = []
     for piece in pieces:
-        if isinstance(piece, str) or piece[0] not in ("if", "range", "else", "end"):
+        if isinstance(piece, str) or piece[0] not in _KEYWORDS:
             nodes.append(piece)
             continue
         if piece[0] in ("else", "end"):
             return nodes, piece
+        if piece[0] not in ("if", "range"):
+            raise TemplateError(f'"{piece[0]}" is not supported in this template')
         branches, condition = [], piece[1:]
         while True:
             inner, end = _parse_nodes(pieces, depth + 1)
@@ -212,7 +220,7 @@ class _Pipeline:
         if token[0] == "`":
             return token[1:-1]
         if token[0] == '"':
-            return re.sub(r"\\(.)", lambda escape: {"n": "\n", "t": "\t"}.get(escape[1], escape[1]), token[1:-1])
+            return _ESCAPE.sub(_unescape, token[1:-1])
         if _NUMBER.fullmatch(token):
             return int(token)
         if token in ("true", "false"):

@@ -21,6 +21,7 @@ DIALECT = Dialect({"join": lambda *words: "+".join(map(str, words))})
         ('{{ if eq .Name "db" }}1{{ else if and .Tags (not .None) }}2{{ else }}3{{ end }}', "2"),
         ('{{ "}}" }}{{ `"\\n` }}{{ "\\"\\n" }}', '}}"\\n"\n'),
         ('a {{- /* an odd " and\n}} */ -}} b {{-3}} c', "ab -3 c"),
+        (r'{{ "\x31\u00e9\r" }}', "1é\r"),
         ("{{ if false }}{{ unknown }}{{ end }}{{ true }}", "true"),
     ],
 )
@@ -35,3 +36,8 @@ WORDS = ("{{", "}}", "-", " ", "if ", "range ", "else", "end", "(", ")", "|", '"
 def test_any_text_gives_a_result_or_a_template_error(words: list[str]) -> None:
     with contextlib.suppress(TemplateError):
         assert isinstance(render_template("{{" + "".join(words) + "}}", DATA), str)
+
+
+def test_an_unsupported_block_is_named() -> None:
+    with pytest.raises(TemplateError, match='"with" is not supported'):
+        render_template("{{ with .Name }}{{ . }}{{ end }}", DATA)
