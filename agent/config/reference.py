@@ -48,8 +48,8 @@ Check your configuration before you start an agent:
 lictor validate /etc/lictor.d
 ```
 
-It checks the files as an agent would, and reports every warning and everything that would keep an agent from \
-starting on this host, such as a missing certificate.
+It checks the files as an agent would, and reports every warning, and what would keep an agent from \
+starting on this host, such as a missing certificate; correct that and run it again, as one error can hide the next.
 As with Consul, the exit code is 1 only if the configuration itself is invalid.
 
 ## Where settings come from
@@ -137,6 +137,7 @@ alternatives are separated by `|` (for flags, all must match).
 - `sort` by `address`, `default`, `name`, `port`, `private`, `size`, `type`, each with `-` for the reverse order; \
 `unique`, `limit`, `offset`, `math`.
 - Results: `attr ATTRIBUTE` of the first, `join ATTRIBUTE SEPARATOR` of all.
+- Of Go's own functions: `not`, `and`, `or`, `eq`, `ne` and `len`.
 
 Go's control structures (`range`, `with`, `if`) are not supported.
 
