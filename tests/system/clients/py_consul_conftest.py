@@ -17,8 +17,8 @@ Agent.preloaded = False  # Preloading needs our `tests` package, which the suite
 PORT = 8500
 
 NOT_YET = {
-    "test_agent_token_set": "lictor has no ACLs yet",
-    "test_snapshot_requires_management_token": "lictor has no ACLs yet",
+    "test_agent_token_set": "the shared agent runs without ACLs",
+    "test_snapshot_requires_management_token": "the shared agent runs without ACLs",
 }
 """Known failures, each with its reason. One that starts to pass fails the run, so that it gets removed."""
 
