@@ -21,7 +21,7 @@ PEERED_PORTS: Final = "peering-multiport-upstreams"
 RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
 FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
-        "API gateways honor the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
+        "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
     ),
     LOCALIZED_DNS: Feature(
         "Envoys beside consul-dataplane resolve the virtual names of their upstreams",

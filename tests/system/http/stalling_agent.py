@@ -4,6 +4,7 @@ import sys
 import time
 
 from agent.cli.main import main
+from agent.http.api import TAGS
 from agent.http.routing import ApiRequest, route
 from eventloop.watchdog import WATCHDOG, Stall
 
@@ -11,6 +12,7 @@ STALL, REPORTS = "/v1/test/stall", "/v1/test/stalls"
 
 
 def add_routes() -> None:
+    TAGS[__name__] = "test"
     reports: list[Stall] = []
     WATCHDOG.listeners.append(reports.append)
 
