@@ -169,18 +169,9 @@ class DeltaXdsStream:
     """The delta xDS stream of one Envoy."""
 
     __slots__ = (
-        *(
-            "_authorizer",
-            "_call",
-            "_close_callbacks",
-            "_delta",
-            "_xds_server",
-            "_hosted",
-            "_known_as",
-            "_discovery_pb2",
-        ),
+        *("_authorizer", "_call", "_close_callbacks", "_delta", "_discovery_pb2", "_hosted", "_known_as"),
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
-        *("due", "problems", "proxy_id", "snapshots"),
+        *("_xds_server", "due", "problems", "proxy_id", "snapshots"),
     )
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:

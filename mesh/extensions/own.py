@@ -55,7 +55,7 @@ class Jwt(Arguments, frozen=True):
 
 
 class PlainCallers(Arguments, frozen=True):
-    """Lets a permissive sidecar take calls without TLS at its own port, too, and judges all of them by intentions."""
+    """Lets a permissive sidecar also accept calls without TLS at its own port, and applies intentions to all calls."""
 
 
 class RateLimit(Arguments, frozen=True):
@@ -99,7 +99,7 @@ class Limits(UpstreamArguments, frozen=True):
 
 
 class Ejection(UpstreamArguments, frozen=True):
-    """Lets callers eject an instance of this service for a while after so many consecutive 5xx or failures."""
+    """Lets callers eject an instance of this service for a while after several consecutive 5xx or failures."""
 
     failures: int = 0
     interval: ReadableDuration = 0
