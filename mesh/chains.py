@@ -12,12 +12,12 @@ import msgspec
 
 from mesh import naming
 from mesh.lookup import Lookup
-from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher
 from model.kinds import EntryKind
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from model.structs.catalog import MeshGatewayConfig, TransparentProxyConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.discovery_chain import (

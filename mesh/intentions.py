@@ -10,10 +10,10 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from mesh.naming import DEFAULT_NAMESPACE
 from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
 from model.kinds import EntryKind
 from model.names import ServiceName
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission, SourceIntention
 

@@ -17,8 +17,8 @@ import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
-DEFAULT_NAMESPACE = "default"
-DEFAULT_PARTITION = "default"
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
+
 TOP_LEVEL_DOMAIN = "consul"
 """The last label of every trust domain, whatever the agents' DNS domain is."""
 

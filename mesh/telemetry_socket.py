@@ -7,7 +7,7 @@ to the collector, which it gets later. So both sides compute the same name, whic
 import base64
 import hashlib
 
-from mesh.naming import DEFAULT_NAMESPACE
+from model.namespaces import DEFAULT_NAMESPACE
 
 SETTING = "envoy_telemetry_collector_bind_socket_dir"
 """The setting with the directory of the sockets."""

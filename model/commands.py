@@ -62,10 +62,14 @@ class CommandType(IntEnum):
     """lictor only: deletes keys whose TTL has expired."""
     KV_HISTORY = 103
     """lictor only: a record in the servers' own snapshots; never in archives, which Consul must be able to read."""
+    NAMESPACE = 104
+    """lictor only: a namespace's own row."""
+    IN_NAMESPACE = 105
+    """lictor only: precedes a command that names a namespace, which an earlier release would apply to `default`."""
 
 
 SNAPSHOT_ORDER: tuple[int, ...] = (
-    *(32, 33, 0, 6, 3, 17, 19, 23, 25, 27, 2, 5, 7, 9, 12, 13, 14, 15, 22, 30, 31, 16, 35, 38, 40),
+    *(104, 32, 33, 0, 6, 3, 17, 19, 23, 25, 27, 2, 5, 7, 9, 12, 13, 14, 15, 22, 30, 31, 16, 35, 38, 40),
     *(103, 29),
 )
 """The record types, in snapshot order."""

@@ -169,6 +169,27 @@ class TooManySignatures(KnownError):
     TEXT = "Rate limit reached, try again later"
 
 
+# Namespaces
+
+
+class InvalidNamespace(KnownError):
+    TEXT = "Invalid namespace"
+
+
+class NamespacesDisabled(KnownError):
+    TEXT = "Namespaces are not enabled"
+
+
+class NamespaceNotFound(KnownError):
+    """The namespace does not exist, or is being deleted."""
+
+    TEXT = "Namespace not found"
+
+    @classmethod
+    def of(cls, name: str, is_being_deleted: bool = False) -> Self:
+        return cls(f'namespace "{name}" {"is being deleted" if is_being_deleted else "does not exist"}')
+
+
 # Single endpoints
 
 

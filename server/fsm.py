@@ -65,8 +65,9 @@ _ENTRY_COMMANDS = frozenset((CommandType.CONFIG_ENTRY, CommandType.INTENTION))
 _NO_CHUNKS: dict[str, Any] = {"ChunkMap": {}}
 _HEADER_FIELDS = ("LastIndex", "IndexOffset", "EntriesSince")
 """The fields of a snapshot's header."""
-_ARCHIVE_ORDER = tuple(kind for kind in SNAPSHOT_ORDER if kind in RECORD_TYPES)
+_ARCHIVE_ORDER = tuple(kind for kind in SNAPSHOT_ORDER if kind in RECORD_TYPES or kind == CommandType.NAMESPACE)
 _RESTORE = bytes((CommandType.RESTORE,))
+_IN_NAMESPACE = bytes((CommandType.IN_NAMESPACE,))
 _ARCHIVE_INDEX = struct.Struct(">BQ")
 
 
@@ -107,7 +108,7 @@ class Fsm:
         """
         if command[:1] == _RESTORE:
             return self._apply_restore(index, command)
-        store = self.store
+        store, command = self.store, command.removeprefix(_IN_NAMESPACE)
         began = time.perf_counter()
         try:
             result = self._apply_command(index, command)
@@ -240,11 +241,13 @@ class Fsm:
 
     def is_slow(self, command: bytes) -> bool:
         """Return whether the command has a slow part that `prepare` does."""
+        command = command[:2].removeprefix(_IN_NAMESPACE)
         entry = self._commands.get(command[0] & ~IGNORE_IF_UNKNOWN) if command else None
         return entry is not None and entry.is_slow is not None and entry.is_slow()
 
     def prepare(self, command: bytes) -> None:
         """Decode a command in a thread, and do its slow part, before it is applied; `apply` raises the errors."""
+        command = command.removeprefix(_IN_NAMESPACE) or command
         with contextlib.suppress(RpcError, WireError):
             if command[:1] != _RESTORE:
                 entry = self._commands.get(command[0] & ~IGNORE_IF_UNKNOWN)
@@ -259,7 +262,7 @@ class Fsm:
     def _pop_prepared(self, command: bytes) -> Any:
         """Return the request of this exact command if `prepare` has decoded it, or None."""
         prepared, self._prepared_command = self._prepared_command, None
-        return prepared[1] if prepared is not None and prepared[0] is command else None
+        return prepared[1] if prepared is not None and prepared[0] == command else None
 
     def _apply_restore(self, index: int, command: bytes) -> int:
         """Apply a restore; return the new index of the state."""

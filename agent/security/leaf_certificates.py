@@ -11,11 +11,12 @@ import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
-from mesh.naming import DEFAULT_NAMESPACE, ServiceIdentity
+from mesh.naming import ServiceIdentity
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
 from model.metrics import METRICS, Metrics
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, LeafRequest, LeafResponse
 from rpc.caller import Caller

@@ -23,7 +23,6 @@ from mesh.entries.direct_responses import (
 )
 from mesh.entries.headers import MAX_PARAMETER_BYTES, headers_problem, line_problem
 from mesh.entries.numbers import count_problem
-from mesh.naming import DEFAULT_NAMESPACE
 from mesh.services.localities import BY_LOCALITY, check_localities
 from mesh.services.ports import port_problem
 from model.errors import RpcError
@@ -32,6 +31,7 @@ from model.filter.grammar import parse as parse_filter
 from model.go.durations import MILLISECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp
 from model.kinds import EntryKind
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs import routing
 from model.structs.config_entries import IngressService
 

@@ -10,10 +10,10 @@ import msgspec
 
 from mesh.chains import find_protocol_source
 from mesh.lookup import Lookup
-from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from mesh.proxy_code import is_marked, mark_service
 from model.go.json import to_json
 from model.kinds import CONNECT_PROXY, EntryKind
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from model.structs.catalog import (
     AccessLogsConfig,
     ConnectProxyConfig,

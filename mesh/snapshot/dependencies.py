@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 from mesh.intentions import rules_of
-from mesh.naming import DEFAULT_NAMESPACE
 from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import (
@@ -26,6 +25,7 @@ from mesh.snapshot.endpoints import (
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.snapshot.requests import Part, Rule
 from model.kinds import CRITICAL, ServiceKind
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.base import Query
 from model.structs.catalog import (
     VIRTUAL_TAG,

@@ -25,11 +25,22 @@ ANONYMOUS_SECRET = "anonymous"
 
 
 class Authorizer(Protocol):
-    """Checks one token's permissions. Every method takes a resource's name and returns whether access is allowed."""
+    """Checks one token's permissions in one namespace, which is `default` until `within` has chosen another.
+
+    Every method takes a resource's name and returns whether access is allowed. What all namespaces share (nodes,
+    agents, `operator` …) is decided alike in each, but a node may also be read by the rules for the chosen namespace.
+    """
+
+    @property
+    def home(self) -> str:
+        """The token's own namespace, in stored form."""
+
+    def within(self, namespace: str) -> "Authorizer":
+        """Return the permissions in a namespace, given in stored form; for "*" those that hold in every namespace."""
 
     @property
     def allows_all(self) -> bool:
-        """Whether all access except to "acl" is allowed, so that rows need not be checked individually."""
+        """Whether all access except to "acl" is allowed in every namespace, so that rows need not be checked."""
 
     def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
         """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed."""
@@ -66,6 +77,11 @@ class AllowAll:
     """The authorizer used when ACLs are disabled."""
 
     allows_all = True
+    home = ""
+
+    def within(self, namespace: str) -> "AllowAll":
+        """Return itself."""
+        return self
 
     def allowed(self, *_: str, **__: str) -> bool:
         """Return True."""

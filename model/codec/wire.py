@@ -60,6 +60,10 @@ READABLE_DURATION = Marker("READABLE_DURATION")
 """Nanoseconds, in JSON a string such as "10s"; numbers are read too."""
 NEVER_NULL = Marker("NEVER_NULL")
 """A list that is [] in JSON where it is nil."""
+OWN_NAMESPACE = Marker("OWN_NAMESPACE")
+"""The namespace that a row is in; see `model.namespaces` for its JSON. Omitted on the wire while it is empty."""
+NAMESPACE_REFERENCE = Marker("NAMESPACE_REFERENCE")
+"""The same for a namespace that a row refers to. If empty it means the row's own, and so is never shown."""
 FLOAT32 = Marker("FLOAT32")
 """A single-precision number on the wire."""
 
@@ -69,6 +73,10 @@ UNSIGNED = frozenset(("create_index", "modify_index", "lock_index", "flags", "ha
 Duration = Annotated[int, DURATION]
 ReadableDuration = Annotated[int, READABLE_DURATION]
 Float32 = Annotated[float, FLOAT32]
+OwnNamespace = Annotated[str, OWN_NAMESPACE, OMIT, WIRE_OMIT]
+NamespaceReference = Annotated[str, NAMESPACE_REFERENCE, OMIT, WIRE_OMIT]
+RequestNamespace = Annotated[str, HIDDEN, WIRE_OMIT]
+"""The namespace that a call names, from `?ns=` or the header; if empty, the servers take that of its token."""
 
 _INITIALISMS = {
     word: word.upper()
@@ -103,7 +111,7 @@ class Field:
 
     __slots__ = (
         *("attribute", "hidden", "kind", "marker", "name", "never_null", "omit", "omit_zero_struct", "optional"),
-        *("unshown", "wire_omit"),
+        *("namespace_marker", "unshown", "wire_omit"),
     )
 
     def __init__(self, attribute: str, annotation: Any) -> None:
@@ -119,6 +127,7 @@ class Field:
         self.unshown = INPUT_ONLY in markers
         self.never_null = NEVER_NULL in markers
         self.wire_omit = WIRE_OMIT in markers
+        self.namespace_marker = next((m for m in (OWN_NAMESPACE, NAMESPACE_REFERENCE) if m in markers), None)
         self.marker = next((m for m in (DURATION, READABLE_DURATION, FLOAT32) if m in markers), None)
 
 
@@ -181,7 +190,7 @@ def is_plain(kind: Any) -> bool:
     return kind in (str, int, bool, float, bytes, Any)
 
 
-class Namespace:
+class Globals:
     """Names of the converters that generated source refers to."""
 
     def __init__(self) -> None:
@@ -218,7 +227,7 @@ def _compile_to_wire(cls: Any) -> Callable[[Any], Any]:
 
 def compile_fields_to_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     """Compile the function from an instance to the map of all its fields in byte order of their names."""
-    names = Namespace()
+    names = Globals()
     items, omissions = [], []
     for field in sorted(fields_of(cls), key=lambda f: f.name.encode()):
         value = f"o.{field.attribute}"
@@ -232,7 +241,7 @@ def compile_fields_to_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     return _define("o", [f"d = {{{', '.join(items)}}}", *omissions, "return d"], names)
 
 
-def _wire_expression(kind: Any, value: str, optional: bool, names: Namespace) -> str:
+def _wire_expression(kind: Any, value: str, optional: bool, names: Globals) -> str:
     origin = typing.get_origin(kind)
     arguments = typing.get_args(kind)
     if kind is GoTime:
@@ -256,13 +265,13 @@ def _wire_expression(kind: Any, value: str, optional: bool, names: Namespace) ->
     return f"(None if {value} is None else {inner})" if optional else inner
 
 
-def make_function(source: str, names: Namespace) -> Callable[..., Any]:
+def make_function(source: str, names: Globals) -> Callable[..., Any]:
     """Compile the source text of a lambda."""
     function: Callable[..., Any] = eval(source, names.values)  # source generated here, from field names only
     return function
 
 
-def _define(parameter: str, statements: list[str], names: Namespace) -> Callable[[Any], Any]:
+def _define(parameter: str, statements: list[str], names: Globals) -> Callable[[Any], Any]:
     """Compile a function from the source text of its statements."""
     exec("\n    ".join((f"def convert({parameter}):", *statements)), names.values)  # made from field names only
     function: Callable[[Any], Any] = names.values["convert"]
@@ -282,13 +291,13 @@ def compile_fields_from_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     """Compile the function from a decoded map to an instance; missing and nil fields get zero values, unknown
     ones are ignored.
     """
-    names = Namespace()
+    names = Globals()
     arguments = ", ".join(_read_expression(field, f"{cls.__name__}.{field.name}", names) for field in fields_of(cls))
     require_map = f"if d.__class__ is not dict: d = {names.add(_expect_map)}(d, {cls.__name__!r})"
     return _define("d", [require_map, f"return {names.add(cls)}({arguments})"], names)
 
 
-def _read_expression(field: Field, where: str, names: Namespace) -> str:
+def _read_expression(field: Field, where: str, names: Globals) -> str:
     """Return the source text that reads a field of the map `d`; the usual values need no call."""
     value, kind = f"d.get({field.name!r})", field.kind
     if isinstance(kind, type) and issubclass(kind, Wire):

@@ -7,13 +7,14 @@ import typing
 from collections.abc import Callable
 from typing import Any
 
-from model.codec.wire import Field, Wire, fields_of, unwrap
+from model.codec.wire import OWN_NAMESPACE, Field, Wire, fields_of, unwrap
 from model.filter import grammar
 from model.filter.errors import FilterError
 from model.filter.grammar import And, Comparison, Not, Tree
 from model.go.booleans import FALSE, TRUE
 from model.go.regexp import RegexpError, compile_regexp
 from model.go.time import GoTime
+from model.namespaces import spelled
 
 Predicate = Callable[[Any], bool]
 
@@ -88,6 +89,9 @@ def _compile_match(match: Comparison, kind: Any, depth: int) -> Predicate:
             raise _selector_error(match, depth)
         attribute, inner = field.attribute, _compile_match(match, field.kind, depth + 1)
         optional_struct = field.optional and isinstance(field.kind, type) and issubclass(field.kind, Wire)
+
+        if field.namespace_marker is OWN_NAMESPACE:
+            return lambda row: inner(spelled(getattr(row, attribute)))
 
         def test_field(row: Any) -> bool:
             value = getattr(row, attribute)

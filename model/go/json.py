@@ -18,10 +18,11 @@ from model.codec.wire import (
     DURATION,
     FLOAT32,
     MAX_DEPTH,
+    OWN_NAMESPACE,
     READABLE_DURATION,
     UNSIGNED,
     Field,
-    Namespace,
+    Globals,
     Wire,
     fields_of,
     is_nested_deeper,
@@ -32,6 +33,7 @@ from model.codec.wire import (
 from model.go.durations import DurationError, format_duration, parse_duration
 from model.go.json_syntax import syntax_error
 from model.go.time import GoTime
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION, NAMESPACES_IN_JSON, partition_problem
 
 W = TypeVar("W", bound=Wire)
 Style = Literal["go", "agent"]
@@ -104,7 +106,7 @@ def _compile_to_json(cls: Any) -> Callable[[Any], Any]:
 
 def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
     """Compile the function from an instance to its JSON object, with fields in their order of declaration."""
-    names = Namespace()
+    names = Globals()
     parts: list[str] = []
     for field in fields_of(cls):
         if field.hidden or field.unshown:
@@ -112,7 +114,10 @@ def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
         value = f"o.{field.attribute}"
         expression = _json_expression(field.kind, field.marker, value, field.optional, names)
         item = f"{field.name!r}: {expression}" + (" or []" if field.never_null else "")
-        if field.omit:
+        if field.namespace_marker is OWN_NAMESPACE:
+            shown = f"{{{field.name!r}: {value} or {DEFAULT_NAMESPACE!r}, 'Partition': {DEFAULT_PARTITION!r}}}"
+            parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
+        elif field.omit:
             parts.append(f"**({{{item}}} if {_omit_test(field, value, names)} else {_EMPTY})")
         else:
             parts.append(item)
@@ -123,7 +128,7 @@ def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
 _EMPTY = "_empty"
 
 
-def _omit_test(field: Field, value: str, names: Namespace) -> str:
+def _omit_test(field: Field, value: str, names: Globals) -> str:
     """Return the source of the condition that an omittable field is present."""
     is_struct = isinstance(field.kind, type) and issubclass(field.kind, Wire)
     if field.optional and (is_struct or field.kind in (str, int, bool, float, GoTime)):
@@ -135,7 +140,7 @@ def _omit_test(field: Field, value: str, names: Namespace) -> str:
     return "True" if is_struct else value  # Go never leaves out a struct that is not a pointer
 
 
-def _json_expression(kind: Any, marker: Any, value: str, optional: bool, names: Namespace) -> str:
+def _json_expression(kind: Any, marker: Any, value: str, optional: bool, names: Globals) -> str:
     origin = typing.get_origin(kind)
     arguments = typing.get_args(kind)
     if kind is GoTime:
@@ -279,13 +284,14 @@ _IGNORES = {
 class _StructFields:
     """The fields of a struct, indexed for lookups that ignore case."""
 
-    __slots__ = ("agent_aliases", "agent_ignores", "by_fold", "by_name", "cls", "ignores", "parse")
+    __slots__ = ("agent_aliases", "agent_ignores", "by_fold", "by_name", "cls", "has_namespace", "ignores")
 
     def __init__(self, cls: type[Wire]) -> None:
         self.cls = cls
         visible = [field for field in fields_of(cls) if not field.hidden]
         self.by_name = {field.name: field for field in visible}
         self.by_fold = {field.name.lower(): field for field in visible}
+        self.has_namespace = any(field.namespace_marker for field in visible)
         self.agent_aliases = _AGENT_ALIASES.get(cls.__name__, {})
         self.ignores = _IGNORES.get(cls.__name__, frozenset())
         self.agent_ignores = self.ignores | _AGENT_IGNORES.get(cls.__name__, frozenset())
@@ -340,7 +346,15 @@ def fields_from_json(cls: type[W], value: Any, *, unknown: Literal["error", "ign
     values: dict[str, Any] = {}
     for key, item in value.items():
         field = reader.find(key, style)
+        if field is not None and field.namespace_marker and NAMESPACES_IN_JSON.get() is False:
+            field = None
+            if item and item != DEFAULT_NAMESPACE:
+                unknown = "error"  # If it were ignored, the request would be about `default`.
         if field is None:
+            if reader.has_namespace and key.lower() == "partition" and NAMESPACES_IN_JSON.get() is not False:
+                if problem := partition_problem(item):
+                    raise JsonError(problem)
+                continue
             if unknown == "error" and not reader.is_ignored(key, style):
                 text = f'json: unknown field "{key}"'
                 if key.lower() == "namespace" and style == "go":

@@ -15,6 +15,7 @@ from model.go.booleans import BOOLEANS, TRUE
 from model.go.durations import DurationError, parse_duration
 from model.go.json import JsonError, decode_base64, free_form_from_json
 from model.go.time import GoTime
+from model.namespaces import NAMESPACES_IN_JSON, partition_problem
 
 W = TypeVar("W", bound=Wire)
 
@@ -100,6 +101,10 @@ def _fields_by_fold(cls: type[Wire]) -> dict[str, Field]:
     return fields
 
 
+def _accepts_partition(fields: dict[str, Field]) -> bool:
+    return NAMESPACES_IN_JSON.get() is not False and any(field.namespace_marker for field in fields.values())
+
+
 class _Decoder:
     """Decodes one input, collecting its problems."""
 
@@ -118,6 +123,12 @@ class _Decoder:
             field = fields.get(key.lower())
             if field is None and self._folds_underscores:
                 field = fields.get(key.lower().replace("_", ""))
+            if field is not None and field.namespace_marker and NAMESPACES_IN_JSON.get() is False:
+                field = None
+            if field is None and key.lower() == "partition" and _accepts_partition(fields):
+                if problem := partition_problem(item):
+                    self.problems.append(f"'{f'{path}.{key}' if path else key}': {problem}")
+                continue
             if field is None:
                 self.unknown.append(f"{path}.{key}" if path else key)
                 continue

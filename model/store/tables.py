@@ -260,6 +260,9 @@ def _prefix_end(prefix: str) -> str | None:
 _LAST_CHARACTER = chr(0x10FFFF)
 
 
+NAMESPACE_EXTINCTION = "namespace_last_extinction"
+"""The part that stands in for those of a deleted namespace, so that their indexes do not go backwards."""
+
 IndexRead = tuple["Indexes", tuple[str, ...], int]
 """The names whose highest index was read, and its value."""
 
@@ -313,6 +316,12 @@ class Indexes:
         if old is not None:
             self._journal.undo.append((self._restore, name, old))
 
+    def drop_namespace(self, namespace: str) -> None:
+        """Remove the indexes of all parts of a namespace."""
+        prefix = namespace_prefix(namespace)
+        for name in [name for name in self._values if name.startswith(prefix)]:
+            self.drop(name)
+
     def snapshot(self) -> dict[str, int]:
         """Return all parts and their current indexes."""
         return self._values.copy()
@@ -327,3 +336,41 @@ class Indexes:
             self._values.pop(name, None)
         else:
             self._values[name] = value
+
+
+def namespace_prefix(namespace: str) -> str:
+    """Return the prefix of the parts of a namespace other than `default`, or for "*" of what these have in common."""
+    return f"ns.{namespace}:"
+
+
+class PrefixedIndexes(Indexes):
+    """The indexes of a peer or of a namespace: stored among all others, with a prefix in place of `replaced`."""
+
+    def __init__(self, journal: Journal, all_indexes: Indexes, prefix: str, replaced: str = "") -> None:
+        super().__init__(journal)
+        self._all_indexes = all_indexes
+        self._prefix = prefix
+        self._replaced = replaced
+
+    def _with_prefix(self, names: tuple[str, ...]) -> list[str]:
+        return [self._prefix + name.removeprefix(self._replaced) for name in names]
+
+    def get(self, *names: str) -> int:
+        """Return the highest index of these parts."""
+        return self._all_indexes.get(*self._with_prefix(names))
+
+    def has(self, name: str) -> bool:
+        """Return whether the part has an index."""
+        return self._all_indexes.has(*self._with_prefix((name,)))
+
+    def set(self, index: int, *names: str) -> None:
+        """Set the index of these parts."""
+        self._all_indexes.set(index, *self._with_prefix(names))
+
+    def raise_to(self, index: int, *names: str) -> None:
+        """Raise the index of these parts, unless it is higher already."""
+        self._all_indexes.raise_to(index, *self._with_prefix(names))
+
+    def drop(self, name: str) -> None:
+        """Remove the index of a part."""
+        self._all_indexes.drop(*self._with_prefix((name,)))

@@ -9,6 +9,7 @@ from itertools import accumulate, repeat
 
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.names import EntryKey, NodeName, ServiceName
+from model.namespaces import ANY_NAMESPACE
 from model.store.row_keys import VirtualIpKey
 
 Topic = tuple[str, ...]
@@ -16,6 +17,32 @@ Topic = tuple[str, ...]
 
 EVERYTHING: Topic = ("*",)
 """Recorded when the whole state is replaced."""
+
+# Namespaces. The topics of keys, sessions and the catalog are those of `default`, until `within` narrows them.
+
+NAMESPACES: Topic = ("namespaces",)
+
+
+def namespace(spelled: str) -> Topic:
+    """Return the topic of a namespace's own row."""
+    return "namespace", spelled
+
+
+def within(stored: str, topic: Topic) -> Topic:
+    """Return a topic in one namespace."""
+    return (*topic, stored) if stored else topic
+
+
+def tracked_in(stored: str, *tracked: Topic) -> tuple[Topic, ...]:
+    """Return what a read tracks for topics in a namespace, or in all."""
+    narrowed = tuple(within(stored, topic) for topic in tracked) if stored else tracked
+    return narrowed + tracked if stored == ANY_NAMESPACE else narrowed
+
+
+def touched_in(stored: str, *touched: Topic) -> tuple[Topic, ...]:
+    """Return what a command touches for topics in a namespace."""
+    return tuple((*topic, scope) for topic in touched for scope in (stored, ANY_NAMESPACE)) if stored else touched
+
 
 # Keys. A change wakes the watches on its key, and those on each prefix of it.
 
@@ -40,11 +67,13 @@ def tree(text: str) -> Topic:
 
 def enclosing_prefixes(touched: Topic) -> Iterator[Topic]:
     """Return the topics of all prefixes of a touched key."""
-    return zip(repeat(PREFIX_KIND), accumulate(touched[1], initial=""))
+    return zip(repeat(PREFIX_KIND), accumulate(touched[1], initial=""), *map(repeat, touched[2:]))
 
 
 def overlaps_tree(tracked: Topic, touched: Topic) -> bool:
     """Return whether a tracked key or prefix has keys in common with a touched tree."""
+    if tracked[2:] != touched[2:]:
+        return False
     if tracked[0] == PREFIX_KIND and touched[1].startswith(tracked[1]):
         return True
     return tracked[0] in (KEY_KIND, PREFIX_KIND) and tracked[1].startswith(touched[1])
@@ -52,8 +81,9 @@ def overlaps_tree(tracked: Topic, touched: Topic) -> bool:
 
 def has_key_below(tracked: Collection[Topic], touched: Collection[Topic]) -> bool:
     """Return whether a touched key begins with a tracked prefix."""
-    prefixes = tuple(topic[1] for topic in tracked if topic[0] == PREFIX_KIND)
-    return bool(prefixes) and any(topic[0] == KEY_KIND and topic[1].startswith(prefixes) for topic in touched)
+    prefixes = [topic for topic in tracked if topic[0] == PREFIX_KIND]
+    keys = (topic for topic in touched if topic[0] == KEY_KIND) if prefixes else ()
+    return any(name[1].startswith(start[1]) and name[2:] == start[2:] for name in keys for start in prefixes)
 
 
 # Sessions

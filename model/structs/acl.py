@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, ReadableDuration, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, OwnNamespace, ReadableDuration, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 
@@ -19,6 +19,7 @@ class ACLAuthMethod(Wire, frozen=True):
     type: str = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLAuthMethodBatchDeleteRequest(Wire, frozen=True):
@@ -71,6 +72,7 @@ class ACLAuthMethodListStub(Wire, frozen=True):
     type: str = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLAuthMethodResponse(Meta, frozen=True):
@@ -131,6 +133,7 @@ class ACLBindingRule(Wire, frozen=True):
     selector: str = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLBindingRuleBatchDeleteRequest(Wire, frozen=True):
@@ -289,6 +292,7 @@ class ACLPolicy(Wire, frozen=True):
     syntax: Annotated[int, HIDDEN] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLPolicyBatchDeleteRequest(Wire, frozen=True):
@@ -354,6 +358,7 @@ class ACLPolicyListStub(Wire, frozen=True):
     name: str = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLPolicyResponse(Meta, frozen=True):
@@ -398,6 +403,7 @@ class ACLRole(Wire, frozen=True):
     templated_policies: Annotated[list[ACLTemplatedPolicy] | None, OMIT, WIRE_OMIT] = None
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLRoleBatchDeleteRequest(Wire, frozen=True):
@@ -497,6 +503,7 @@ class ACLToken(Wire, frozen=True):
     type: Annotated[str, HIDDEN] = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLOIDCToken(ACLToken, frozen=True):
@@ -597,6 +604,7 @@ class ACLTokenListStub(Wire, frozen=True):
     templated_policies: Annotated[list[ACLTemplatedPolicy] | None, OMIT, WIRE_OMIT] = None
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ACLTokenResponse(Meta, frozen=True):

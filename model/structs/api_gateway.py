@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import OMIT, WIRE_OMIT, Name, ReadableDuration, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Name, NamespaceReference, OwnNamespace, ReadableDuration, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.config_entries import GatewayTLSConfig, IngressServiceConfig
 from model.structs.intentions import IntentionJWTRequirement
@@ -23,6 +23,7 @@ class ResourceReference(Wire, frozen=True):
     kind: str = ""
     name: str = ""
     section_name: str = ""
+    namespace: NamespaceReference = ""
 
 
 class Condition(Wire, frozen=True):
@@ -104,6 +105,7 @@ class APIGatewayConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class BoundAPIGatewayListener(Wire, frozen=True):
@@ -123,6 +125,7 @@ class BoundAPIGatewayConfigEntry(Wire, frozen=True):
     services: dict[str, list[ResourceReference]] | None = None
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class URLRewrite(Wire, frozen=True):
@@ -260,6 +263,7 @@ class HTTPService(Wire, frozen=True):
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
     limits: Annotated[IngressServiceConfig | None, OMIT, WIRE_OMIT] = None
     tls: Annotated[BackendTLS | None, Name("TLS"), OMIT, WIRE_OMIT] = None
+    namespace: NamespaceReference = ""
 
 
 class HTTPRouteRule(Wire, frozen=True):
@@ -289,6 +293,7 @@ class HTTPRouteConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class TCPService(Wire, frozen=True):
@@ -300,6 +305,7 @@ class TCPService(Wire, frozen=True):
     refuse: Annotated[bool, OMIT, WIRE_OMIT] = False
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
     limits: Annotated[IngressServiceConfig | None, OMIT, WIRE_OMIT] = None
+    namespace: NamespaceReference = ""
 
 
 class TCPRouteConfigEntry(Wire, frozen=True):
@@ -320,6 +326,7 @@ class TCPRouteConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class InlineCertificateConfigEntry(Wire, frozen=True):
@@ -333,6 +340,7 @@ class InlineCertificateConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
     def __repr__(self) -> str:
         return f"InlineCertificateConfigEntry(name={self.name!r})"
@@ -352,6 +360,7 @@ class FileSystemCertificateConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 Route = HTTPRouteConfigEntry | TCPRouteConfigEntry

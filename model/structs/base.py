@@ -2,7 +2,7 @@
 reply.
 """
 
-from model.codec.wire import Duration, Wire
+from model.codec.wire import Duration, RequestNamespace, Wire
 
 
 class Query(Wire, frozen=True):
@@ -25,6 +25,7 @@ class Query(Wire, frozen=True):
     stale_if_error: Duration = 0
     filter: str = ""
     allow_not_modified_response: bool = False
+    namespace: RequestNamespace = ""
 
 
 class Meta(Wire, frozen=True):

@@ -2,7 +2,18 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, INPUT_ONLY, NEVER_NULL, OMIT, OMIT_ZERO, WIRE_OMIT, Name, ReadableDuration, Wire
+from model.codec.wire import (
+    HIDDEN,
+    INPUT_ONLY,
+    NEVER_NULL,
+    OMIT,
+    OMIT_ZERO,
+    WIRE_OMIT,
+    Name,
+    OwnNamespace,
+    ReadableDuration,
+    Wire,
+)
 from model.kinds import CONNECT_PROXY
 
 VIRTUAL_TAG = "consul-virtual"
@@ -231,6 +242,7 @@ class ServiceDefinition(Wire, frozen=True):
     tags: list[str] | None = None
     token: str = ""
     weights: Weights | None = None
+    namespace: OwnNamespace = ""
 
 
 class Node(Wire, frozen=True):
@@ -271,6 +283,7 @@ class NodeService(Wire, frozen=True):
     weights: Weights | None = None
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class HealthCheckDefinition(Wire, frozen=True):
@@ -327,6 +340,7 @@ class HealthCheck(Wire, frozen=True):
     type: str = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ServiceNode(Wire, frozen=True):
@@ -356,6 +370,7 @@ class ServiceNode(Wire, frozen=True):
     tagged_addresses: dict[str, str] | None = None
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class CheckServiceNode(Wire, frozen=True):
@@ -398,6 +413,7 @@ class ServiceRef(Wire, frozen=True):
     """The name of a service, as part of other rows."""
 
     name: str = ""
+    namespace: OwnNamespace = ""
 
 
 ServiceRef.__name__ = "ServiceName"  # Consul's name of the type, which decoding errors and the OpenAPI document show.
@@ -407,6 +423,7 @@ class ServiceID(Wire, frozen=True):
     """The ID of an instance, as part of other rows."""
 
     id: str = ""
+    namespace: OwnNamespace = ""
 
 
 class ServiceInfo(Wire, frozen=True):

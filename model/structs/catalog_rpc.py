@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, NamespaceReference, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import (
     CheckServiceNode,
@@ -49,6 +49,7 @@ class RegisterRequest(Wire, frozen=True):
     token: Annotated[str, HIDDEN] = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: NamespaceReference = ""
 
 
 class DeregisterRequest(Wire, frozen=True):
@@ -60,6 +61,7 @@ class DeregisterRequest(Wire, frozen=True):
     peer_name: str = ""
     service_id: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: NamespaceReference = ""
 
 
 class DCSpecificRequest(Query, frozen=True):

@@ -2,7 +2,16 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import OMIT, WIRE_OMIT, Duration, Name, Wire, compile_raw_string_form
+from model.codec.wire import (
+    OMIT,
+    WIRE_OMIT,
+    Duration,
+    Name,
+    NamespaceReference,
+    OwnNamespace,
+    Wire,
+    compile_raw_string_form,
+)
 from model.go.time import GoTime
 from model.structs.catalog import (
     AccessLogsConfig,
@@ -49,6 +58,7 @@ class UpstreamConfig(Wire, frozen=True):
     passive_health_check: Annotated[PassiveHealthCheck | None, OMIT] = None
     peer: Annotated[str, WIRE_OMIT] = ""
     protocol: Annotated[str, OMIT] = ""
+    namespace: NamespaceReference = ""
 
 
 class UpstreamConfiguration(Wire, frozen=True):
@@ -101,6 +111,7 @@ class ServiceConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ProxyConfigEntry(Wire, frozen=True):
@@ -122,6 +133,7 @@ class ProxyConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 ProxyConfigEntry.WIRE_FORM = compile_raw_string_form(ProxyConfigEntry)
@@ -190,6 +202,7 @@ class MeshConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ServiceIntentionsConfigEntry(Wire, frozen=True):
@@ -203,6 +216,7 @@ class ServiceIntentionsConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ServiceConsumer(Wire, frozen=True):
@@ -230,6 +244,7 @@ class ExportedServicesConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class GatewayTLSSDSConfig(Wire, frozen=True):
@@ -278,6 +293,7 @@ class IngressService(Wire, frozen=True):
     request_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
     response_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
     tls: Annotated[GatewayServiceTLSConfig | None, OMIT] = None
+    namespace: NamespaceReference = ""
 
 
 class IngressListener(Wire, frozen=True):
@@ -301,6 +317,7 @@ class IngressGatewayConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class LinkedService(Wire, frozen=True):
@@ -312,6 +329,7 @@ class LinkedService(Wire, frozen=True):
     key_file: Annotated[str, OMIT] = ""
     name: str = ""
     sni: Annotated[str, OMIT] = ""
+    namespace: NamespaceReference = ""
 
 
 class TerminatingGatewayConfigEntry(Wire, frozen=True):
@@ -324,6 +342,7 @@ class TerminatingGatewayConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class GlobalRateLimitConfig(Wire, frozen=True):
@@ -360,3 +379,4 @@ class GlobalRateLimitConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, NamespaceReference, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 from model.structs.catalog import ServiceRef
@@ -102,6 +102,7 @@ class SourceIntention(Wire, frozen=True):
     precedence: int = 0
     sameness_group: Annotated[str, OMIT, WIRE_OMIT] = ""
     type: str = ""
+    namespace: NamespaceReference = ""
 
 
 class IntentionMutation(Wire, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import OMIT, WIRE_OMIT, Duration, Name, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Duration, Name, OwnNamespace, Wire
 
 
 class JWTLocationHeader(Wire, frozen=True):
@@ -136,3 +136,4 @@ class JWTProviderConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""

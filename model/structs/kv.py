@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Duration, Name, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Duration, Name, OwnNamespace, Wire
 from model.go.time import GoTime
 from model.structs.base import Meta, Query
 
@@ -18,6 +18,7 @@ class DirEntry(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     expiration_time: Annotated[GoTime | None, OMIT, WIRE_OMIT] = None
+    namespace: OwnNamespace = ""
 
 
 class Author(Wire, frozen=True):
@@ -115,6 +116,7 @@ class KeyChange(Wire, frozen=True):
     time: Annotated[GoTime | None, OMIT] = None
     accessor_id: Annotated[str, OMIT] = ""
     address: Annotated[str, OMIT] = ""
+    namespace: OwnNamespace = ""
 
 
 class IndexedKeyChanges(Meta, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import OMIT, WIRE_OMIT, Duration, Float32, Name, ReadableDuration, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Duration, Float32, Name, OwnNamespace, ReadableDuration, Wire
 
 
 class HTTPHeaderModifiers(Wire, frozen=True):
@@ -181,6 +181,7 @@ class ServiceRouterConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class ServiceSplit(Wire, frozen=True):
@@ -206,6 +207,7 @@ class ServiceSplitterConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class CookieConfig(Wire, frozen=True):
@@ -325,3 +327,4 @@ class ServiceResolverConfigEntry(Wire, frozen=True):
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""

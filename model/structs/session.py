@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, Duration, Wire
+from model.codec.wire import HIDDEN, OMIT, Duration, OwnNamespace, Wire
 from model.structs.base import Meta, Query
 
 
@@ -27,6 +27,7 @@ class Session(Wire, frozen=True):
     ttl: str = ""
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class SessionRequest(Wire, frozen=True):

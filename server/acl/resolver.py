@@ -9,7 +9,16 @@ from eventloop.offload import Unanswered, run_or_offload
 from model.acl.authorizer import ANONYMOUS_SECRET, Access, Resource
 from model.acl.decisions import RuleEvaluator
 from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, service_policy
-from model.acl.rules import NAMED_RESOURCES, Level, Rules, RulesError, merge_rules, parse_rules, parse_stored_rules
+from model.acl.rules import (
+    NAMED_RESOURCES,
+    Level,
+    Rules,
+    RulesError,
+    empty_rules,
+    merge_rules,
+    parse_rules,
+    parse_stored_rules,
+)
 from model.acl.templates import templated_policy
 from model.errors import ACLNotFound, PermissionDenied, RpcError
 from model.go.durations import SECOND
@@ -63,6 +72,14 @@ class TokenAuthorizer:
     """The permissions of one token; implements `server.query.authorizer.Authorizer`."""
 
     __slots__ = ("_allow", "_decisions", "accessor", "allows_all")
+
+    home = ""
+
+    def within(self, namespace: str) -> "TokenAuthorizer":
+        """Return the permissions in a namespace."""
+        if not namespace or self.allows_all:
+            return self
+        return TokenAuthorizer(self.accessor, empty_rules(), self._allow)
 
     def __init__(self, accessor: str, rules: Rules, default_allow: bool) -> None:
         self.accessor = accessor

@@ -19,21 +19,14 @@ from mesh.entries.api_gateways import hosts_of
 from mesh.identity import certificates
 from mesh.identity.allowed_names import allowed_names, requested_names
 from mesh.identity.certificates import CertificateError, IssuedCertificate
-from mesh.naming import (
-    DEFAULT_NAMESPACE,
-    AgentIdentity,
-    CaIdentity,
-    GatewayIdentity,
-    Identity,
-    ServerIdentity,
-    ServiceIdentity,
-)
+from mesh.naming import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.kinds import EntryKind, ServiceKind
 from model.names import NodeName
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry
 from model.structs.config_entries import IngressGatewayConfigEntry
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert

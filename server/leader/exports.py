@@ -8,12 +8,13 @@ from collections.abc import Iterable, Sequence
 
 from mesh import naming
 from mesh.intentions import WILDCARD, decide, intentions_of
-from mesh.naming import DEFAULT_NAMESPACE, GatewayIdentity, ServiceIdentity
+from mesh.naming import GatewayIdentity, ServiceIdentity
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import PEERED_PORTS
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, EntryKind, ServiceKind
+from model.namespaces import DEFAULT_NAMESPACE
 from model.store.watches import Watch
 from model.structs.catalog import (
     CheckServiceNode,

@@ -1,11 +1,13 @@
 """The interface by which endpoints check the permissions of a token."""
 
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from model.acl.authorizer import ALLOW_ALL, Authorizer
+from model.errors import NamespacesDisabled
+from model.namespaces import check_name, stored
 from server.query.context import Context
 
-__all__ = ["Authorizer", "CallArgs", "authorizer"]
+__all__ = ["Authorizer", "CallArgs", "Scope", "authorizer", "scope"]
 
 
 class CallArgs(Protocol):
@@ -17,9 +19,32 @@ class CallArgs(Protocol):
 
 
 def authorizer(context: Context, args: CallArgs) -> Authorizer:
-    """Return the permissions of a call. Every endpoint starts here, so its checks name only resources.
+    """Return the permissions of a call in `default`, and on what all namespaces share.
 
     Raises RpcError when access control is enabled and no token has this secret.
     """
     resolver = context.acl
     return resolver.authorizer(args.token) if resolver.settings.enabled else ALLOW_ALL
+
+
+class Scope(NamedTuple):
+    """The namespace that a call is about, in stored form, and the caller's permissions in it."""
+
+    namespace: str
+    authz: Authorizer
+
+
+def scope(context: Context, args: CallArgs, named: str, may_be_any: bool = False) -> Scope:
+    """Return the scope of a call that has `named` a namespace; if it has not, that of its token.
+
+    Every endpoint about rows in namespaces starts here. With `may_be_any` the namespace can be "*": then each row has
+    to be checked with `authz.within`. A namespace need not exist to be read. Raises RpcError.
+    """
+    authz = authorizer(context, args)
+    namespace = stored(named) if named else authz.home
+    if not namespace:
+        return Scope("", authz)
+    check_name(namespace, may_be_any)
+    if not context.fsm.store.namespaces.enabled:
+        raise NamespacesDisabled("create one with `lictor namespace create`")
+    return Scope(namespace, authz.within(namespace))

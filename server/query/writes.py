@@ -4,11 +4,14 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
-from model.codec.wire import Wire, WireError
+from model.codec.wire import Wire, WireError, pack_builtins
 from model.commands import CommandType, encode_command
 from model.errors import NoLeader, WriteFailed
 from server.query.context import Context
 from server.raft.errors import LeadershipLost, ProposalTimeout
+
+_NAMESPACE_FIELD = pack_builtins("Namespace")
+"""A command that names a namespace contains these bytes; the field is left out for `default`."""
 
 
 async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
@@ -17,6 +20,8 @@ async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
         encoded = encode_command(kind, request)
     except WireError as error:  # Such as a number of more than 64 bits.
         raise WriteFailed(f"failed to encode request: {error}") from None
+    if context.fsm.store.namespaces.enabled and _NAMESPACE_FIELD in encoded:
+        encoded = bytes((CommandType.IN_NAMESPACE,)) + encoded
     return await context.raft.propose(encoded)
 
 

@@ -15,6 +15,7 @@ from server.state.config_entries import ConfigEntries
 from server.state.connect_ca import ConnectCa
 from server.state.federation_states import FederationStates
 from server.state.gateways import Gateways
+from server.state.namespaces import Namespaces
 from server.state.peerings import Peerings
 from server.state.prepared_queries import Queries
 from server.state.routed_addresses import RoutedAddresses
@@ -36,6 +37,7 @@ class Store:
         self.watches = watches or WatchRegistry()
         self.indexes = indexes = Indexes(journal)
         self.clock = clock
+        self.namespaces = Namespaces(journal, indexes)
         self.kv = KvTable(journal, indexes, lambda session_id: session_id in self.sessions.rows, clock)
         self.metadata = Metadata(journal, indexes, self.kv.history.configure)
         self.virtual_ips = VirtualIps(journal, indexes)
@@ -67,6 +69,7 @@ class Store:
         self.parts: tuple[StatePart, ...] = (
             *(self.virtual_ips, self.catalog, self.coordinates, self.sessions, self.kv, self.queries, self.autopilot),
             *(self.connect_ca, self.config_entries, self.metadata, self.acl, self.peerings, self.federation_states),
+            self.namespaces,
         )
         self.unknown_records: list[tuple[int, Any]] = []
         """Records of a restored snapshot with unknown types (type, value); they are written back unchanged."""

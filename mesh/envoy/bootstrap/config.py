@@ -16,8 +16,9 @@ from mesh import telemetry_socket
 from mesh.envoy.bootstrap import consul_tags
 from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, cluster_tags, upstream_tags
 from mesh.envoy.log_format import admin_log, file_log
-from mesh.naming import AGENT_CLUSTER, DEFAULT_NAMESPACE, DEFAULT_PARTITION
+from mesh.naming import AGENT_CLUSTER
 from model.go.template import TemplateError, render_template
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 
 TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
 """A Go template that replaces the whole configuration."""

@@ -4,10 +4,11 @@ import logging
 
 import msgspec
 
-from mesh.naming import DEFAULT_PARTITION, AgentIdentity
+from mesh.naming import AgentIdentity
 from model.errors import ConnectDisabled, PermissionDenied, RpcError
 from model.go.text import go_quote
 from model.names import NodeName
+from model.namespaces import DEFAULT_PARTITION
 from model.structs.acl import ACLNodeIdentity, ACLToken
 from model.structs.auto_config import AutoConfigRequest, AutoConfigResponse, AutoConfigTokens
 from model.structs.catalog_rpc import DCSpecificRequest

@@ -13,7 +13,6 @@ from mesh import naming
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.naming import DEFAULT_PARTITION
 from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType
@@ -21,6 +20,7 @@ from model.errors import PeeringDisabled, RpcError, SecretExchangeFailed, WrongP
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
 from model.kinds import EntryKind, ServiceKind
+from model.namespaces import DEFAULT_PARTITION
 from model.store.watches import Watch
 from model.structs.peer_stream import decode, encode
 from model.structs.peering import (

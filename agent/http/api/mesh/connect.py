@@ -12,12 +12,13 @@ from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_he
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from mesh.explain.facts import ProxyState
 from mesh.intentions import decide
-from mesh.naming import DEFAULT_NAMESPACE, ServiceIdentity, SpiffeError, parse_identity
+from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.snapshot.compat import Document, compose_document
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, Wire
 from model.go.json import encode_json, to_json
 from model.load import USAGE
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest

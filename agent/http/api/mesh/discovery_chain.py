@@ -4,10 +4,10 @@ from typing import Any
 
 from agent.http.descriptions import CACHED, READ, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
-from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from model.codec.wire import ReadableDuration
 from model.go.json import JsonError, parse_json
 from model.go.weak_decode import WeakError, decode_weakly
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from model.structs.catalog import MeshGatewayConfig
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryChainRequest
 

@@ -6,8 +6,8 @@ import msgspec
 
 from agent.http.descriptions import ASK, CACHED, DC, READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
-from mesh.naming import DEFAULT_NAMESPACE
 from model.errors import AccessDenied, IntentionNotFound, MalformedId, RpcError
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.intentions import (
     IndexedIntentionMatches,
     Intention,

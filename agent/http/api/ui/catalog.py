@@ -5,11 +5,11 @@ from typing import Annotated, Any
 from agent.http.api.ui.summaries import Summary, summarize
 from agent.http.descriptions import PEER, READ, ROWS, NoBody, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_fields, route
-from mesh.naming import DEFAULT_NAMESPACE
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
 from model.kinds import ServiceKind
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs import catalog_rpc
 from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo
 from model.structs.config_rpc import FederationState, FederationStateQuery

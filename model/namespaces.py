@@ -1,0 +1,62 @@
+"""The names of namespaces, and their three forms.
+
+- *Stored*: rows, keys and topics have "" for `default`, so that a cluster without namespaces keeps its bytes.
+- *Spelled*: people, URLs, identities and server names have `default`.
+- *Named*: in a request or a reference, "" leaves the choice to the context: the caller's token, the referring entry.
+"""
+
+import re
+from contextvars import ContextVar
+from typing import Final
+
+from model.errors import InvalidNamespace
+from model.go.text import go_quote
+
+DEFAULT_NAMESPACE: Final = "default"
+DEFAULT_PARTITION: Final = "default"
+ANY_NAMESPACE: Final = "*"
+_NAME = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
+
+NAMESPACES_IN_JSON: ContextVar[bool | None] = ContextVar("namespaces_in_json", default=None)
+"""Whether namespaces are enabled, while the HTTP API handles a request; None anywhere else.
+
+If true, rows show `Namespace` and `Partition` even where they are `default`. If false, bodies must not have them.
+"""
+
+
+def stored(namespace: str) -> str:
+    """Return the stored form of a spelled or stored name."""
+    return "" if namespace == DEFAULT_NAMESPACE else namespace
+
+
+def spelled(namespace: str) -> str:
+    """Return the spelled form of a stored or spelled name."""
+    return namespace or DEFAULT_NAMESPACE
+
+
+def resolve(named: str, context: str) -> str:
+    """Return the stored form of the namespace that a request or a reference means; `context` stands in for none."""
+    return stored(named or context)
+
+
+def is_valid_name(name: str) -> bool:
+    """Return whether a namespace can have this name: a DNS label without capitals."""
+    return _NAME.fullmatch(name) is not None
+
+
+def check_name(namespace: str, may_be_any: bool = False) -> None:
+    """Raise InvalidNamespace unless a name is empty or valid, or the wildcard where that is allowed."""
+    if namespace == ANY_NAMESPACE:
+        if not may_be_any:
+            raise InvalidNamespace('"*" is only for lists: name one namespace')
+    elif namespace and not is_valid_name(namespace):
+        raise InvalidNamespace(
+            f"{go_quote(namespace[:80])} must have at most 63 lower-case letters, digits and inner hyphens"
+        )
+
+
+def partition_problem(partition: object) -> str:
+    """Return why a partition is refused; "" for none, and for `default`."""
+    if partition in (None, "", DEFAULT_PARTITION):
+        return ""
+    return f'admin partitions are not supported: {go_quote(str(partition)[:80])} must be "{DEFAULT_PARTITION}"'
