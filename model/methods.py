@@ -132,6 +132,7 @@ from model.structs.kv import (
     KeyRequest,
     KVSRequest,
 )
+from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
 from model.structs.operator import (
     AppliedIndex,
     AssignVirtualIPsRequest,
@@ -313,6 +314,10 @@ METHODS: dict[str, Method] = {
         Method("KVS.ListAt", KeyHistoryRequest, IndexedDirEntries),
         Method("KVS.List", KeyRequest, IndexedDirEntries),
         Method("KVS.ListKeys", KeyListRequest, IndexedKeyList),
+        Method("Namespace.Delete", NamespaceRequest, bool),
+        Method("Namespace.List", NamespaceQuery, IndexedNamespaces),
+        Method("Namespace.Read", NamespaceQuery, IndexedNamespaces),
+        Method("Namespace.Write", NamespaceRequest, Namespace),
         Method("Operator.AutopilotGetConfiguration", DCSpecificRequest, AutopilotConfig),
         Method("Operator.AutopilotSetConfiguration", AutopilotSetConfigRequest, bool),
         Method("Operator.AutopilotState", DCSpecificRequest, AutopilotState),

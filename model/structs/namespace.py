@@ -45,6 +45,12 @@ class NamespaceQuery(Query, frozen=True):
     name: str = ""
 
 
+class IndexedNamespaces(Meta, frozen=True):
+    """Reply of `Namespace.List`, and of `Namespace.Read` with at most one."""
+
+    namespaces: list[Namespace] | None = None
+
+
 class NamespaceStatus(Meta, frozen=True):
     """Reply of `Namespace.Status`."""
 

@@ -16,6 +16,7 @@ _MODULES = {
         "topology",
         "virtual_ips",
     ),
+    "namespaces": ("definitions",),
     "operator": ("feature_gates", "keyring", "load", "recovery", "retention", "servers", "status", "takeover"),
     "peering": ("exports", "peers"),
 }

@@ -21,6 +21,7 @@ from server.leader.configuration_replication import ConfigurationReplication
 from server.leader.federation_states import FederationStateReplication
 from server.leader.gateway_controller import GatewayController
 from server.leader.housekeeping import Housekeeping
+from server.leader.namespace_deletion import NamespaceDeletion
 from server.leader.peers import PeerStreams
 from server.leader.reaper import Reaper
 from server.leader.reconcile import BATCH_SIZE, Reconciler
@@ -53,6 +54,7 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "autopilot": AutopilotLoop,
     "replication of access control": AclReplication,
     "replication of configuration": ConfigurationReplication,
+    "deletion of namespaces": NamespaceDeletion,
     "certificate authority": CaMaintenance,
     "secondary certificate authority": SecondaryCa,
     "binding of gateways": GatewayController,

@@ -157,10 +157,10 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
 _PRIMARY_CONFIG_METHODS = frozenset(
     (
         *("ConfigEntry.Apply", "ConfigEntry.ApplyDocuments", "ConfigEntry.Delete", "ConfigEntry.ListDocuments"),
-        "Intention.Apply",
+        *("Intention.Apply", "Namespace.Delete", "Namespace.Write"),
     )
 )
-"""Methods that only the primary datacenter serves; `server.leader.configuration_replication` copies the results."""
+"""Methods that only the primary datacenter serves; the leaders of the others replicate the results."""
 _PRIMARY_ACL_METHODS = frozenset(
     ("ACL.BootstrapTokens", "ACL.PolicySet", "ACL.PolicyDelete", "ACL.RoleSet", "ACL.RoleDelete")
 )

@@ -26,6 +26,7 @@ class Namespaces:
         self._journal = journal
         self._indexes = indexes
         self.rows: Table[str, Namespace] = Table(journal, lambda row: row.name)
+        self._marked = self.rows.add_index(lambda row: () if row.deleted_at is None else (True,))
         self.purges: list[Purge] = []
         """The parts of the state that have rows in namespaces, in the order in which they are emptied."""
 
@@ -64,6 +65,11 @@ class Namespaces:
         if watch is not None:
             watch.track(topics.NAMESPACES)
         return self.rows.rows() or [BUILTIN], self._indexes.get(INDEX)
+
+    def list_marked(self, watch: Watch) -> list[str]:
+        """Return the names of the namespaces that are being deleted."""
+        watch.track(topics.NAMESPACES)
+        return [row.name for row in self._marked.find(True)]
 
     def require_writable(self, namespace: str) -> None:
         """Raise NamespaceNotFound unless the namespace with this stored name exists, and is not being deleted."""

@@ -27,6 +27,7 @@ TAGS = {
     "agent.http.api.mesh.peering": "peering",
     "agent.http.api.mesh.tap": "tap",
     "agent.http.api.operator.keyring": "keyring",
+    "agent.http.api.operator.namespaces": "namespaces",
     "agent.http.api.operator.servers": "operator",
     "agent.http.api.operator.snapshot": "snapshot",
     "agent.http.api.ui.catalog": "internal",

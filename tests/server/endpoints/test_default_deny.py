@@ -42,17 +42,20 @@ from model.structs.intentions import (
     IntentionQueryMatch,
 )
 from model.structs.kv import DirEntry
+from model.structs.namespace import Namespace
 from model.structs.operator import SnapshotRequest
 from model.structs.queries import PreparedQuery, ServiceQuery
 from model.structs.session import Session
 from model.structs.txn import TxnCheckOp, TxnKVOp, TxnNodeOp, TxnOp, TxnServiceOp, TxnSessionOp
 from rpc.pool import Pool
 from rpc.snapshot_stream import RESTORE, SAVE, send_request
-from server.query import dispatch  # noqa: F401  (registers all methods)
+from server.endpoints.loader import load_endpoints
 from server.query.registry import LOCAL, READS, WRITES
 from tests.server.acl.login.tokens import pem, rsa_key
 from tests.support.certificates import Authority
 from tests.support.veiled import NODE, OTHER, ROOT, SHOWN, UNKNOWN, Veiled, veiled_agent
+
+load_endpoints()
 
 REFUSED = "is refused"
 NOTHING = "is told nothing that is hidden"
@@ -293,6 +296,10 @@ CASES: dict[str, list[Case]] = {
     "KVS.Get": [Case(REFUSED, {"key": "veiled/key"})],
     "KVS.List": [Case(NOTHING, {"key": ""}), Case(NOTHING, {"key": "veiled"})],
     "KVS.ListKeys": [Case(NOTHING, {"prefix": ""}), Case(NOTHING, {"prefix": "v", "seperator": "/"})],
+    "Namespace.Delete": [Case(REFUSED, {"row": Namespace(name="veiled")})],
+    "Namespace.List": [Case(NOTHING)],
+    "Namespace.Read": [Case(REFUSED, {"name": "default"}), Case(REFUSED, {"name": "veiled"})],
+    "Namespace.Write": [Case(REFUSED, {"row": Namespace(name="mine")})],
     "Operator.AutopilotGetConfiguration": [Case(REFUSED)],
     "Operator.AutopilotSetConfiguration": [Case(REFUSED)],
     "Operator.AutopilotState": [Case(REFUSED)],

@@ -1,0 +1,78 @@
+"""/v1/namespace, /v1/namespaces: the definitions of namespaces."""
+
+import msgspec
+
+from agent.http.descriptions import READ, ROWS, WRITE, Operation
+from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.errors import NamespaceNotFound
+from model.go.text import go_quote
+from model.namespaces import DEFAULT_PARTITION
+from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
+
+_BEING_DELETED = {404: "The namespace is being deleted."}
+
+
+@route("GET", "/v1/namespaces", Operation(query=ROWS, answer=list[Namespace]))
+async def list_namespaces(request: ApiRequest) -> ApiResponse:
+    """The namespaces that the token may read."""
+
+    def respond(reply: IndexedNamespaces) -> ApiResponse:
+        return request.json([_with_partition(row) for row in reply.namespaces or ()], reply)
+
+    return await request.answer("Namespace.List", NamespaceQuery(**request.query_options()), respond)
+
+
+@route(
+    "GET",
+    "/v1/namespace/",
+    Operation("{name}", READ, answer=Namespace, statuses={404: "There is no such namespace."}),
+    prefix=True,
+)
+async def read(request: ApiRequest) -> ApiResponse:
+    """One namespace."""
+    name = request.require_rest("namespace name")
+
+    def respond(reply: IndexedNamespaces) -> ApiResponse:
+        if not reply.namespaces:
+            raise HttpError(404, NamespaceNotFound.of(name).text, meta_headers(reply, request))
+        return request.json(_with_partition(reply.namespaces[0]), reply)
+
+    return await request.answer("Namespace.Read", NamespaceQuery(name=name, **request.query_options()), respond)
+
+
+@route("PUT", "/v1/namespace", Operation(query=WRITE, body=Namespace, answer=Namespace, statuses=_BEING_DELETED))
+async def create(request: ApiRequest) -> Namespace:
+    """Create a namespace, or replace its definition. The first one enables namespaces."""
+    return await _write(request, await request.body(Namespace, style="agent"))
+
+
+@route(
+    "PUT",
+    "/v1/namespace/",
+    Operation("{name}", WRITE, body=Namespace, answer=Namespace, statuses=_BEING_DELETED),
+    prefix=True,
+)
+async def update(request: ApiRequest) -> Namespace:
+    """Replace the definition of a namespace, or create it."""
+    name = request.require_rest("namespace name")
+    row = await request.body(Namespace, style="agent")
+    if row.name not in ("", name):
+        raise HttpError(400, f"The Name in the body must be {go_quote(name)}, as in the URL")
+    return await _write(request, msgspec.structs.replace(row, name=name))
+
+
+@route("DELETE", "/v1/namespace/", Operation("{name}", WRITE), prefix=True)
+async def delete(request: ApiRequest) -> ApiResponse:
+    """Delete a namespace with all its contents. It has `DeletedAt` until they are gone."""
+    row = Namespace(name=request.require_rest("namespace name"))
+    await request.call("Namespace.Delete", NamespaceRequest(datacenter=request.datacenter, row=row))
+    return ApiResponse()
+
+
+async def _write(request: ApiRequest, row: Namespace) -> Namespace:
+    args = NamespaceRequest(datacenter=request.datacenter, row=row)
+    return _with_partition(await request.call("Namespace.Write", args))
+
+
+def _with_partition(row: Namespace) -> Namespace:
+    return msgspec.structs.replace(row, partition=DEFAULT_PARTITION)

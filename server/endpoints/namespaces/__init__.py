@@ -1,0 +1,1 @@
+"""Endpoints for namespaces themselves: their definitions, and enabling them."""
