@@ -36,3 +36,9 @@ class EntryKey(NamedTuple):
 
     kind: str
     name: str
+    namespace: str = ""
+    """In stored form."""
+
+    def __str__(self) -> str:
+        """Return `KIND/NAME`, and outside `default` `KIND/NAMESPACE/NAME`."""
+        return f"{self.kind}/{self.namespace}/{self.name}" if self.namespace else f"{self.kind}/{self.name}"

@@ -215,7 +215,7 @@ def check_ownership(document: Reference, key: EntryKey, owner_of: OwnerLookup) -
 
     consul-k8s' kinds for the whole mesh may be in any namespace: Kubernetes' RBAC decides who writes them.
     """
-    kind, name = key
+    kind, name, _ = key
     if document.group == security.GROUP and document.namespace == ISTIO_ROOT:
         return None
     if kind == EntryKind.PROXY_DEFAULTS and document.group != consul.GROUP:
@@ -239,7 +239,7 @@ def with_documented_services(
     """
     claims: dict[str, tuple[str, str]] = {}
     for entry in translation.entries:
-        kind, name = entry.key
+        kind, name, _ = entry.key
         if not kind.startswith("service-") or owner_of(name, ""):
             continue
         for namespace in {document.namespace for document in entry.documents} - {home}:
@@ -265,7 +265,7 @@ def routed_addresses(
     """
     addresses = {}
     for entry in translation.entries:
-        kind, name = entry.key
+        kind, name, _ = entry.key
         for document in entry.documents if kind in ROUTING_KINDS else ():
             service = services.get((document.namespace, name))
             if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:

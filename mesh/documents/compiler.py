@@ -156,14 +156,14 @@ class _Compilation:
                 and theirs not in ("", submission.owner)
                 and strip_server_fields(entry) != self._comparable(present)
             ):
-                self._add_problem([None], f"{'/'.join(key)} was applied with -owner={theirs}; -force takes it over")
+                self._add_problem([None], f"{key} was applied with -owner={theirs}; -force takes it over")
             by_hand[key] = entry
         if submission.owner:
             for key in [key for key, entry in by_hand.items() if self._is_own(entry) and key not in submission.entries]:
                 if submission.prune:
                     del by_hand[key]
                 else:
-                    self._remaining.append("/".join(key))
+                    self._remaining.append(str(key))
 
     def _remove_unknown(self) -> set[EntryKey]:
         """Remove and return the entries that an earlier release generated from documents removed now."""
@@ -186,7 +186,7 @@ class _Compilation:
                 del self._manual[key]
                 result.add(key)
             else:
-                kind, name = key
+                kind, name, _ = key
                 reason = f"may have created the entry {kind}/{name}, which has since changed and is kept"
                 about = min(generated.documents(key) & unknown.keys())
                 hint = f"lictor config delete -kind={kind} -name={name} removes it"
@@ -202,7 +202,7 @@ class _Compilation:
             record = self._state.records.get(key)
             owned = [item for item in (record.documents if record is not None else ()) if item[0] == source]
             if not owned:
-                self._add_problem([None], f"no stored document generated the entry {'/'.join(key)}")
+                self._add_problem([None], f"no stored document generated the entry {key}")
             for item in owned:
                 documents.pop(item, None)
             self._manual.pop(key, None)
@@ -299,7 +299,7 @@ class _Compilation:
                 desired[key] = self._merge_entry(generated, item)
             except ConflictingFields as reason:
                 if key in affected:  # Otherwise it has changed since, independently of this submission.
-                    text = f"generates the entry {'/'.join(key)}, which already exists and {reason}"
+                    text = f"generates the entry {key}, which already exists and {reason}"
                     self._add_problem(
                         generated.documents(key), text if submission.partly else f"{text}; -force takes it over"
                     )
@@ -312,7 +312,7 @@ class _Compilation:
                 and key in affected
                 and not submission.partly
             ):
-                text = f"{'/'.join(key)} is kept, as it was created by hand or by an earlier release"
+                text = f"{key} is kept, as it was created by hand or by an earlier release"
                 hint = f"lictor config delete -kind={key.kind} -name={key.name} removes it"
                 self._problems.append(SubmissionProblem(None, "", f"{text}: {hint}"))
         for key in (state.entries.keys() | self._manual.keys()) - state.records.keys() - generated.entries.keys():
@@ -433,7 +433,7 @@ class _Compilation:
             if blocking := sorted(refused & record.documents):
                 self._frozen.add(key)
                 written = [item for item in generated.documents(key) - record.documents if self._is_submitted(item)]
-                self._add_problem(written, f"cannot change {'/'.join(key)} while {blocking[0][1]} is refused")
+                self._add_problem(written, f"cannot change {key} while {blocking[0][1]} is refused")
         self._raise_if_refused()
         return False
 
@@ -456,9 +456,9 @@ class _Compilation:
         """
         limited = set(self._unusable)
         for key, reason in error.reasons.items():
-            text = f"generates the entry {'/'.join(key)}, which is refused: {reason}"
+            text = f"generates the entry {key}, which is refused: {reason}"
             if not self._submission.partly:
-                self._add_problem([None], f"{'/'.join(key)}: {reason}")
+                self._add_problem([None], f"{key}: {reason}")
                 continue
             if not generated.documents(key) <= self._documents.keys():
                 continue  # One was just excluded for another entry; the next round shows whether that helps.
@@ -475,7 +475,7 @@ class _Compilation:
                 and key.name not in limited
                 and applied.issuperset(changed[:1])
             ):
-                self._unusable.setdefault(key.name, f"the entry {'/'.join(key)} is refused: {reason}")
+                self._unusable.setdefault(key.name, f"the entry {key} is refused: {reason}")
                 continue
             newest = next((item for item in documents if item not in applied and self._restore_document(item)), None)
             self._add_problem([newest] if newest is not None else documents, text)

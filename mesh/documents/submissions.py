@@ -225,7 +225,7 @@ def document_key(document: DocumentId) -> str:
 
 def record_key(key: EntryKey) -> str:
     """Return the key of an entry's record."""
-    return ENTRIES + "/".join(key)
+    return f"{ENTRIES}{key}"
 
 
 def encode_document(stored: StoredDocument) -> str:

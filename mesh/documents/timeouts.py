@@ -37,7 +37,7 @@ class Timeouts:
         """Remove the default timeout from Istio's routes, and lift that of the services behind slow routes."""
         parts = self._state.parts
         for service, document in self._state.sole_routers.items():
-            key: tuple[str, str] = EntryKind.SERVICE_ROUTER, service
+            key = EntryKey(EntryKind.SERVICE_ROUTER, service)
             if _is_istio(document) and key not in parts and key not in self._state.baseline.entries:
                 self._draft.add(document, ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service))
         for key, part in list(parts.items()):

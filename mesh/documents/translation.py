@@ -189,7 +189,7 @@ def _finish_entry(key: EntryKey, part: Part, is_survey: bool) -> Entry | None:
         # Applied documents have checked their own parts.
         for document in [item for item in part.documents if not item.is_applied] or part.documents:
             is_entry = document.reference.group == consul.NATIVE_GROUP
-            what = "is not valid" if is_entry else f"generates an invalid entry {'/'.join(key)}"
+            what = "is not valid" if is_entry else f"generates an invalid entry {key}"
             document.refuse("", f"{what}: {error.text}")
         return None
     documents = part.documents

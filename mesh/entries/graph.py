@@ -67,8 +67,9 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
     if kind not in kinds:
         return
 
-    def lookup_after(wanted_kind: str, wanted_name: str) -> Any:
-        return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
+    def lookup_after(wanted_kind: str, wanted_name: str, namespace: str = "") -> Any:
+        is_changed = (wanted_kind, wanted_name, namespace) == (kind, name, "")
+        return entry if is_changed else lookup(wanted_kind, wanted_name, namespace)
 
     if kind == EntryKind.SERVICE_INTENTIONS:
         check_protocols(lookup_after, (entry,), (name,))

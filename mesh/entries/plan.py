@@ -53,14 +53,14 @@ class PlanError(Exception):
     """Some changes are not possible in any order; `reasons` has the error of each."""
 
     def __init__(self, reasons: Mapping[EntryKey, str]) -> None:
-        super().__init__("; ".join(f"{kind}/{name}: {reason}" for (kind, name), reason in reasons.items()))
+        super().__init__("; ".join(f"{key}: {reason}" for key, reason in reasons.items()))
         self.reasons = reasons
 
 
 def key_of(entry: Any) -> EntryKey:
-    """Return an entry's kind and name, even if it has no such fields."""
+    """Return an entry's kind, name and namespace, even if it has no such fields."""
     kind = kind_of(entry)
-    return EntryKey(kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, ""))
+    return EntryKey(kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, ""), entry.namespace)
 
 
 def write_sort_key(key: EntryKey) -> tuple[int, str]:
@@ -161,7 +161,9 @@ def plan_changes(
             try:
                 others = related.get(change.key)
                 entries = state.values() if others is None else [state[key] for key in others if key in state]
-                check_change(bind_lookup(state.get), entries, *change.key, change.after, datacenter)
+                check_change(
+                    bind_lookup(state.get), entries, change.key.kind, change.key.name, change.after, datacenter
+                )
             except RpcError as error:
                 reasons[change.key] = error.text
                 continue
@@ -193,10 +195,10 @@ def plan_without_routes(
         for key in replaceable.keys() & current.keys()
         if key.kind in (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER)
     }
-    services, removed = {name for _, name in error.reasons}, dict[EntryKey, Any]()
+    services, removed = {key.name for key in error.reasons}, dict[EntryKey, Any]()
     while leading := [key for key, names in routes.items() if key not in removed and names & services]:
         removed |= {key: replaceable[key] for key in leading}
-        services |= {name for _, name in leading}
+        services |= {key.name for key in leading}
     if not removed:
         raise error
     remaining = {key: entry for key, entry in current.items() if key not in removed}

@@ -210,7 +210,7 @@ class _ProxyCheck:
     def _with_defaults(self, upstream: Upstream) -> ConnectProxyConfig:
         """Return the proxy with one upstream, and with what the entries add to its registration."""
 
-        def lookup(kind: str, name: str) -> Any:
+        def lookup(kind: str, name: str, namespace: str = "") -> Any:
             entry = self._cluster.entry(kind, name)
             return None if isinstance(entry, Unknown) else entry
 

@@ -21,7 +21,7 @@ from model.structs.config_rpc import ServiceConfigResponse
 
 
 def _defaults(service: str, cluster: Cluster) -> ServiceConfigResponse:
-    def lookup(kind: str, name: str) -> Any:
+    def lookup(kind: str, name: str, namespace: str = "") -> Any:
         entry = cluster.entry(kind, name)
         return None if isinstance(entry, Unknown) else entry
 

@@ -142,19 +142,19 @@ def virtual_ip(row_key: VirtualIpKey) -> Topic:
     return "virtual-ip", *row_key
 
 
-# Configuration entries
+# Configuration entries. The topics of several entries are those of `default`, until `within` narrows them.
 
 ENTRIES: Topic = ("config",)
 
 
 def entries_of_kind(kind: str) -> Topic:
     """Return the topic of all entries of a kind."""
-    return "config", kind
+    return "config-kind", kind
 
 
 def entry(row_key: EntryKey) -> Topic:
     """Return the topic of one entry."""
-    return "config", *row_key
+    return "config-entry", *row_key
 
 
 def intentions_to(name: ServiceName) -> Topic:

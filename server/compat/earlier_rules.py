@@ -65,8 +65,9 @@ def check_change(
     if entry is not None:
         after.append(entry)
 
-    def lookup_after(wanted_kind: str, wanted_name: str) -> Any:
-        return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
+    def lookup_after(wanted_kind: str, wanted_name: str, namespace: str = "") -> Any:
+        is_changed = (wanted_kind, wanted_name, namespace) == (kind, name, "")
+        return entry if is_changed else lookup(wanted_kind, wanted_name, namespace)
 
     if release >= Release.LIKE_CONSUL_1_16:
         if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_DEFAULTS):

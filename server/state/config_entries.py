@@ -1,8 +1,9 @@
-"""Configuration entries by kind and name.
+"""Configuration entries by kind, name and namespace.
 
 The leader checks that an entry is consistent with the others, before the log (`server.endpoints.mesh.entry_changes`).
 """
 
+import heapq
 from collections.abc import Callable, Hashable, Iterable
 from hashlib import blake2b
 from typing import Any, TypeVar
@@ -17,8 +18,9 @@ from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey, ServiceName
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
-from model.store.tables import Indexes, Journal, Table
+from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table, namespace_prefix
 from model.store.watches import Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -26,8 +28,13 @@ from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import IntentionMutation, IntentionRequest
 from server.compat import earlier_rules
 from server.compat.releases import Release
+from server.state.namespaces import Namespaces
 
 INDEX = "config-entries"
+"""The index of the entries in `default`, and of the intentions for all namespaces."""
+_INDEX_OF_OTHERS = namespace_prefix(ANY_NAMESPACE) + INDEX
+EVERY_DESTINATION = EntryKey(EntryKind.SERVICE_INTENTIONS, WILDCARD, ANY_NAMESPACE)
+"""The intentions to all services of all namespaces: the only entry that is not in one namespace."""
 MANY_INTENTIONS = 100
 """From this many intentions of one service, changes are prepared in a thread: with 1,000 it takes 40 ms."""
 
@@ -56,7 +63,12 @@ def with_hash(entry: ConfigEntry) -> ConfigEntry:
 
 def entry_key(entry: ConfigEntry) -> EntryKey:
     """Return the key under which an entry is stored."""
-    return EntryKey(kind_of(entry), entry_name(entry))
+    return EntryKey(kind_of(entry), entry_name(entry), entry.namespace)
+
+
+def _indexes_of(namespace: str) -> tuple[str, ...]:
+    """Return the names of the indexes that a change of an entry in a namespace sets."""
+    return (INDEX,) if namespace in ("", ANY_NAMESPACE) else (namespace_prefix(namespace) + INDEX, _INDEX_OF_OTHERS)
 
 
 def _index_intentions(
@@ -69,19 +81,26 @@ def _index_intentions(
 class ConfigEntries:
     """All configuration entries. `release` returns the release whose rules apply to entries without `judged_at`."""
 
-    def __init__(self, journal: Journal, indexes: Indexes, release: Callable[[], Release]) -> None:
+    def __init__(
+        self, journal: Journal, indexes: Indexes, namespaces: Namespaces, release: Callable[[], Release]
+    ) -> None:
         self._journal = journal
         self._indexes = indexes
+        self._namespaces = namespaces
         self._release = release
         self._prepared_change: tuple[IntentionRequest, ConfigEntryRequest | None] | None = None
         """A change of an intention, and the resulting change of its entry."""
         self._prepared_hash: tuple[Any, int] | None = None
         """An entry and its hash."""
-        self.on_change: list[Callable[[int, str, str], None]] = []
-        """Called with index, kind and name of an entry that was written or removed."""
+        self.on_change: list[Callable[[int, EntryKey], None]] = []
+        """Called with the index and the key of an entry that was written or removed."""
         self.rows: Table[EntryKey, Any] = Table(journal, entry_key)
         self._by_kind = self.rows.add_index(lambda row: (kind_of(row),))
-        self._by_destination = self.rows.add_index(_index_intentions(lambda row: (ServiceName(row.name),)))
+        self._by_namespace = self.rows.add_index(lambda row: (row.namespace,))
+        self._by_kind_and_namespace = self.rows.add_index(lambda row: ((kind_of(row), row.namespace),))
+        self._by_destination = self.rows.add_index(
+            _index_intentions(lambda row: ((ServiceName(row.name), row.namespace),))
+        )
         self._by_intention_id = self.rows.add_index(
             _index_intentions(lambda row: {source.legacy_id for source in row.sources or ()} - {""})
         )
@@ -122,44 +141,71 @@ class ConfigEntries:
     def _load(self, request: ConfigEntryRequest) -> None:
         entry: Any = request.entry
         self.rows.put(entry)
-        self._indexes.raise_to(entry.modify_index, INDEX)
+        self._indexes.raise_to(entry.modify_index, *_indexes_of(entry.namespace))
 
-    def get(self, kind: str, name: str, watch: Watch | None = None) -> tuple[Any, int]:
+    def get(self, kind: str, name: str, watch: Watch | None = None, namespace: str = "") -> tuple[Any, int]:
         """Return the entry or None, and the index to wait from."""
-        key = EntryKey(kind, name)
+        key = EntryKey(kind, name, namespace)
         if watch is not None:
             watch.track(topics.entry(key))
         entry = self.rows.get(key)
-        return entry, entry.modify_index if entry else self._indexes.get(INDEX)
+        return entry, entry.modify_index if entry else self._own_index(namespace)
 
-    def lookup(self, watch: Watch | None = None) -> Lookup:
-        """Return a function that finds entries by kind and name; it tracks its reads on the watch."""
-        if watch is None:
+    def lookup(self, watch: Watch | None = None, visited: set[str] | None = None) -> Lookup:
+        """Return a function that finds entries; it tracks its reads on the watch.
+
+        It adds the namespaces in which it looks to `visited`, for `index_in`.
+        """
+        if watch is None and visited is None:
             return bind_lookup(self.rows.get)
 
         def find(key: EntryKey) -> Any:
-            watch.track(topics.entry(key))
+            if watch is not None:
+                watch.track(topics.entry(key))
+            if visited is not None:
+                visited.add(key.namespace)
             return self.rows.get(key)
 
         return bind_lookup(find)
 
     @property
     def index(self) -> int:
-        """The index of the last change to any entry."""
-        return self._indexes.get(INDEX)
+        """The index of the last change to any entry of any namespace."""
+        return self._indexes.get(INDEX, _INDEX_OF_OTHERS)
 
-    def list_kind(self, kind: str = "", watch: Watch | None = None) -> tuple[list[Any], int]:
-        """Return the entries of a kind, or of all kinds, and the index to wait from."""
-        if watch is not None:
-            watch.track(topics.entries_of_kind(kind) if kind else topics.ENTRIES)
-        return self._by_kind.find(kind) if kind else self.rows.rows(), self._indexes.get(INDEX)
+    def index_in(self, *namespaces: str) -> int:
+        """Return the index of the last change in some namespaces, or in `default`, whose entries may apply to all."""
+        if ANY_NAMESPACE in namespaces:
+            return self.index
+        return max(map(self._own_index, {"", *namespaces}))
 
-    def intentions_to(self, names: Iterable[str], watch: Watch | None = None) -> list[ServiceIntentionsConfigEntry]:
-        """Return the entries with the intentions to some services, ignoring case, and to the wildcard."""
-        folded = dict.fromkeys(map(ServiceName, (WILDCARD, *names)))
+    def _own_index(self, namespace: str) -> int:
+        if namespace in ("", ANY_NAMESPACE):
+            return self._indexes.get(INDEX)
+        name = namespace_prefix(namespace) + INDEX
+        return self._indexes.get(name) or self._indexes.get(NAMESPACE_EXTINCTION)
+
+    def list_kind(self, kind: str = "", watch: Watch | None = None, namespace: str = "") -> tuple[list[Any], int]:
+        """Return the entries of a kind, or of all kinds, in a namespace or in all, and the index to wait from."""
         if watch is not None:
-            watch.track(*map(topics.intentions_to, folded))
-        return [entry for name in folded for entry in self._by_destination.find(name)]
+            watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind) if kind else topics.ENTRIES))
+        if namespace == ANY_NAMESPACE:
+            return self._by_kind.find(kind) if kind else self.rows.rows(), self.index
+        entries = self._by_kind_and_namespace.find((kind, namespace)) if kind else self._by_namespace.find(namespace)
+        return entries, self._own_index(namespace)
+
+    def intentions_to(
+        self, names: Iterable[str], watch: Watch | None = None, namespace: str = ""
+    ) -> list[ServiceIntentionsConfigEntry]:
+        """Return the entries with the intentions to some services of a namespace, ignoring case, and to the wildcards.
+
+        The index to wait from is `index_in(namespace)`.
+        """
+        destinations = dict.fromkeys((ServiceName(name), namespace) for name in (WILDCARD, *names))
+        destinations[ServiceName(WILDCARD), ANY_NAMESPACE] = None
+        if watch is not None:
+            watch.track(*(topics.within(within, topics.intentions_to(name)) for name, within in destinations))
+        return [entry for destination in destinations for entry in self._by_destination.find(destination)]
 
     def intentions_with_id(self, identifier: str) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries that have an intention with this ID."""
@@ -167,11 +213,12 @@ class ConfigEntries:
 
     def changed_by(self, change: IntentionMutation) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries that a change of an intention can affect, by name."""
+        destination = change.destination
         entries = (
             *self.intentions_with_id(change.id),
-            self.rows.get(EntryKey(EntryKind.SERVICE_INTENTIONS, change.destination.name)),
+            self.rows.get(EntryKey(EntryKind.SERVICE_INTENTIONS, destination.name, destination.namespace)),
         )
-        return sorted(filter(None, entries), key=entry_name)
+        return sorted(filter(None, entries), key=entry_key)
 
     def apply(self, index: int, request: ConfigEntryRequest) -> bool:
         """Apply a command; return whether it took effect (a cas that does not match does not).
@@ -179,18 +226,20 @@ class ConfigEntries:
         Raises RpcError for one that no leader has checked, if the release that wrote it would refuse it.
         """
         entry: Any = request.entry
-        kind, name = kind_of(entry), entry_name(entry)
-        old, _ = self.get(kind, name)
+        key = entry_key(entry)
+        old = self.rows.get(key)
         if request.op.endswith("-cas") and entry.modify_index != (old.modify_index if old else 0):
             return False
         if request.op in ("upsert", "upsert-cas"):
+            if key != EVERY_DESTINATION:
+                self._namespaces.require_writable(key.namespace)
             if not request.judged_at:
-                self._check_by_earlier_rules(kind, name, entry, request.datacenter)
+                self._check_by_earlier_rules(key, entry, request.datacenter)
             self.put(index, entry)
         elif request.op in ("delete", "delete-cas"):
             if old is not None and not request.judged_at:
-                self._check_by_earlier_rules(kind, name, None, request.datacenter)
-            self.delete(index, kind, name)
+                self._check_by_earlier_rules(key, None, request.datacenter)
+            self.delete(index, key)
         else:
             raise RpcError(f"invalid config entry operation type: {request.op}")
         return True
@@ -214,8 +263,10 @@ class ConfigEntries:
             return None
         return ConfigEntryRequest("upsert" if entry.sources else "delete", request.datacenter, entry, request.judged_at)
 
-    def _check_by_earlier_rules(self, kind: str, name: str, entry: Any, datacenter: str) -> None:
-        earlier_rules.check_change(self._release(), self.lookup(), self.rows.rows(), kind, name, entry, datacenter)
+    def _check_by_earlier_rules(self, key: EntryKey, entry: Any, datacenter: str) -> None:
+        if not key.namespace:  # Those releases had no other.
+            entries = self._by_namespace.find("")
+            earlier_rules.check_change(self._release(), self.lookup(), entries, key.kind, key.name, entry, datacenter)
 
     def _has_large_entry(self) -> bool:
         return True in self._by_is_large
@@ -251,16 +302,23 @@ class ConfigEntries:
         self.rows.put(msgspec.structs.replace(entry, create_index=created, modify_index=index))
         self._mark_changed(index, key)
 
-    def delete(self, index: int, kind: str, name: str) -> None:
+    def delete(self, index: int, key: EntryKey) -> None:
         """Remove an entry, if it exists."""
-        key = EntryKey(kind, name)
         if self.rows.delete(key) is not None:
             self._mark_changed(index, key)
 
+    def purge(self, index: int, namespace: str, limit: int) -> int:
+        """Remove at most `limit` entries of a namespace, the same on every server; return how many."""
+        keys = heapq.nsmallest(limit, self._by_namespace.keys.get(namespace, ()))
+        for key in keys:
+            self.delete(index, key)
+        return len(keys)
+
     def _mark_changed(self, index: int, key: EntryKey) -> None:
-        self._indexes.set(index, INDEX)
-        self._journal.touch(topics.ENTRIES, topics.entries_of_kind(key.kind), topics.entry(key))
+        self._indexes.set(index, *_indexes_of(key.namespace))
+        lists = topics.touched_in(key.namespace, topics.ENTRIES, topics.entries_of_kind(key.kind))
+        self._journal.touch(*lists, topics.entry(key))
         if key.kind == EntryKind.SERVICE_INTENTIONS:
-            self._journal.touch(topics.intentions_to(ServiceName(key.name)))
+            self._journal.touch(topics.within(key.namespace, topics.intentions_to(ServiceName(key.name))))
         for hook in self.on_change:
-            hook(index, key.kind, key.name)
+            hook(index, key)

@@ -11,7 +11,7 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD, compose_links
 from model.kinds import LINKING_KINDS, EntryKind, ServiceKind
-from model.names import SERVERS_SERVICE, ServiceName
+from model.names import SERVERS_SERVICE, EntryKey, ServiceName
 from model.store import topics
 from model.store.row_keys import (
     LinkKey,
@@ -72,7 +72,10 @@ class Gateways:
         instances = self._catalog.named_instances("", name)
         return any(instance.service.create_index > index for instance in instances)
 
-    def _on_entry_change(self, index: int, kind: str, name: str) -> None:
+    def _on_entry_change(self, index: int, key: EntryKey) -> None:
+        kind, name, namespace = key
+        if namespace:
+            return
         if kind == EntryKind.SERVICE_DEFAULTS:
             linked, labelled = self._link_destination(index, name), self._label_destination(index, name)
             if linked or labelled:

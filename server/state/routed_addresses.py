@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from model.kinds import SERVICE_ENTRY_KINDS
+from model.names import EntryKey
 from server.compat.releases import Release
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
@@ -40,7 +41,10 @@ class RoutedAddresses:
         """Return whether a service keeps its address because of an entry."""
         return self.has_entries(service) and self._catalog.release() > Release.LIKE_CONSUL_1_14
 
-    def _on_entry_change(self, index: int, kind: str, name: str) -> None:
+    def _on_entry_change(self, index: int, key: EntryKey) -> None:
+        kind, name, namespace = key
+        if namespace:
+            return
         if kind not in SERVICE_ENTRY_KINDS or "*" in name or not self._is_enabled():
             return
         if self.has_entries(name):

@@ -47,7 +47,7 @@ class Store:
         self.queries = Queries(journal, indexes, lambda session_id: session_id in self.sessions.rows)
         self.autopilot = Autopilot(journal)
         self.acl = Acl(journal, indexes)
-        self.config_entries = ConfigEntries(journal, indexes, self.catalog.release)
+        self.config_entries = ConfigEntries(journal, indexes, self.namespaces, self.catalog.release)
         self.connect_ca = ConnectCa(journal, indexes)
         self.peerings = Peerings(journal, indexes)
         self.federation_states = FederationStates(journal, indexes)
@@ -63,6 +63,7 @@ class Store:
             self.catalog, self.config_entries, self.virtual_ips, self._virtual_ips_enabled
         )
         self.gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
+        self.namespaces.purges.append(self.config_entries.purge)
         self.catalog.sessions = self.sessions
         self.catalog.on_node_deleted.append(self.coordinates.delete_node)
         self.sessions.on_destroy.append(self.queries.delete_of_session)

@@ -7,7 +7,7 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD
 from model.kinds import EntryKind, ServiceKind
-from model.names import ServiceName
+from model.names import EntryKey, ServiceName
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, NodeService, ServiceAddress
 from model.structs.config_entries import TerminatingGatewayConfigEntry
 from server.compat.releases import Release
@@ -71,7 +71,10 @@ class TerminatingAddresses:
             return ()
         return tuple(service.name for service in entry.services or ())
 
-    def _on_entry_change(self, index: int, kind: str, name: str) -> None:
+    def _on_entry_change(self, index: int, key: EntryKey) -> None:
+        kind, name, namespace = key
+        if namespace:
+            return
         if kind != EntryKind.TERMINATING_GATEWAY or not self._enabled():
             return
         services = self._listed_services(name)

@@ -90,7 +90,7 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
             except Rejected as rejected:
                 for key in rejected.concerned:
                     with _redact_entry_name(authz, key):
-                        require_read(authz, *key)
+                        require_read(authz, key.kind, key.name)
                 return await _reply(submitted, None, rejected.problems)
             _check_rights(context.fsm.store, authz, submitted, outcome)
             problems = [*outcome.problems, *await _find_invalid_overrides(outcome)]
@@ -126,9 +126,13 @@ def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Wat
     except ValueError as error:
         raise RpcError(str(error)) from None
     seen = [
-        ConfigDocument(source, *reference, entries=["/".join(key) for key in sorted(entries)] or None)
+        ConfigDocument(source, *reference, entries=[str(key) for key in sorted(entries)] or None)
         for (source, reference), entries in sorted(entries_by_document.items())
-        if (all(can_read(authz, *key) for key in entries) if entries else authz.allowed("operator", "read"))
+        if (
+            all(can_read(authz, key.kind, key.name) for key in entries)
+            if entries
+            else authz.allowed("operator", "read")
+        )
     ]
     return IndexedConfigDocuments(
         documents=seen, index=index, results_filtered_by_acls=len(seen) < len(entries_by_document)
@@ -198,7 +202,7 @@ def _redact_entry_name(authz: Authorizer, key: EntryKey, is_submitted: bool = Fa
     try:
         yield
     except RpcError:
-        if is_submitted or can_read(authz, *key):
+        if is_submitted or can_read(authz, key.kind, key.name):
             raise
         raise PermissionDenied(f"this concerns a {key.kind} entry that the token may not read") from None
 
@@ -216,7 +220,7 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
     if submitted.body.dry_run:
         for key in {*outcome.concerned, *(change.key for change in outcome.changes)}:
             with hiding_name(key):
-                require_read(authz, *key)
+                require_read(authz, key.kind, key.name)
         return
     for change in outcome.changes:
         with hiding_name(change.key):
@@ -251,9 +255,9 @@ def _has_newer_denials(entry: Any) -> bool:
 def _explain_refusal(outcome: Outcome, key: EntryKey, error: RpcError) -> list[SubmissionProblem]:
     """Return the problems of the documents whose entry was rejected."""
     record = outcome.records.get(key)
-    reason = f"generates the entry {'/'.join(key)}, which is refused: {error.text}"
+    reason = f"generates the entry {key}, which is refused: {error.text}"
     if record is None or not record.documents:
-        return [SubmissionProblem(None, "", f"{'/'.join(key)}: {error.text}", refused=True)]
+        return [SubmissionProblem(None, "", f"{key}: {error.text}", refused=True)]
     return [SubmissionProblem(document, "", reason, refused=True) for document in sorted(record.documents)]
 
 

@@ -112,11 +112,11 @@ class SimulatedCluster:
     async def get_items(self, path: str) -> list[bytes]:
         if path == "/v1/config/":
             entries = self.servers.entries.items()
-            return [msgspec.json.encode({"Kind": kind, **to_json(entry)}) for (kind, _), entry in entries]
+            return [msgspec.json.encode({"Kind": kind, **to_json(entry)}) for (kind, _, _), entry in entries]
         rows = [
             {
                 **dict(zip(("Source", "Group", "Kind", "Namespace", "Name"), (item[0], *item[1]), strict=True)),
-                "Entries": ["/".join(key) for key, record in self.servers.records.items() if item in record.documents],
+                "Entries": [str(key) for key, record in self.servers.records.items() if item in record.documents],
             }
             for item in self.servers.documents
         ]

@@ -178,7 +178,7 @@ async def test_strict_wins_where_modes_cannot_be_kept_apart(cluster: SimulatedCl
     for number, spec in enumerate(specs):
         cluster.apply("PeerAuthentication", f"prod/{number}", spec)
     await cluster.sync()
-    assert cluster.servers.entries["service-defaults", "web"].mutual_tls_mode == "strict"
+    assert cluster.servers.entries["service-defaults", "web", ""].mutual_tls_mode == "strict"
     assert "DeniesMore" in {item["reason"] for item in cluster.conditions.values()}
 
 
@@ -187,7 +187,7 @@ async def test_strict_denies_plain_callers_where_the_defaults_are_permissive(clu
     cluster.apply("ServiceDefaults", "prod/web", "mutualTLSMode: permissive")
     cluster.apply("PeerAuthentication", "prod/a", "mtls: {mode: STRICT}")
     await cluster.sync()
-    assert cluster.servers.entries["service-defaults", "web"].envoy_extensions[0].name == "lictor/plain-callers"
+    assert cluster.servers.entries["service-defaults", "web", ""].envoy_extensions[0].name == "lictor/plain-callers"
     assert not cluster.servers.may("plain.callers") and cluster.servers.may("shop")
 
 
@@ -196,8 +196,8 @@ async def test_issuers_of_one_name_in_two_namespaces_both_verify_tokens(cluster:
     cluster.apply("RequestAuthentication", "prod/jwt", LOGIN)
     await cluster.sync()
     for service, keys in (("web", "http://keys.test"), ("cart", "http://team.test")):
-        (name,) = cluster.servers.entries["service-defaults", service].envoy_extensions[0].arguments["Providers"]
-        assert cluster.servers.entries["jwt-provider", name].json_web_key_set.remote.uri == keys
+        (name,) = cluster.servers.entries["service-defaults", service, ""].envoy_extensions[0].arguments["Providers"]
+        assert cluster.servers.entries["jwt-provider", name, ""].json_web_key_set.remote.uri == keys
 
 
 async def test_a_provider_of_an_earlier_release_keeps_its_name(cluster: SimulatedCluster) -> None:
@@ -205,7 +205,7 @@ async def test_a_provider_of_an_earlier_release_keeps_its_name(cluster: Simulate
     cluster.servers.put(Kind="jwt-provider", Name="jwt", Meta=marks, JSONWebKeySet={"Remote": {"URI": "http://a.test"}})
     cluster.apply("RequestAuthentication", "prod/jwt", LOGIN)
     await cluster.sync()
-    assert [name for kind, name in cluster.servers.entries if kind == "jwt-provider"] == ["jwt"]
+    assert [name for kind, name, _ in cluster.servers.entries if kind == "jwt-provider"] == ["jwt"]
 
 
 @pytest.mark.parametrize(
@@ -280,5 +280,5 @@ async def test_a_manual_tcp_stays_and_whole_connections_are_denied(cluster: Simu
     cluster.servers.put(Kind="service-defaults", Name="web", Protocol="tcp")
     cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, {NO_POSTS}}}")
     await cluster.sync()
-    assert cluster.servers.entries["service-defaults", "web"].protocol == "tcp"
+    assert cluster.servers.entries["service-defaults", "web", ""].protocol == "tcp"
     assert not allowed(cluster) and cluster.conditions["prod/a"]["reason"] == "DeniesMore"

@@ -109,7 +109,7 @@ async def test_a_refused_documents_old_version_ends_when_its_service_gets_an_own
     await cluster.sync()
     cluster.apply("ServiceResolver", "team/later", "connectTimeout: soon")
     await cluster.sync()
-    assert ("service-resolver", "later") in cluster.servers.entries
+    assert ("service-resolver", "later", "") in cluster.servers.entries
     cluster.add_pod("prod/later")
     await cluster.sync()
     assert not cluster.servers.entries

@@ -189,7 +189,9 @@ async def compare(seed: int, is_old_agent: bool) -> Counter[str]:
     reasons = {condition["reason"] for condition in cluster.conditions.values()}
     assert "Refused" not in reasons, (seed, cluster.conditions)
     snapshot, messages = await compose_sidecar(cluster, ports), dict[int, Any]()
-    issuers = {name: entry.issuer for (kind, name), entry in cluster.servers.entries.items() if kind == "jwt-provider"}
+    issuers = {
+        name: entry.issuer for (kind, name, _), entry in cluster.servers.entries.items() if kind == "jwt-provider"
+    }
     is_exact = reasons == {"Synced"} and not is_old_agent
     outcomes = Counter[str]()
     for _ in range(60):

@@ -98,14 +98,14 @@ def test_a_document_makes_an_entry_once() -> None:
 def test_an_entry_is_deleted_with_its_document_and_others_stay() -> None:
     ours = resolver(Meta={ORIGIN: "kubernetes", MADE_IN: "here", MADE_OF: "ServiceResolver default/web"})
     wanted, _ = judged("", ours, {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
-    assert [(one.key, one.after) for one in wanted] == [(("service-resolver", "web"), None)]
+    assert [(one.key, one.after) for one in wanted] == [(("service-resolver", "web", ""), None)]
 
 
 def test_entries_of_other_kubernetes_clusters_and_of_consul_k8s_stay() -> None:
     there = resolver(Meta={ORIGIN: "kubernetes", MADE_IN: "there", MADE_OF: "ServiceResolver default/web"})
     assert judged("", there, {**resolver(Meta={ORIGIN: "kubernetes"}), "Name": "api"}) == ([], [])
     wanted, problems = judged(RESOLVER % "defaultSubset: v1, subsets: {v1: {}}", {**there, "DefaultSubset": ""})
-    assert [one.key for one in wanted] == [("service-resolver", "web")] and not problems, "they add up"
+    assert [one.key for one in wanted] == [("service-resolver", "web", "")] and not problems, "they add up"
     router = ROUTER % "[{destination: {service: api}}]"
     there = {"Kind": "service-router", "Name": "web", "Meta": there["Meta"], "Routes": []}
     wanted, problems = judged(router, there, DEFAULTS_HTTP)
@@ -131,7 +131,7 @@ def test_a_deletion_applies_even_if_another_document_is_rejected() -> None:
     ]
     assert cluster.may("shop")
     outcome = cluster.submit(submission(second))
-    assert not cluster.may("shop") and ("service-intentions", "web") not in cluster.entries
+    assert not cluster.may("shop") and ("service-intentions", "web", "") not in cluster.entries
     assert "service-intentions/web, which is refused: " in outcome.problems[0].reason
     assert cluster.submit(submission(second)).problems == outcome.problems, "it is told as long as it is there"
     cluster.submit(submission(""))
@@ -178,11 +178,11 @@ spec:
         for count in (1, 2):
             outcome = cluster.submit(submission("---\n".join((parts, *texts[:count])), names))
             assert not outcome.problems
-        defaults = {name: entry for (kind, name), entry in cluster.entries.items() if kind == "service-defaults"}
+        defaults = {name: entry for (kind, name, _), entry in cluster.entries.items() if kind == "service-defaults"}
         assert {name: (one.protocol, one.mutual_tls_mode) for name, one in defaults.items()} == {
             "web": ("http", "strict")
         }
-        assert [one.weight for one in cluster.entries["service-splitter", "web"].splits] == [90, 10]
+        assert [one.weight for one in cluster.entries["service-splitter", "web", ""].splits] == [90, 10]
 
 
 def test_only_a_services_own_namespace_can_configure_it() -> None:
@@ -290,8 +290,8 @@ spec:
 """
     documents = yaml.safe_load_all(text % ("own", "shop", "shop") + text % ("other", "evil", "evil") + policy)
     found = {one.key: one.entry for one in translate(documents, names).entries}
-    assert [key for key in found if key[0] == "service-intentions"] == [("service-intentions", "web")]
-    said = found["service-intentions", "web"]
+    assert [key for key in found if key[0] == "service-intentions"] == [("service-intentions", "web", "")]
+    said = found["service-intentions", "web", ""]
     assert {one.name for one in said.sources} == {"api", "*"}
     trusted = {
         one.name
@@ -365,7 +365,7 @@ spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: db, port: %s}]}
     said = {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}
     names = ClusterNames(
         Informer(cast(KubernetesApi, None), "", Service),
-        {("service-defaults", "db"): parse_entry(said)},
+        {("service-defaults", "db", ""): parse_entry(said)},
         lambda service, by: "",
         NOBODY,
         cast(Destinations, _InTheMesh()),
@@ -373,14 +373,14 @@ spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: db, port: %s}]}
     routes = (("HTTPRoute", 1), ("GRPCRoute", 2), ("TCPRoute", 3), ("HTTPRoute", 80))
     made = translate([yaml.safe_load(text % (kind, port, port)) for kind, port in routes], names)
     entries = {one.key: one.entry for one in made.entries}
-    assert {one.name: one.protocol for one in entries["service-defaults", "db"].ports} == {
+    assert {one.name: one.protocol for one in entries["service-defaults", "db", ""].ports} == {
         "p1": "http",
         "p2": "grpc",
         "p3": "tcp",
     }
-    assert entries["service-defaults", "db"].protocol == ""
+    assert entries["service-defaults", "db", ""].protocol == ""
     assert [one.code for one in made.problems] == ["UnsupportedProtocol"], "its default port is said to speak TCP"
-    assert entries["http-route", "shop.r1"].rules[0].services[0].port == "p1"
+    assert entries["http-route", "shop.r1", ""].rules[0].services[0].port == "p1"
 
 
 def test_a_route_keeps_working_beside_a_foreign_non_http_service() -> None:
@@ -399,7 +399,9 @@ spec:
   rules: [{backendRefs: [{name: own, port: 80}, {name: theirs, namespace: other, port: 80}]}]
 """
     known = {
-        ("service-defaults", "theirs"): parse_entry({"Kind": "service-defaults", "Name": "theirs", "Protocol": "http"})
+        ("service-defaults", "theirs", ""): parse_entry(
+            {"Kind": "service-defaults", "Name": "theirs", "Protocol": "http"}
+        )
     }
     services = Informer(cast(KubernetesApi, None), "", Service)
     found = {}
@@ -407,8 +409,11 @@ spec:
         names = ClusterNames(services, present, lambda service, by: "", NOBODY, cast(Destinations, _InTheMesh()))
         made = translate(list(yaml.safe_load_all(text)), names)
         entries = {one.key: one.entry for one in made.entries}
-        assert entries["service-defaults", "own"].protocol == "http" and ("service-defaults", "theirs") not in entries
-        (rule,) = entries["http-route", "shop.web"].rules
+        assert (
+            entries["service-defaults", "own", ""].protocol == "http"
+            and ("service-defaults", "theirs", "") not in entries
+        )
+        (rule,) = entries["http-route", "shop.web", ""].rules
         found[len(present)] = [one.name for one in rule.services], [one.code for one in made.problems]
     assert found == {0: (["own", ""], ["UnsupportedProtocol"]), 1: (["own", "theirs"], [])}
 
@@ -474,7 +479,7 @@ def test_servers_translate_documents_as_the_controller_does() -> None:
         for key, entry in cluster.entries.items()
     }
     assert found == {one.key: one.entry for one in here.entries}
-    assert found["service-splitter", "own"].splits[0].service == "first", "the older route counts"
+    assert found["service-splitter", "own", ""].splits[0].service == "first", "the older route counts"
 
 
 def test_a_service_that_fails_over_has_its_address_before_its_last_pod_ends() -> None:

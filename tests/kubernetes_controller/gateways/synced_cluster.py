@@ -105,7 +105,7 @@ class Synced:
 
     def entry(self, kind: str, name: str) -> Any:
         """Return an entry, or None if it does not exist."""
-        return self._written.entries.get((kind, name))
+        return self._written.entries.get((kind, name, ""))
 
     def reasons(self, name: str) -> dict[str, str]:
         """The reasons of a document's conditions, or of those for its first parent."""

@@ -84,7 +84,7 @@ class Written:
 
     def may(self, source: str, request: str = "GET /", service: str = "web") -> bool:
         """Whether a source may make a request."""
-        entries = [entry for (kind, _), entry in self.entries.items() if kind == "service-intentions"]
+        entries = [entry for (kind, _, _), entry in self.entries.items() if kind == "service-intentions"]
         for one in for_destination(intentions_of(entries), service):
             if one.source_name in (source, "*"):
                 return allowed_by(one, request, self._default_allow)

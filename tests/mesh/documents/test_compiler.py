@@ -149,10 +149,10 @@ def test_manual_changes_to_an_entry_are_kept() -> None:
     cluster.write(routes)
     cluster.put(Kind="service-defaults", Name="web", Protocol="http", MaxInboundConnections=5)
     cluster.write(routes)
-    entry = cluster.entries["service-defaults", "web"]
+    entry = cluster.entries["service-defaults", "web", ""]
     assert (entry.max_inbound_connections, len(entry.envoy_extensions)) == (5, 1)
     cluster.delete(routes)
-    entry = cluster.entries["service-defaults", "web"]
+    entry = cluster.entries["service-defaults", "web", ""]
     assert (entry.protocol, entry.max_inbound_connections, entry.envoy_extensions) == ("http", 5, None)
 
 
@@ -166,7 +166,7 @@ def test_a_manual_denial_overrides_documents_until_it_is_removed() -> None:
         "does not let shop call web, which an intention denies that was made by hand: "
         "lictor intention delete 'shop' 'web'"
     ]
-    sources = [one for one in cluster.entries["service-intentions", "web"].sources if one.name != "shop"]
+    sources = [one for one in cluster.entries["service-intentions", "web", ""].sources if one.name != "shop"]
     cluster.put(
         Kind="service-intentions", Name="web", Sources=[{"Name": one.name, "Action": one.action} for one in sources]
     )
@@ -179,13 +179,13 @@ def test_manually_revoked_access_stays_revoked_until_restored(left: tuple[str, .
     """The operator removes what documents allow, as `lictor intention delete` does, or rewrites the entry."""
     cluster, unrelated = Written(), policy("{selector: {matchLabels: {app: db}}}")
     cluster.write(allow("shop", "checkout"))
-    entry = cluster.entries["service-intentions", "web"]
+    entry = cluster.entries["service-intentions", "web", ""]
     cluster.store(msgspec.structs.replace(entry, sources=[one for one in entry.sources if one.name in left]))
     cluster.write(unrelated)
     assert [cluster.may(one) for one in ("shop", "checkout", "stranger")] == [False, "checkout" in left, False]
     outcome = cluster.write(allow("shop", "checkout"))
     assert not cluster.may("shop") and "lictor intention delete 'shop' 'web'" in outcome.problems[-1].reason
-    entry = cluster.entries["service-intentions", "web"]
+    entry = cluster.entries["service-intentions", "web", ""]
     cluster.store(msgspec.structs.replace(entry, sources=[one for one in entry.sources if one.name != "shop"]))
     cluster.write(unrelated)
     assert cluster.may("shop")
@@ -213,7 +213,7 @@ spec: {destination: {name: web}, sources: [{name: shop, peer: east, action: allo
     rows = [{"Name": "shop", "Peer": "east", "Action": "deny"}, {"Name": "cart", "Peer": "west", "Action": "allow"}]
     cluster.put(Kind="service-intentions", Name="web", Sources=[*rows, {"Name": "*", "Action": "deny"}])
     outcome = cluster.write(document)
-    assert {(one.name, one.peer, one.action) for one in cluster.entries["service-intentions", "web"].sources} == {
+    assert {(one.name, one.peer, one.action) for one in cluster.entries["service-intentions", "web", ""].sources} == {
         ("shop", "east", "deny"),
         ("cart", "west", "allow"),
         ("*", "", "deny"),
@@ -227,7 +227,7 @@ def test_removing_an_intention_that_changes_nothing_denies_nothing() -> None:
     cluster = Written()
     cluster.write(deny(SHOP, "shop"))
     cluster.write(deny(ADMIN))
-    entry = cluster.entries["service-intentions", "web"]
+    entry = cluster.entries["service-intentions", "web", ""]
     cluster.store(msgspec.structs.replace(entry, sources=[one for one in entry.sources if one.name == "shop"]))
     assert cluster.may("checkout", "GET /admin")
     cluster.write(policy("{selector: {matchLabels: {app: db}}}"))
@@ -237,7 +237,7 @@ def test_removing_an_intention_that_changes_nothing_denies_nothing() -> None:
 def test_a_manually_reverted_entry_stays_reverted() -> None:
     cluster = Written()
     cluster.write(allow("checkout"))
-    closed = cluster.entries["service-intentions", "web"]
+    closed = cluster.entries["service-intentions", "web", ""]
     cluster.write(allow("shop", "checkout"))
     assert cluster.may("shop")
     cluster.store(closed)
@@ -281,9 +281,9 @@ def test_deleting_an_entry_by_name_deletes_its_documents() -> None:
     cluster = Written()
     cluster.write(allow("checkout"))
     cluster.write(deny(SHOP))
-    del cluster.entries["service-intentions", "web"]
+    del cluster.entries["service-intentions", "web", ""]
     cluster.write(policy("{selector: {matchLabels: {app: db}}}"))
-    assert [*cluster.entries] == [("service-intentions", "db")] and len(cluster.documents) == 1
+    assert [*cluster.entries] == [("service-intentions", "db", "")] and len(cluster.documents) == 1
 
 
 def test_entries_of_an_earlier_release_are_deleted_with_their_document() -> None:
@@ -291,7 +291,7 @@ def test_entries_of_an_earlier_release_are_deleted_with_their_document() -> None
     earlier = Written()
     earlier.write(allow("checkout"))
     cluster = Written()
-    cluster.store(earlier.entries["service-intentions", "web"])
+    cluster.store(earlier.entries["service-intentions", "web", ""])
     outcome = cluster.delete(allow("shop"))
     assert "config delete -kind=service-intentions -name=web removes it" in outcome.problems[0].reason
     assert cluster.may("checkout") and not cluster.may("shop")

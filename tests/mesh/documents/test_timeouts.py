@@ -77,6 +77,6 @@ def test_manual_timeouts_stay() -> None:
     cluster.put(Kind="proxy-defaults", Name="global", Config={"local_request_timeout_ms": 0})
     cluster.put(Kind="service-resolver", Name="a", RequestTimeout="3s")
     cluster.write(virtual_service())
-    assert not cluster.entries["service-router", "web"].routes[0].destination
+    assert not cluster.entries["service-router", "web", ""].routes[0].destination
     cluster.write(virtual_service("timeout: 60s,"))
-    assert not cluster.entries["service-defaults", "b"].local_request_timeout_ms
+    assert not cluster.entries["service-defaults", "b", ""].local_request_timeout_ms

@@ -110,7 +110,7 @@ def test_a_target_for_a_port_of_an_http_service_keeps_its_port_and_its_routes() 
     group = document("HTTPRouteGroup", "matches: [{pathRegex: /metrics}]")
     rules = "rules: [{kind: TCPRoute, name: a}, {kind: HTTPRouteGroup, name: a}]"
     assert not cluster.write(target(rules) + TCP_ROUTE + group).problems
-    allowed, _ = cluster.entries["service-intentions", "web"].sources[0].permissions
+    allowed, _ = cluster.entries["service-intentions", "web", ""].sources[0].permissions
     assert allowed.http.path_regex == "/metrics"
     assert list(map(parse_header, allowed.http.header)) == [Computed(Port((8080,)), True)]
     with pytest.raises(Rejected):
@@ -137,7 +137,7 @@ def test_tokens_for_all_services_leave_a_manual_tcp_alone() -> None:
     cluster = Written()
     cluster.put(Kind="service-defaults", Name="web", Protocol="tcp")
     cluster.write(policy("rules: [{}]") + document("RequestAuthentication", f"jwtRules: [{{{ISSUER}}}]"))
-    assert cluster.entries["service-defaults", "web"].protocol == "tcp"
+    assert cluster.entries["service-defaults", "web", ""].protocol == "tcp"
 
 
 @pytest.mark.parametrize(("namespace", "count"), [("prod", 0), ("default", 0), ("team", 1)])

@@ -23,7 +23,7 @@ def entries(text: str) -> dict[str, Any]:
 
 def shown(found: Translation) -> dict[str, Any]:
     """The entries of a translation by kind and name, without what every entry has."""
-    return {"/".join(one.key): _bare(to_json(one.entry)) for one in found.entries}
+    return {str(one.key): _bare(to_json(one.entry)) for one in found.entries}
 
 
 def _bare(value: Any) -> Any:

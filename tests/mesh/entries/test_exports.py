@@ -30,7 +30,7 @@ def write(*raws: dict[str, Any]) -> str:
         entry = normalize_entry(decode_weakly(cls, raw, ignored=ignored))
         key = kind_of(entry), raw["Name"]
         try:
-            check_change(lambda kind, name: known.get((kind, name)), known.values(), *key, entry, "dc1")
+            check_change(lambda kind, name, namespace="": known.get((kind, name)), known.values(), *key, entry, "dc1")
         except RpcError as error:
             return error.text if number == len(raws) else f"already refused: {raw}"
         known[key] = entry

@@ -34,7 +34,7 @@ def test_a_path_that_is_rewritten_for_one_of_several_services_is_refused():
     for others, refused in (("", [False]), (", {name: new}", [True, False])):
         rules = f"[{{backendRefs: [{{name: web, {own}}}{others}]}}]"
         found = translated(GATEWAY + route("{name: edge, namespace: infra, sectionName: web}", rules))
-        (entry,) = [one.entry for one in found.entries if one.key == ("http-route", "web")]
+        (entry,) = [one.entry for one in found.entries if one.key == ("http-route", "web", "")]
         assert [one.refuse for one in entry.rules[0].services] == refused
         assert [one.field for one in found.problems] == ["spec.rules[0].backendRefs"] * (len(refused) - 1)
 
@@ -52,7 +52,7 @@ def test_gateway_routes_follow_the_gateway_api_semantics():
         GATEWAY
         + route("{name: edge, namespace: infra, sectionName: web}", rules, more="hostnames: ['*.a.example.com']")
     )
-    entry = next(one.entry for one in found.entries if one.key == ("http-route", "web"))
+    entry = next(one.entry for one in found.entries if one.key == ("http-route", "web", ""))
     assert (entry.hostnames, entry.subdomains) == (None, ["a.example.com"])
     old, divided, impossible = entry.rules
     assert (old.filters.redirect.scheme, old.filters.redirect.status, old.services) == ("https", 301, None)
@@ -111,7 +111,7 @@ def test_grpc_methods_are_paths():
     rules = "[{matches: [{method: {service: shop.Cart, method: Add}}], backendRefs: [{name: cart}]}]"
     found = translated(route(SERVICE, rules, "GRPCRoute"))
     assert not found.problems
-    (router,) = [one.entry for one in found.entries if one.key == ("service-router", "web")]
+    (router,) = [one.entry for one in found.entries if one.key == ("service-router", "web", "")]
     assert router.routes[0].match.http.path_exact == "/shop.Cart/Add"
     assert router.routes[1].destination.direct_response.status == 404, "other requests are for nobody"
     assert {one.entry.protocol for one in found.entries if one.key[0] == "service-defaults"} == {"grpc"}
@@ -147,7 +147,7 @@ def test_requests_with_an_impossible_rule_are_answered_with_500():
 """
     found = translated(route(SERVICE, rules))
     assert [one.field for one in found.problems] == ["spec.rules[0].backendRefs[0].filters[0]"]
-    (router,) = [one.entry for one in found.entries if one.key == ("service-router", "web")]
+    (router,) = [one.entry for one in found.entries if one.key == ("service-router", "web", "")]
     answers = [getattr(one.destination.direct_response, "status", one.destination.service) for one in router.routes]
     assert answers == [500, 500, "b", "b", 500, 500, 404]
 
@@ -182,8 +182,8 @@ spec: {gatewayClassName: lictor, listeners: [{name: tls, port: 443, protocol: TL
     rules = "[{backendRefs: [{name: db, weight: 1}, {name: new, weight: 0}, {kind: Other, name: x, weight: 2}]}]"
     found = translated(gateway + route("{name: edge}", rules, "TLSRoute", "hostnames: [db.example.com]"))
     entries_ = {one.key: one.entry for one in found.entries}
-    assert entries_["api-gateway", "edge"].listeners[0].protocol == "tls"
-    entry = entries_["tcp-route", "web"]
+    assert entries_["api-gateway", "edge", ""].listeners[0].protocol == "tls"
+    entry = entries_["tcp-route", "web", ""]
     assert entry.server_names == ["db.example.com"]
     assert [(one.name, one.weight, one.refuse) for one in entry.services] == [("db", 1, False), ("", 2, True)]
     assert [one.code for one in found.problems] == ["InvalidKind"]

@@ -19,7 +19,7 @@ def may(documents: str, source: str, request: str, service: str = "web", **heade
     found = translated(documents)
     assert [str(one) for one in found.problems] == []
     made = {one.key: one.entry for one in found.entries}
-    entry = made.get(("service-intentions", service)) or made["service-intentions", WILDCARD]
+    entry = made.get(("service-intentions", service, "")) or made["service-intentions", WILDCARD, ""]
     sources: dict[str, SourceIntention] = {one.name: one for one in entry.sources}
     intention = sources.get(source) or sources[WILDCARD]
     return allowed_by(intention, request, False, **headers)
@@ -258,6 +258,8 @@ def test_a_restriction_that_cannot_be_enforced_is_refused_when_it_is_written(spe
 def test_tokens_of_another_services_issuer_allow_nothing() -> None:
     asks = policy("{selector: {matchLabels: {app: db}}, rules: [{from: [{source: {requestPrincipals: ['*']}}]}]}")
     (entry,) = (
-        one.entry for one in translated(f"{LOGIN % ''}---\n{asks}").entries if one.key == ("service-intentions", "db")
+        one.entry
+        for one in translated(f"{LOGIN % ''}---\n{asks}").entries
+        if one.key == ("service-intentions", "db", "")
     )
     assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")]
