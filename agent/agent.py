@@ -54,6 +54,7 @@ from mesh.pod_proxies import METHOD as POD_PROXIES_METHOD
 from mesh.snapshot.parts import Endpoint
 from model.load import LOAD
 from model.metrics import Metrics
+from model.scoped_ids import ScopedID
 from model.structs.catalog import Node
 from rpc.addresses import has_ipv6
 from rpc.caller import Caller
@@ -236,7 +237,7 @@ class Agent:
             self.all_proxies.catalogued.node_address,
         )
 
-    def _reads_http(self, proxy_id: str) -> bool | None:
+    def _reads_http(self, proxy_id: ScopedID) -> bool | None:
         return self.proxies.reads_http(proxy_id)
 
     def _create_events(self) -> Events:

@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol
 
 from agent.checks.probe import Result
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH, WARNING
+from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
 from rpc.caller import Caller
@@ -19,10 +20,10 @@ _OWN_SERF_CHECK = HealthCheck(check_id=SERF_HEALTH, status=PASSING)
 class Local(Protocol):
     """This agent's services and checks."""
 
-    services: dict[str, NodeService]
+    services: dict[ScopedID, NodeService]
 
-    def checks_of(self, service_id: str) -> list[HealthCheck]:
-        """Return the checks of a service ("" for the node's own)."""
+    def checks_of(self, service_id: ScopedID) -> list[HealthCheck]:
+        """Return the checks of a service (`THE_NODE` for the node's own)."""
 
     async def wait_for_change(self, seconds: float) -> None:
         """Wait for a change, at most `seconds`."""
@@ -37,11 +38,11 @@ class AliasContext(NamedTuple):
     caller: Caller
 
 
-def worst_result(check_id: str, others: list[HealthCheck]) -> Result:
+def worst_result(check_id: ScopedID, others: list[HealthCheck]) -> Result:
     """Return the worst result of the aliased checks."""
     worst, output, has_others = PASSING, "No checks found.", False
     for other in others:
-        if other.check_id == check_id:
+        if check_key(other) == check_id:
             continue
         if other.status == CRITICAL:
             return CRITICAL, f'Aliased check "{other.name}" failing: {other.output}'
@@ -61,16 +62,22 @@ def is_local(check: CheckType, context: AliasContext) -> bool:
     return not check.alias_node or check.alias_node.lower() in (name.lower() for name in context.nodes)
 
 
-def evaluate_local(check_id: str, check: CheckType, local: Local) -> Result:
+def evaluate_local(check_id: ScopedID, check: CheckType, local: Local) -> Result:
     """Return the status of an alias that refers to this agent."""
-    if check.alias_service and check.alias_service not in local.services:
+    aliased = _aliased_key(check_id, check)
+    if check.alias_service and aliased not in local.services:
         return service_not_found(check)
-    checks = list(local.checks_of(check.alias_service))
+    checks = list(local.checks_of(aliased))
     if check.alias_service:
-        checks += _node_checks(local.checks_of(""))
+        checks += _node_checks(local.checks_of(THE_NODE))
     if check.alias_node:
         checks.append(_OWN_SERF_CHECK)
     return worst_result(check_id, checks)
+
+
+def _aliased_key(check_id: ScopedID, check: CheckType) -> ScopedID:
+    """Return the service that an alias mirrors, which is in the check's own namespace, or `THE_NODE`."""
+    return check_id.sibling(check.alias_service) if check.alias_service else THE_NODE
 
 
 def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:
@@ -82,7 +89,7 @@ def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:
 
 
 def follow_remote(
-    check_id: str, check: CheckType, context: AliasContext, update: Callable[[str, str], None]
+    check_id: ScopedID, check: CheckType, context: AliasContext, update: Callable[[str, str], None]
 ) -> LongPoll[Result]:
     """Create a long poll for an alias of another node; `update(status, output)` is called with every result."""
 
@@ -105,14 +112,15 @@ def follow_remote(
 
 
 def evaluate_remote(
-    check_id: str, check: CheckType, checks: Sequence[HealthCheck], services: NodeServiceList
+    check_id: ScopedID, check: CheckType, checks: Sequence[HealthCheck], services: NodeServiceList
 ) -> Result:
     """Return the status of an alias, from all checks and services of the other node."""
     if services.node is None:
         return CRITICAL, f"Node {check.alias_node} could not be found"
-    matches = [item for item in checks if item.service_id == check.alias_service]
+    aliased = _aliased_key(check_id, check)
+    matches = [item for item in checks if owner_key(item) == aliased]
     if check.alias_service:
-        if all(item.id != check.alias_service for item in services.services or ()):
+        if all(service_key(item) != aliased for item in services.services or ()):
             return service_not_found(check)
         matches += _node_checks(checks)
     return worst_result(check_id, matches)

@@ -23,6 +23,7 @@ from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from model.go.durations import SECOND
 from model.kinds import CRITICAL, PASSING
+from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckType
 
 log = logging.getLogger("lictor.agent.checks")
@@ -37,7 +38,7 @@ MAX_EAGER_RUNS = 600
 ALIAS_REFRESH_INTERVAL = 300.0
 """Seconds after which a local alias is evaluated again without a change."""
 
-OnResult = Callable[[str, str, str], None]
+OnResult = Callable[[ScopedID, str, str], None]
 """Called with a check's ID, its status and its output."""
 
 PROBES: dict[str, Probe] = {
@@ -68,18 +69,18 @@ class CheckRunner:
         update: OnResult,
         alias_context: AliasContext,
         tools: ProbeContext,
-        last_output: Callable[[str], str],
-        reroute: Callable[[str, CheckType], CheckType],
+        last_output: Callable[[ScopedID], str],
+        reroute: Callable[[ScopedID, CheckType], CheckType],
     ) -> None:
         self._on_result = update
         self._alias_context = alias_context
         self.tools = tools
         self._last_output = last_output
         self._reroute = reroute
-        self._check_tasks: dict[str, asyncio.Task[None]] = {}
-        self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._definitions: dict[str, CheckType] = {}
-        self._status: dict[str, str] = {}
+        self._check_tasks: dict[ScopedID, asyncio.Task[None]] = {}
+        self._timers: dict[ScopedID, asyncio.TimerHandle] = {}
+        self._definitions: dict[ScopedID, CheckType] = {}
+        self._status: dict[ScopedID, str] = {}
         self._tasks = Tasks(log)
 
     def is_active(self, check: CheckType) -> bool:
@@ -88,7 +89,7 @@ class CheckRunner:
 
     def add(
         self,
-        check_id: str,
+        check_id: ScopedID,
         check: CheckType,
         status: str,
         remaining_ttl: float | None = None,
@@ -113,7 +114,7 @@ class CheckRunner:
                 f"the check {check_id}", self._run(check_id, check, immediately, eager)
             )
 
-    def remove(self, check_id: str) -> None:
+    def remove(self, check_id: ScopedID) -> None:
         """Stop a check."""
         task = self._check_tasks.pop(check_id, None)
         if task is not None:
@@ -134,16 +135,16 @@ class CheckRunner:
         """Return the numbers of running tasks and of TTL timers."""
         return len(self._check_tasks), len(self._timers)
 
-    def set_status(self, check_id: str, status: str) -> None:
+    def set_status(self, check_id: ScopedID, status: str) -> None:
         """Set the current status, from which a check's thresholds start counting."""
         self._status[check_id] = status
 
-    def is_ttl(self, check_id: str) -> bool:
+    def is_ttl(self, check_id: ScopedID) -> bool:
         """Return whether a check is a TTL check."""
         check = self._definitions.get(check_id)
         return check is not None and check.ttl > 0
 
-    def update_ttl(self, check_id: str, status: str, output: str) -> tuple[str, float]:
+    def update_ttl(self, check_id: ScopedID, status: str, output: str) -> tuple[str, float]:
         """Set the status of a TTL check and restart its timer. Returns the kept output, and the TTL in seconds."""
         check = self._definitions[check_id]
         seconds = check.ttl / SECOND
@@ -152,17 +153,17 @@ class CheckRunner:
         self._on_result(check_id, status, truncated)
         return truncated, seconds
 
-    def _start_timer(self, check_id: str, seconds: float) -> None:
+    def _start_timer(self, check_id: ScopedID, seconds: float) -> None:
         timer = self._timers.pop(check_id, None)
         if timer is not None:
             timer.cancel()
         self._timers[check_id] = asyncio.get_running_loop().call_later(seconds, self._on_expiry, check_id)
 
-    def _on_expiry(self, check_id: str) -> None:
+    def _on_expiry(self, check_id: ScopedID) -> None:
         log.warning("Check missed TTL, is now critical: check=%s", check_id)
         self._on_result(check_id, CRITICAL, format_expiry(self._last_output(check_id)))
 
-    async def _run_alias(self, check_id: str, check: CheckType) -> None:
+    async def _run_alias(self, check_id: ScopedID, check: CheckType) -> None:
         """Run an alias check; a local one is evaluated again after every change of the agent's checks."""
         if not alias.is_local(check, self._alias_context):
             await alias.follow_remote(check_id, check, self._alias_context, partial(self._on_result, check_id)).run()
@@ -174,7 +175,7 @@ class CheckRunner:
             await local.wait_for_change(ALIAS_REFRESH_INTERVAL)
             await asyncio.sleep(alias.DEBOUNCE)
 
-    async def _run(self, check_id: str, check: CheckType, immediately: bool, eager: bool) -> None:
+    async def _run(self, check_id: ScopedID, check: CheckType, immediately: bool, eager: bool) -> None:
         probe = PROBES[check_kind(check)]
         nanoseconds = check.interval
         if nanoseconds < MIN_INTERVAL:
@@ -207,7 +208,7 @@ class CheckRunner:
             await asyncio.sleep(min(pause, EAGER_INTERVAL) if eager_runs else pause)
             immediately = False
 
-    async def _run_probe(self, probe: Probe, check_id: str, check: CheckType) -> Result:
+    async def _run_probe(self, probe: Probe, check_id: ScopedID, check: CheckType) -> Result:
         try:
             return await probe(check, self.tools)
         except Exception as error:

@@ -21,6 +21,7 @@ from model.errors import RpcError
 from model.go.durations import add_duration_hint
 from model.go.json import JsonError
 from model.go.weak_decode import WeakError
+from model.scoped_ids import ScopedID, service_key
 from model.structs.catalog import ServiceDefinition
 
 _PROTOCOLS = (2, 3)
@@ -93,16 +94,16 @@ class LocalDefinitions(NamedTuple):
     checks: list[StandaloneCheck]
 
 
-def parse_definitions(config: Config, is_registered: Callable[[str], bool]) -> LocalDefinitions:
+def parse_definitions(config: Config, is_registered: Callable[[ScopedID], bool]) -> LocalDefinitions:
     """Parse the definitions in the files, if all are valid. Raises DefinitionError, JsonError.
 
     `is_registered` returns whether a service with that ID was registered by the API.
     """
-    scripts_allowed, service_ids = config.enable_local_script_checks, set[str]()
+    scripts_allowed, service_ids = config.enable_local_script_checks, set[ScopedID]()
     services = [files.parse_service(raw) for raw in config.services]
     for definition in services:
         parts = expand(definition, config.node_name, scripts_allowed, lambda _: config.ports.sidecar_min_port)
-        service_ids.update(part.service.id for part in parts)
+        service_ids.update(service_key(part.service) for part in parts)
     checks = [files.parse_check(raw) for raw in config.checks]
     for definition_of_check in checks:
         if not definition_of_check.check_id:
@@ -110,10 +111,10 @@ def parse_definitions(config: Config, is_registered: Callable[[str], bool]) -> L
         validate_check(definition_of_check.check, scripts_allowed)
         if (
             definition_of_check.service_id
-            and definition_of_check.service_id not in service_ids
-            and not is_registered(definition_of_check.service_id)
+            and definition_of_check.owner_key not in service_ids
+            and not is_registered(definition_of_check.owner_key)
         ):
-            raise DefinitionError(f'ServiceID "{definition_of_check.service_id}" does not exist')
+            raise DefinitionError(f'ServiceID "{definition_of_check.owner_key}" does not exist')
     return LocalDefinitions(services, checks)
 
 

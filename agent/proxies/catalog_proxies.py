@@ -14,6 +14,7 @@ import msgspec
 
 from mesh.services.localities import locality_of
 from model.kinds import PROXY_KINDS
+from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_rpc import IndexedNodeServiceList, NodeSpecificRequest
 from rpc.caller import Caller
@@ -35,26 +36,26 @@ class _Proxy(NamedTuple):
 class CatalogProxies:
     """Proxies of other nodes, by keys that include the token: callers cannot change each other's."""
 
-    def __init__(self, caller: Caller, datacenter: str, on_change: Callable[[str], None]) -> None:
+    def __init__(self, caller: Caller, datacenter: str, on_change: Callable[[ScopedID], None]) -> None:
         """`caller` sends the agent's own token; access to a proxy is checked where it is served."""
         self._caller = caller
         self._datacenter = datacenter
         self._on_change = on_change
         self._nodes: dict[str, LongPoll[_Services]] = {}
         self._addresses: dict[str, str] = {}
-        self._proxies: dict[str, _Proxy] = {}
-        self._user_counts: dict[str, int] = {}
-        self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
-        self.services: dict[str, NodeService] = {}
+        self._proxies: dict[ScopedID, _Proxy] = {}
+        self._user_counts: dict[ScopedID, int] = {}
+        self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
+        self.services: dict[ScopedID, NodeService] = {}
         """The proxies that are in the catalog, by key."""
 
     @contextlib.contextmanager
-    def track(self, node: str, service_id: str, token: str) -> Iterator[str]:
+    def track(self, node: str, service_id: str, token: str) -> Iterator[ScopedID]:
         """Track a proxy of a node for the duration of a `with` block; yields its key.
 
         It stays tracked for a while afterwards only if it is in the catalog, since clients can make up names.
         """
-        key = f"{node}:{service_id}:{hashlib.sha256(token.encode()).hexdigest()}"
+        key = ScopedID(f"{node}:{service_id}:{hashlib.sha256(token.encode()).hexdigest()}")
         if key in self._expiry_timers:
             self._expiry_timers.pop(key).cancel()
         self._proxies[key] = _Proxy(node, service_id, token)
@@ -71,22 +72,22 @@ class CatalogProxies:
             elif not self._user_counts[key]:
                 self._expiry_timers[key] = asyncio.get_running_loop().call_later(NODE_TTL, self._forget, key)
 
-    def find_token(self, key: str) -> str:
+    def find_token(self, key: ScopedID) -> str:
         """Return the token for the proxy's own queries; "" for an unknown key."""
         proxy = self._proxies.get(key)
         return proxy.token if proxy is not None else ""
 
-    def node_of(self, key: str) -> str:
+    def node_of(self, key: ScopedID) -> str:
         """Return the node of a proxy; "" for an unknown key."""
         proxy = self._proxies.get(key)
         return proxy.node if proxy is not None else ""
 
-    def node_address(self, key: str) -> str | None:
+    def node_address(self, key: ScopedID) -> str | None:
         """Return the address of a proxy's node, "" while that is unknown; None for an unknown key."""
         proxy = self._proxies.get(key)
         return self._addresses.get(proxy.node, "") if proxy is not None else None
 
-    def service_instead(self, key: str) -> NodeService | None:
+    def service_instead(self, key: ScopedID) -> NodeService | None:
         """Return the non-proxy service that the catalog has in place of a tracked proxy, if any."""
         proxy = self._proxies.get(key)
         service = self._find_service(proxy) if proxy is not None else None
@@ -135,7 +136,7 @@ class CatalogProxies:
             if proxy.node == node and self._sync_proxy(key):
                 self._on_change(key)
 
-    def _sync_proxy(self, key: str) -> bool:
+    def _sync_proxy(self, key: ScopedID) -> bool:
         """Copy a proxy's service from the catalog to `services`; returns whether it has changed."""
         proxy = self._proxies[key]
         service = self._find_service(proxy)
@@ -152,7 +153,7 @@ class CatalogProxies:
     def _find_service(self, proxy: _Proxy) -> NodeService | None:
         return (self._nodes[proxy.node].answer or {}).get(proxy.service_id)
 
-    def _forget(self, key: str) -> None:
+    def _forget(self, key: ScopedID) -> None:
         proxy = self._proxies.pop(key)
         for mapping in (self._expiry_timers, self._user_counts, self.services):
             mapping.pop(key, None)

@@ -27,6 +27,7 @@ from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from model.codec.wire import WireError, pack, unpack
 from model.go.errors import format_address
 from model.kinds import PROXY_KINDS
+from model.scoped_ids import ScopedID
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
 log = logging.getLogger("lictor.agent.proxy")
@@ -135,11 +136,11 @@ class ProxyInspector:
         ]
         return list(await asyncio.gather(*(self._report_proxy(key, query) for key in keys)))
 
-    def state(self, key: str) -> facts.ProxyState:
+    def state(self, key: ScopedID) -> facts.ProxyState:
         """Return the state of a proxy of this agent."""
         return self._inspect(key)[0]
 
-    def _inspect(self, key: str) -> tuple[facts.ProxyState, Snapshot | None]:
+    def _inspect(self, key: ScopedID) -> tuple[facts.ProxyState, Snapshot | None]:
         reads_http = self._proxies.reads_http(key)
         if reads_http is None:
             return facts.ProxyState(), None
@@ -156,7 +157,7 @@ class ProxyInspector:
         )
         return state, snapshot
 
-    async def _report_proxy(self, key: str, query: facts.ProxyQuery) -> facts.ProxyReport:
+    async def _report_proxy(self, key: ScopedID, query: facts.ProxyQuery) -> facts.ProxyReport:
         state, snapshot = self._inspect(key)
         service = self._registry.services[key]
         node = self._registry.catalogued.node_of(key)

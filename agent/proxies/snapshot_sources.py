@@ -10,6 +10,7 @@ from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import PermissionDenied
 from model.kinds import CONNECT_PROXY
+from model.scoped_ids import ScopedID
 
 
 class SnapshotSource(Protocol):
@@ -46,7 +47,7 @@ class SingleProxySource:
     def __init__(
         self,
         snapshots: ProxySnapshots,
-        key: str,
+        key: ScopedID,
         proxy_id: str,
         on_change: Callable[[], None],
         prepare: Callable[[Snapshot], None],
@@ -89,14 +90,14 @@ class HostSidecarsSource:
         self._proxy_snapshots = snapshots
         self._registered = registered
         self._on_change = on_change
-        self._sidecars: dict[str, tuple[ProxySnapshotHandle, contextlib.ExitStack]] = {}
+        self._sidecars: dict[ScopedID, tuple[ProxySnapshotHandle, contextlib.ExitStack]] = {}
         self._complete = False
         self.version = 1
         registered.on_change.append(self._registration_changed)
         for proxy_id in list(registered.services):
             self._registration_changed(proxy_id)
 
-    def _registration_changed(self, proxy_id: str) -> None:
+    def _registration_changed(self, proxy_id: ScopedID) -> None:
         service = self._registered.services.get(proxy_id)
         is_sidecar = service is not None and service.kind == CONNECT_PROXY
         if is_sidecar and proxy_id not in self._sidecars:
@@ -116,7 +117,9 @@ class HostSidecarsSource:
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """See `SnapshotSource`. Snapshots that the token does not allow are omitted; if it allows none, this raises."""
         available = {
-            key: handle.snapshot for key, (handle, _) in sorted(self._sidecars.items()) if handle.snapshot is not None
+            str(key): handle.snapshot
+            for key, (handle, _) in sorted(self._sidecars.items())
+            if handle.snapshot is not None
         }
         if not self._complete and len(available) < len(self._sidecars):
             return None  # A running Envoy would lose its resources for the other sidecars.

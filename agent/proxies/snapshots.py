@@ -33,6 +33,7 @@ from model.errors import (
 )
 from model.kinds import GATEWAY_KINDS, PROXY_KINDS
 from model.methods import METHODS
+from model.scoped_ids import ScopedID
 from model.structs.base import Query
 from model.structs.catalog import ExposePath, Locality, NodeService
 from rpc.caller import Caller
@@ -55,22 +56,22 @@ _AVAILABILITY_ERRORS = (ClusterUnavailable, NotReadyForConsistentReads, RateLimi
 class ProxyRegistry(Protocol):
     """The proxies that are registered with this agent."""
 
-    on_change: list[Callable[[str], None]]
+    on_change: list[Callable[[ScopedID], None]]
 
     @property
-    def services(self) -> Mapping[str, NodeService]:
-        """Services by ID."""
+    def services(self) -> Mapping[ScopedID, NodeService]:
+        """Services by ID and namespace."""
 
-    def service_token(self, service_id: str) -> str:
+    def service_token(self, service_id: ScopedID) -> str:
         """Return the token that a service was registered with."""
 
 
 class ExposedPaths(Protocol):
     """The paths that proxies expose for this agent's checks."""
 
-    on_change: list[Callable[[str], None]]
+    on_change: list[Callable[[ScopedID], None]]
 
-    def paths(self, proxy_id: str) -> tuple[ExposePath, ...]:
+    def paths(self, proxy_id: ScopedID) -> tuple[ExposePath, ...]:
         """Return the paths and ports of one proxy."""
 
 
@@ -110,7 +111,7 @@ class ProxySnapshotHandle(ChangeCounter):
 
 _LongPollKey = tuple[Dependency[Any], str]
 """A dependency, and the token for its query."""
-_ProxyKey = tuple[str, bool]
+_ProxyKey = tuple[ScopedID, bool]
 """The ID of a proxy, and whether its data plane parses HTTP."""
 
 
@@ -130,7 +131,7 @@ class ProxySnapshots:
         cluster: ClusterSettings,
         synced: asyncio.Event | None = None,
         exposed: ExposedPaths | None = None,
-        remote_address: Callable[[str], str | None] = lambda _: None,
+        remote_address: Callable[[ScopedID], str | None] = lambda _: None,
     ) -> None:
         """`synced` is set once the agent's services are in the catalog, since they also call each other.
 
@@ -162,19 +163,19 @@ class ProxySnapshots:
         if exposed is not None:
             exposed.on_change.append(self._registration_changed)
 
-    def is_registered(self, proxy_id: str) -> bool:
+    def is_registered(self, proxy_id: ScopedID) -> bool:
         """Return whether a proxy of that ID is registered."""
         service = self._proxies.services.get(proxy_id)
         return service is not None and service.kind in PROXY_KINDS
 
-    def reads_http(self, proxy_id: str) -> bool | None:
+    def reads_http(self, proxy_id: ScopedID) -> bool | None:
         """Return whether the data plane that uses a proxy's snapshot parses HTTP; None if it has no recent user."""
         if self._user_counts.get((proxy_id, True)):
             return True
         return False if (proxy_id, False) in self._handles else None
 
     @contextlib.contextmanager
-    def track(self, proxy_id: str, reads_http: bool = True) -> Iterator[ProxySnapshotHandle]:
+    def track(self, proxy_id: ScopedID, reads_http: bool = True) -> Iterator[ProxySnapshotHandle]:
         """Keep a proxy's snapshot fresh for the duration of a `with` block, and for a while afterwards.
 
         With `reads_http` false, the snapshot is for a data plane that forwards only TCP.
@@ -229,7 +230,7 @@ class ProxySnapshots:
                 if self._remote_address(proxy_id) is not None:
                     self._compose_soon((proxy_id, reads_http))
 
-    def _registration_changed(self, proxy_id: str) -> None:
+    def _registration_changed(self, proxy_id: ScopedID) -> None:
         for proxy in ((proxy_id, True), (proxy_id, False)):
             if proxy in self._handles:
                 self._compose_soon(proxy)

@@ -11,6 +11,7 @@ from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshots import SNAPSHOT_TTL, ProxyRegistry
 from model.codec.wire import Wire
 from model.kinds import CONNECT_PROXY
+from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from rpc.caller import Caller
 
@@ -60,21 +61,21 @@ class CombinedProxyRegistry:
     def __init__(self, registered: ProxyRegistry, caller: Caller, datacenter: str) -> None:
         """`caller` sends the agent's own token."""
         self._registered = registered
-        self._described: dict[str, NodeService] = {}
-        self._tokens: dict[str, str] = {}
-        self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
-        self.on_change: list[Callable[[str], None]] = registered.on_change
+        self._described: dict[ScopedID, NodeService] = {}
+        self._tokens: dict[ScopedID, str] = {}
+        self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
+        self.on_change: list[Callable[[ScopedID], None]] = registered.on_change
         self.catalogued = CatalogProxies(caller, datacenter, self._notify)
 
     @property
-    def services(self) -> Mapping[str, NodeService]:
-        """Services by ID."""
+    def services(self) -> Mapping[ScopedID, NodeService]:
+        """Services by ID and namespace."""
         registered, catalogued = self._registered.services, self.catalogued.services
         if not self._described and not catalogued:
             return registered
         return ChainMap(self._described, catalogued, dict(registered))
 
-    def service_token(self, service_id: str) -> str:
+    def service_token(self, service_id: ScopedID) -> str:
         """Return the token for the proxy's own queries."""
         token = self._tokens.get(service_id) or self.catalogued.find_token(service_id)
         return token or self._registered.service_token(service_id)
@@ -83,15 +84,15 @@ class CombinedProxyRegistry:
         """Stop following the catalog."""
         self.catalogued.close()
 
-    def register(self, description: ProxyDescription, token: str) -> str:
+    def register(self, description: ProxyDescription, token: str) -> ScopedID:
         """Track a proxy while it keeps sending requests; returns its ID. Raises TooManyProxies."""
         service = description.registration
-        service_id = f"{service.id}:{hashlib.sha256(token.encode()).hexdigest()}"
+        service_id = ScopedID(f"{service.id}:{hashlib.sha256(token.encode()).hexdigest()}", service.namespace)
         if service_id in self._expiry_timers:
             self._expiry_timers[service_id].cancel()
         elif len(self._described) >= MAX_PROXIES:
             raise TooManyProxies
-        self._described[service_id] = msgspec.structs.replace(service, id=service_id)
+        self._described[service_id] = msgspec.structs.replace(service, id=service_id.id)
         self._tokens[service_id] = token
         # Longer than its snapshot is kept after the last request.
         self._expiry_timers[service_id] = asyncio.get_running_loop().call_later(
@@ -99,10 +100,10 @@ class CombinedProxyRegistry:
         )
         return service_id
 
-    def _notify(self, service_id: str) -> None:
+    def _notify(self, service_id: ScopedID) -> None:
         for callback in self.on_change:
             callback(service_id)
 
-    def _forget(self, service_id: str) -> None:
+    def _forget(self, service_id: ScopedID) -> None:
         for mapping in (self._described, self._tokens, self._expiry_timers):
             mapping.pop(service_id, None)

@@ -32,6 +32,7 @@ from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
+from model.scoped_ids import ScopedID
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
@@ -118,11 +119,11 @@ class XdsServer:
         return stream
 
     @property
-    def problems(self) -> dict[str, dict[str, str]]:
+    def problems(self) -> dict[ScopedID, dict[str, str]]:
         """By proxy ID, the resources that its Envoy rejects: the reason for each type URL."""
         return {key: stream.problems for stream in self.streams if stream.problems for key in stream.proxy_keys}
 
-    def translation_problems(self, key: str) -> list[str]:
+    def translation_problems(self, key: ScopedID) -> list[str]:
         """Return what is withheld from a proxy's Envoys, and why."""
         streams = (stream for stream in self.streams if key in stream.proxy_keys)
         return list(dict.fromkeys(problem for stream in streams for problem in stream.translation_problems(key)))
@@ -190,7 +191,7 @@ class DeltaXdsStream:
         self._ack_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
         self.proxy_id = ""
-        self._known_as = ""
+        self._known_as: ScopedID | None = None
         self._hosted: HostResources | None = None
         self.snapshots: Mapping[str, Snapshot] = {}
         """The snapshots sent last, by the IDs of the proxies that this Envoy represents."""
@@ -207,13 +208,13 @@ class DeltaXdsStream:
         self._call.finish(code, reason)
 
     @property
-    def proxy_keys(self) -> Collection[str]:
+    def proxy_keys(self) -> Collection[ScopedID]:
         """The keys of its proxies in the agent's registry: their IDs, except for one on another node."""
-        return (self._known_as,) if self._known_as and self.snapshots else self.snapshots.keys()
+        return (self._known_as,) if self._known_as and self.snapshots else list(map(ScopedID, self.snapshots))
 
-    def translation_problems(self, key: str) -> tuple[str, ...]:
+    def translation_problems(self, key: ScopedID) -> tuple[str, ...]:
         """Return what is withheld from this Envoy for one of its `proxy_keys`, and why."""
-        return self._translator.problems_of(self.proxy_id if self._known_as else key)
+        return self._translator.problems_of(self.proxy_id if self._known_as else key.id)
 
     def refresh(self) -> None:
         """Rebuild the resources even though the snapshot's version is unchanged."""
@@ -289,8 +290,8 @@ class DeltaXdsStream:
         snapshots, fields = self._xds_server.snapshots, node.metadata.fields
         if fields[WHOLE_HOST].string_value:
             return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
-        key, host = node.id, fields["node_name"].string_value
-        if host and not snapshots.is_registered(node.id):
+        key, host = ScopedID(node.id), fields["node_name"].string_value
+        if host and not snapshots.is_registered(key):
             if not authorizer.allowed_some("service", "write"):
                 raise PermissionDenied("the token may not write any service")
             self._xds_server.add_remote(self)
@@ -419,7 +420,7 @@ class DeltaXdsStream:
             snapshots = self._source.snapshots(self._authorizer) if self._source is not None else None
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()
-            service = self._xds_server.catalogued.service_instead(self._known_as)
+            service = self._xds_server.catalogued.service_instead(self._known_as) if self._known_as else None
             if service is not None and self._authorizer.service_read(service.service):
                 self.finish(Code.INTERNAL, NOT_A_PROXY)
         except AccessDenied as error:

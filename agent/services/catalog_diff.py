@@ -9,38 +9,41 @@ import msgspec
 
 from model.budget import charge
 from model.kinds import SERF_HEALTH
+from model.names import SERVERS_SERVICE
+from model.scoped_ids import ScopedID, check_key, service_key
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService
 
-CONSUL_SERVICE = "consul"
+_SERVERS_SERVICE = ScopedID(SERVERS_SERVICE)
+_SERF_HEALTH = ScopedID(SERF_HEALTH)
 
 
 class CatalogDiff(NamedTuple):
     """The updates that bring the catalog in line with the agent."""
 
     node: bool
-    register_services: list[str]
-    register_checks: list[str]
-    deregister_services: list[str]
-    deregister_checks: list[str]
+    register_services: list[ScopedID]
+    register_checks: list[ScopedID]
+    deregister_services: list[ScopedID]
+    deregister_checks: list[ScopedID]
 
 
 def compute_catalog_diff(
     node: Node,
-    services: dict[str, NodeService],
-    checks: dict[str, HealthCheck],
+    services: dict[ScopedID, NodeService],
+    checks: dict[ScopedID, HealthCheck],
     remote_node: Node | None,
     remote_services: list[NodeService],
     remote_checks: list[HealthCheck],
     is_server: bool,
-    deferred_outputs: Collection[str] = (),
+    deferred_outputs: Collection[ScopedID] = (),
 ) -> CatalogDiff:
     """Compare; the leader manages the `consul` service on servers, and `serfHealth` on all nodes.
 
     For the checks in `deferred_outputs`, a new output alone does not count as a difference yet.
     """
     charge(4 * (len(services) + len(checks)))
-    registered = {service.id: service for service in remote_services}
-    registered_checks = {check.check_id: check for check in remote_checks}
+    registered = {service_key(service): service for service in remote_services}
+    registered_checks = {check_key(check): check for check in remote_checks}
     same_node = remote_node is not None and (
         (remote_node.id, remote_node.address, remote_node.tagged_addresses or {}, remote_node.meta or {})
         == (node.id, node.address, node.tagged_addresses or {}, node.meta or {})
@@ -55,26 +58,27 @@ def compute_catalog_diff(
             if not _is_same_check(item, registered_checks.get(key), key in deferred_outputs)
         ],
         deregister_services=[
-            key for key in registered if key not in services and not (is_server and key == CONSUL_SERVICE)
+            key for key in registered if key not in services and not (is_server and key == _SERVERS_SERVICE)
         ],
-        deregister_checks=[key for key in registered_checks if key not in checks and key != SERF_HEALTH],
+        deregister_checks=[key for key in registered_checks if key not in checks and key != _SERF_HEALTH],
     )
 
 
 def adopt_catalog_tags(
-    services: dict[str, NodeService], remote_services: list[NodeService], recently_registered: Collection[str]
-) -> dict[str, NodeService]:
+    services: dict[ScopedID, NodeService], remote_services: list[NodeService], recently_registered: Collection[ScopedID]
+) -> dict[ScopedID, NodeService]:
     """Return the services whose tags were changed in the catalog, with the new tags.
 
     Services in `recently_registered` were registered after that change, and keep their own tags.
     """
     changed = {}
     for remote in remote_services:
-        local = services.get(remote.id)
-        if local is None or not local.enable_tag_override or local.id in recently_registered:
+        key = service_key(remote)
+        local = services.get(key)
+        if local is None or not local.enable_tag_override or key in recently_registered:
             continue
         if (local.tags or []) != (remote.tags or []):
-            changed[local.id] = msgspec.structs.replace(local, tags=remote.tags)
+            changed[key] = msgspec.structs.replace(local, tags=remote.tags)
     return changed
 
 
@@ -111,28 +115,28 @@ class PendingChanges:
     """The changes since the last sync, in order: IDs to be registered, and IDs to be deregistered."""
 
     def __init__(self) -> None:
-        self.services: dict[str, None] = {}
-        self.checks: dict[str, None] = {}
-        self.removed_services: dict[str, None] = {}
-        self.removed_checks: dict[str, str] = {}
+        self.services: dict[ScopedID, None] = {}
+        self.checks: dict[ScopedID, None] = {}
+        self.removed_services: dict[ScopedID, None] = {}
+        self.removed_checks: dict[ScopedID, ScopedID] = {}
         """Maps each removed check's ID to its service."""
 
-    def mark_service(self, service_id: str) -> None:
+    def mark_service(self, service_id: ScopedID) -> None:
         """Record that a service is new or changed."""
         self.services[service_id] = None
         self.removed_services.pop(service_id, None)
 
-    def mark_check(self, check_id: str) -> None:
+    def mark_check(self, check_id: ScopedID) -> None:
         """Record that a check is new or changed."""
         self.checks[check_id] = None
         self.removed_checks.pop(check_id, None)
 
-    def mark_service_removed(self, service_id: str) -> None:
+    def mark_service_removed(self, service_id: ScopedID) -> None:
         """Record that a service was removed."""
         self.services.pop(service_id, None)
         self.removed_services[service_id] = None
 
-    def mark_check_removed(self, check_id: str, service_id: str) -> None:
+    def mark_check_removed(self, check_id: ScopedID, service_id: ScopedID) -> None:
         """Record that a check was removed."""
         self.checks.pop(check_id, None)
         self.removed_checks[check_id] = service_id

@@ -5,6 +5,7 @@ import asyncio
 from agent.services.local_state import LocalState
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from model.kinds import PROXY_KINDS
+from model.scoped_ids import ScopedID, service_key
 from model.structs.catalog import NodeService, ServiceID
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller
@@ -22,10 +23,10 @@ class CentralDefaults:
         self._caller = caller
         self._local = local
         self._datacenter = datacenter
-        self._long_polls: dict[str, tuple[NodeService, LongPoll[None]]] = {}
+        self._long_polls: dict[ScopedID, tuple[NodeService, LongPoll[None]]] = {}
         local.on_change.append(self._on_service_change)
 
-    def _on_service_change(self, service_id: str) -> None:
+    def _on_service_change(self, service_id: ScopedID) -> None:
         registered = self._local.registered.get(service_id)
         previous, long_poll = self._long_polls.get(service_id, (None, None))
         if long_poll is not None:
@@ -39,26 +40,28 @@ class CentralDefaults:
             self._long_polls[service_id] = registered, self._follow(registered)
 
     def _follow(self, registered: NodeService) -> LongPoll[None]:
+        service_id = service_key(registered)
+
         def request() -> ServiceConfigRequest:
             return ServiceConfigRequest(
                 name=defaults_name(registered),
                 upstream_ids=[ServiceID(id=name) for name in upstreams_of(registered)] or None,
                 mode=registered.proxy.mode,
                 datacenter=self._datacenter,
-                token=self._local.service_token(registered.id),
+                token=self._local.service_token(service_id),
             )
 
         def apply_defaults(reply: ServiceConfigResponse) -> None:
             self._local.set_effective_service(with_defaults(registered, reply))
-            self._local.release(registered.id, HOLD_REASON)
+            self._local.release(service_id, HOLD_REASON)
 
         long_poll = LongPoll(
             self._caller,
             "ConfigEntry.ResolveServiceConfig",
             request,
             apply_defaults,
-            f"the central defaults of {registered.id}",
-            lambda error: self._local.release(registered.id, HOLD_REASON),
+            f"the central defaults of {service_id}",
+            lambda error: self._local.release(service_id, HOLD_REASON),
             PollSettings(least=0.0),  # Scripts write the defaults, then immediately generate Envoy's bootstrap.
         )
         long_poll.start()

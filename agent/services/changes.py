@@ -14,6 +14,7 @@ from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
 from model.durable_files import StorageError
 from model.go.errors import system_text
+from model.scoped_ids import ScopedID, owner_key
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 
 log = logging.getLogger("lictor.agent")
@@ -24,27 +25,27 @@ MAX_BATCH = 64
 
 @dataclass
 class Change:
-    """Services and checks to add or replace, each with its token, and those to remove; all by ID."""
+    """Services and checks to add or replace, each with its token, and those to remove; all by ID and namespace."""
 
-    services: dict[str, tuple[NodeService, str]] = field(default_factory=dict)
-    checks: dict[str, tuple[HealthCheck, CheckType | None, str]] = field(default_factory=dict)
+    services: dict[ScopedID, tuple[NodeService, str]] = field(default_factory=dict)
+    checks: dict[ScopedID, tuple[HealthCheck, CheckType | None, str]] = field(default_factory=dict)
     """Maintenance checks have no definition."""
-    removed_services: list[str] = field(default_factory=list)
-    removed_checks: list[str] = field(default_factory=list)
+    removed_services: list[ScopedID] = field(default_factory=list)
+    removed_checks: list[ScopedID] = field(default_factory=list)
     from_files: bool = False
     """Whether the added entries are the complete set from the configuration files. They replace stored ones."""
 
     @cached_property
-    def _service_ids(self) -> set[str]:
+    def _service_ids(self) -> set[ScopedID]:
         return {*self.services, *self.removed_services}
 
     @cached_property
-    def _check_ids(self) -> set[str]:
+    def _check_ids(self) -> set[ScopedID]:
         return {*self.checks, *self.removed_checks}
 
     @cached_property
-    def _owner_ids(self) -> set[str]:
-        return {check.service_id for check, _, _ in self.checks.values()}
+    def _owner_ids(self) -> set[ScopedID]:
+        return {owner_key(check) for check, _, _ in self.checks.values()}
 
     def conflicts_with(self, other: "Change") -> bool:
         """Return whether one of two complete changes might have been planned differently after the other."""

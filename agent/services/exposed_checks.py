@@ -15,6 +15,7 @@ import msgspec
 from agent.services.local_state import LocalState
 from model.go.errors import format_address, split_address
 from model.kinds import CONNECT_PROXY
+from model.scoped_ids import ScopedID, check_key
 from model.structs.catalog import CheckType, ExposePath
 
 log = logging.getLogger("lictor.agent")
@@ -27,8 +28,7 @@ class _ExposedCheck(NamedTuple):
     """A check with its own port at a proxy."""
 
     port: int
-    service_id: str
-    proxy_id: str
+    proxy_id: ScopedID
 
 
 class ExposedChecks:
@@ -37,23 +37,23 @@ class ExposedChecks:
     `is_served` returns whether a proxy opens such ports at all: the built-in one, which ignores paths, does not.
     """
 
-    def __init__(self, local: LocalState, lowest: int, highest: int, is_served: Callable[[str], bool]) -> None:
+    def __init__(self, local: LocalState, lowest: int, highest: int, is_served: Callable[[ScopedID], bool]) -> None:
         self._local = local
         self._range = range(lowest, highest + 1) if lowest > 0 else range(0)
-        self._checks: dict[str, _ExposedCheck] = {}
-        self._proxies: dict[str, str] = {}
+        self._checks: dict[ScopedID, _ExposedCheck] = {}
+        self._proxies: dict[ScopedID, ScopedID] = {}
         """The proxies that expose checks, and the IDs of their services."""
-        self._published: dict[str, tuple[ExposePath, ...]] = {}
+        self._published: dict[ScopedID, tuple[ExposePath, ...]] = {}
         """The paths of each proxy at the last call of `on_change`."""
-        self.on_change: list[Callable[[str], None]] = []
+        self.on_change: list[Callable[[ScopedID], None]] = []
         self._is_served = is_served
         local.on_change.append(self._on_service_change)
 
-    def _on_service_change(self, changed_id: str) -> None:
+    def _on_service_change(self, changed_id: ScopedID) -> None:
         """Update the ports after a change of a service or its checks."""
         proxy = self._local.services.get(changed_id)
         if proxy is not None and proxy.kind == CONNECT_PROXY and proxy.proxy.expose.checks:
-            self._proxies[changed_id] = proxy.proxy.destination_service_id
+            self._proxies[changed_id] = changed_id.sibling(proxy.proxy.destination_service_id)
             self._update(changed_id)
         elif changed_id in self._proxies:
             del self._proxies[changed_id]
@@ -62,13 +62,13 @@ class ExposedChecks:
             if service_id == changed_id:
                 self._update(proxy_id)
 
-    def _update(self, proxy_id: str) -> None:
+    def _update(self, proxy_id: ScopedID) -> None:
         """Assign ports to the checks of a proxy's service, and release those no longer needed."""
         service_id = self._proxies.get(proxy_id)
-        exposable: list[str] = []
-        if service_id and self._represents(proxy_id, service_id):
+        exposable: list[ScopedID] = []
+        if service_id is not None and service_id.id and self._represents(proxy_id, service_id):
             definitions = self._local.definitions
-            checks = [check.check_id for check in self._local.checks_of(service_id)]
+            checks = [check_key(check) for check in self._local.checks_of(service_id)]
             exposable = [
                 item for item in checks if item in definitions and _exposed_path(definitions[item], 0) is not None
             ]
@@ -84,7 +84,7 @@ class ExposedChecks:
             if port is None:
                 log.warning("no free port between ports.expose_min_port and ports.expose_max_port: check=%s", check_id)
                 break
-            self._checks[check_id] = _ExposedCheck(port, service_id or "", proxy_id)
+            self._checks[check_id] = _ExposedCheck(port, proxy_id)
         for check_id in (*removed, *exposable):
             exposed = self._checks.get(check_id)
             self._local.set_exposed_port(check_id, exposed.port if exposed is not None else 0)
@@ -94,12 +94,12 @@ class ExposedChecks:
             for callback in self.on_change:
                 callback(proxy_id)
 
-    def _represents(self, proxy_id: str, service_id: str) -> bool:
+    def _represents(self, proxy_id: ScopedID, service_id: ScopedID) -> bool:
         """Return whether a service has the proxy's destination name, for which its registration was authorized."""
         proxy, service = self._local.services.get(proxy_id), self._local.services.get(service_id)
         return proxy is not None and service is not None and service.service == proxy.proxy.destination_service_name
 
-    def paths(self, proxy_id: str) -> tuple[ExposePath, ...]:
+    def paths(self, proxy_id: ScopedID) -> tuple[ExposePath, ...]:
         """Return the paths that a proxy exposes."""
         exposed_paths = []
         for check_id, exposed in self._checks.items():
@@ -113,11 +113,11 @@ class ExposedChecks:
                 exposed_paths.append(path)
         return tuple(exposed_paths)
 
-    def reroute(self, check_id: str, check: CheckType) -> CheckType:
+    def reroute(self, check_id: ScopedID, check: CheckType) -> CheckType:
         """Return the check to run now: through its port of the proxy, or as defined."""
         exposed = self._checks.get(check_id)
         proxy = self._local.services.get(exposed.proxy_id) if exposed is not None else None
-        if exposed is None or proxy is None or not self._is_served(proxy.id):
+        if exposed is None or proxy is None or not self._is_served(exposed.proxy_id):
             return check
         address = format_address(proxy.address or "127.0.0.1", exposed.port)
         if check.http:

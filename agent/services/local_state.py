@@ -24,6 +24,7 @@ from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import WireError
 from model.errors import AccessDenied, ClusterUnavailable, NoLeader, RpcError
 from model.kinds import PASSING
+from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
 from model.structs.catalog_rpc import (
     DeregisterRequest,
@@ -87,7 +88,7 @@ class _SyncAttempt:
 
 
 class LocalState:
-    """Services and checks by ID. `on_change` is called with a service's ID (or "") after every change."""
+    """Services and checks by ID and namespace. `on_change` gets a service (or `THE_NODE`) after every change."""
 
     def __init__(
         self,
@@ -106,31 +107,31 @@ class LocalState:
         self._is_server = is_server
         self.output_interval = output_interval
         """Approximate seconds for which a check's new output may wait while its status is unchanged."""
-        self._output_timers: dict[str, asyncio.TimerHandle] = {}
-        self.registered: dict[str, NodeService] = {}
+        self._output_timers: dict[ScopedID, asyncio.TimerHandle] = {}
+        self.registered: dict[ScopedID, NodeService] = {}
         """The services as registered."""
-        self.services: dict[str, NodeService] = {}
+        self.services: dict[ScopedID, NodeService] = {}
         """The services as returned and synced: proxies with their central defaults."""
-        self._recently_registered: set[str] = set()
+        self._recently_registered: set[ScopedID] = set()
         """The services with `EnableTagOverride` registered since their last sync: the catalog has older tags."""
-        self._holds: dict[str, set[str]] = {}
+        self._holds: dict[ScopedID, set[str]] = {}
         """By service, the reasons why it is not synced yet."""
-        self.checks: dict[str, HealthCheck] = {}
-        self.definitions: dict[str, CheckType] = {}
+        self.checks: dict[ScopedID, HealthCheck] = {}
+        self.definitions: dict[ScopedID, CheckType] = {}
         self._tokens = tokens or AgentTokens(AclConfig(), None)
-        self._service_tokens: dict[str, str] = {}
-        self._check_tokens: dict[str, str] = {}
+        self._service_tokens: dict[ScopedID, str] = {}
+        self._check_tokens: dict[ScopedID, str] = {}
         """The tokens of those services and checks that were registered with one."""
-        self.services_from_files: set[str] = set()
+        self.services_from_files: set[ScopedID] = set()
         """The services defined by configuration files."""
-        self.checks_from_files: set[str] = set()
+        self.checks_from_files: set[ScopedID] = set()
         self._changes = PendingChanges()
         self._needs_full_sync = True
         """Whether the next sync reads the catalog; true for the first sync, after a failure, and periodically."""
         self._dirty = asyncio.Event()
         self._revisions = ChangeCounter()
         self._tasks = Tasks(log)
-        self.on_change: list[Callable[[str], None]] = []
+        self.on_change: list[Callable[[ScopedID], None]] = []
         self.on_catalog_read: list[Callable[[list[HealthCheck]], None]] = []
         """Called with the catalog's checks of this node, before a full sync compares them."""
         self.synced = asyncio.Event()
@@ -151,36 +152,36 @@ class LocalState:
 
     # Changes
 
-    def service_token(self, service_id: str) -> str:
+    def service_token(self, service_id: ScopedID) -> str:
         """Return the token that registers a service with the catalog."""
         token = self._service_tokens.get(service_id)
         return token or self._tokens.registration_token(from_file=service_id in self.services_from_files)
 
-    def check_token(self, check_id: str) -> str:
+    def check_token(self, check_id: ScopedID) -> str:
         """Return the token that registers a check with the catalog."""
         token = self._check_tokens.get(check_id)
         return token or self._tokens.registration_token(from_file=check_id in self.checks_from_files)
 
     def put_service(self, service: NodeService, token: str = "") -> None:
         """Add or replace a service, which is synced with `token`, or else with the agent's default one."""
-        effective = service
+        effective, service_id = service, service_key(service)
         if service.enable_tag_override:
-            if self.registered.get(service.id) != service:
-                self._recently_registered.add(service.id)
+            if self.registered.get(service_id) != service:
+                self._recently_registered.add(service_id)
             else:
-                effective = msgspec.structs.replace(service, tags=self.services[service.id].tags)
+                effective = msgspec.structs.replace(service, tags=self.services[service_id].tags)
         # A rejected registration may succeed with the new token.
-        if self.services.get(service.id) != effective or self._service_tokens.get(service.id, "") != token:
-            self._changes.mark_service(service.id)
-        self.registered[service.id], self.services[service.id] = service, effective
-        _store_token(self._service_tokens, service.id, token)
-        self._notify_change(service.id)
+        if self.services.get(service_id) != effective or self._service_tokens.get(service_id, "") != token:
+            self._changes.mark_service(service_id)
+        self.registered[service_id], self.services[service_id] = service, effective
+        _store_token(self._service_tokens, service_id, token)
+        self._notify_change(service_id)
 
     def prefer_catalog_tags(self) -> None:
         """Use the catalog's tags for services with `EnableTagOverride`: those from before a restart are older."""
         self._recently_registered.clear()
 
-    def remove_service(self, service_id: str) -> None:
+    def remove_service(self, service_id: ScopedID) -> None:
         """Remove a service; its checks are removed one by one."""
         del self.services[service_id], self.registered[service_id]
         self._service_tokens.pop(service_id, None)
@@ -191,24 +192,25 @@ class LocalState:
 
     def set_effective_service(self, service: NodeService) -> None:
         """Replace the synced form of a registered service, which is not stored on disk."""
-        previous = self.services.get(service.id)
+        service_id = service_key(service)
+        previous = self.services.get(service_id)
         if previous is not None and service.enable_tag_override:
             service = msgspec.structs.replace(service, tags=previous.tags)
         if previous not in (None, service):
-            self.services[service.id] = service
-            self._changes.mark_service(service.id)
-            self._notify_change(service.id)
+            self.services[service_id] = service
+            self._changes.mark_service(service_id)
+            self._notify_change(service_id)
 
-    def hold(self, service_id: str, reason: str) -> None:
+    def hold(self, service_id: ScopedID, reason: str) -> None:
         """Do not sync a service until `release` is called with the same reason."""
         self._holds.setdefault(service_id, set()).add(reason)
         self._nothing_held.clear()
 
-    def is_held(self, service_id: str) -> bool:
+    def is_held(self, service_id: ScopedID) -> bool:
         """Return whether a service must not be synced yet."""
         return service_id in self._holds
 
-    def release(self, service_id: str, reason: str) -> None:
+    def release(self, service_id: ScopedID, reason: str) -> None:
         """Remove a reason for which a service is held."""
         reasons = self._holds.get(service_id)
         if reasons is None:
@@ -218,10 +220,10 @@ class LocalState:
             self._drop_holds(service_id)
             self._changes.mark_service(service_id)
             for check in self.checks_of(service_id):
-                self._changes.mark_check(check.check_id)
+                self._changes.mark_check(check_key(check))
             self._schedule_sync()
 
-    def _drop_holds(self, service_id: str) -> None:
+    def _drop_holds(self, service_id: ScopedID) -> None:
         self._holds.pop(service_id, None)
         if not self._holds:
             self._nothing_held.set()
@@ -235,36 +237,37 @@ class LocalState:
         """Replace this node's own row."""
         self.node = node
         self._needs_full_sync = True
-        self._notify_change("")
+        self._notify_change(THE_NODE)
 
     def put_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> None:
         """Add or replace a check; `token` as for a service."""
-        if self.checks.get(check.check_id) != check or self._check_tokens.get(check.check_id, "") != token:
-            self._changes.mark_check(check.check_id)
-        self.checks[check.check_id] = check
+        check_id = check_key(check)
+        if self.checks.get(check_id) != check or self._check_tokens.get(check_id, "") != token:
+            self._changes.mark_check(check_id)
+        self.checks[check_id] = check
         if definition is not None:
-            self.definitions[check.check_id] = definition
-        _store_token(self._check_tokens, check.check_id, token)
-        self._notify_change(check.service_id)
+            self.definitions[check_id] = definition
+        _store_token(self._check_tokens, check_id, token)
+        self._notify_change(owner_key(check))
 
-    def set_exposed_port(self, check_id: str, port: int) -> None:
+    def set_exposed_port(self, check_id: ScopedID, port: int) -> None:
         """Set the port of the proxy through which a check runs; 0: none."""
         check = self.checks.get(check_id)
         if check is not None and check.exposed_port != port:
             self.checks[check_id] = msgspec.structs.replace(check, exposed_port=port)
             self._changes.mark_check(check_id)
-            self._notify_change(check.service_id)
+            self._notify_change(owner_key(check))
 
-    def remove_check(self, check_id: str) -> None:
+    def remove_check(self, check_id: ScopedID) -> None:
         """Remove a check."""
         check = self.checks.pop(check_id)
         self.definitions.pop(check_id, None)
         self._check_tokens.pop(check_id, None)
-        self._changes.mark_check_removed(check_id, check.service_id)
+        self._changes.mark_check_removed(check_id, owner_key(check))
         self._cancel_output_timer(check_id)
-        self._notify_change(check.service_id)
+        self._notify_change(owner_key(check))
 
-    def update_check(self, check_id: str, status: str, output: str) -> None:
+    def update_check(self, check_id: ScopedID, status: str, output: str) -> None:
         """Store a check's new result.
 
         A new output alone is synced later, to reduce the catalog's load; the first one of a failing check at once, as
@@ -277,7 +280,7 @@ class LocalState:
         if check.status != status:
             self._cancel_output_timer(check_id)
             self._changes.mark_check(check_id)
-            self._notify_change(check.service_id)
+            self._notify_change(owner_key(check))
         elif self.output_interval <= 0 or (status != PASSING and not check.output):
             self._sync_output(check_id)
         elif check_id not in self._output_timers:
@@ -285,12 +288,12 @@ class LocalState:
             loop = asyncio.get_running_loop()
             self._output_timers[check_id] = loop.call_later(seconds, self._sync_output, check_id)
 
-    def _sync_output(self, check_id: str) -> None:
+    def _sync_output(self, check_id: ScopedID) -> None:
         self._cancel_output_timer(check_id)
         self._changes.mark_check(check_id)
         self._schedule_sync()
 
-    def _cancel_output_timer(self, check_id: str) -> None:
+    def _cancel_output_timer(self, check_id: ScopedID) -> None:
         """Cancel the delayed sync of a check's output."""
         timer = self._output_timers.pop(check_id, None)
         if timer is not None:
@@ -300,7 +303,7 @@ class LocalState:
         self._change_count += 1
         self._dirty.set()
 
-    def _notify_change(self, service_id: str) -> None:
+    def _notify_change(self, service_id: ScopedID) -> None:
         self._schedule_sync()
         self._revisions.advance()
         for callback in self.on_change:
@@ -310,9 +313,12 @@ class LocalState:
         """Return after a change, or after `seconds`."""
         await self._revisions.wait(seconds=seconds)
 
-    def checks_of(self, service_id: str) -> list[HealthCheck]:
-        """Return the checks of a service ("" for the node's own)."""
-        return [check for check in self.checks.values() if check.service_id == service_id]
+    def checks_of(self, service_id: ScopedID) -> list[HealthCheck]:
+        """Return the checks of a service (`THE_NODE` for the node's own)."""
+        identifier, namespace = service_id
+        return [
+            check for check in self.checks.values() if check.service_id == identifier and check.namespace == namespace
+        ]
 
     # The catalog
 
@@ -424,8 +430,8 @@ class LocalState:
     async def sync_changes(self) -> None:
         """Send the recorded changes, without reading the catalog. Raises RpcError."""
         changes, self._changes = self._changes, PendingChanges()
-        changed = [self.services[item] for item in changes.services if item in self.services]
-        if any(item.enable_tag_override and item.id not in self._recently_registered for item in changed):
+        changed = [key for key in changes.services if key in self.services and key not in self._recently_registered]
+        if any(self.services[key].enable_tag_override for key in changed):
             await self.sync()  # The catalog is authoritative for their tags.
             return
         attempt = _SyncAttempt()
@@ -433,10 +439,10 @@ class LocalState:
             check for check, service in changes.removed_checks.items() if service in changes.removed_services
         }
         await self._deregister_all(attempt, changes.removed_services, changes.removed_checks.keys() - covered_checks)
-        checks_by_service: dict[str, list[HealthCheck]] = {}
+        checks_by_service: dict[ScopedID, list[HealthCheck]] = {}
         for check_id in changes.checks:
             if check_id in self.checks:
-                checks_by_service.setdefault(self.checks[check_id].service_id, []).append(self.checks[check_id])
+                checks_by_service.setdefault(owner_key(self.checks[check_id]), []).append(self.checks[check_id])
         await self._register_all(attempt, changes.services, checks_by_service, False)
         attempt.finish()
 
@@ -470,24 +476,30 @@ class LocalState:
         if diff.node and not diff.register_services and not diff.register_checks:
             await attempt.attempt(f"node={self.node.node}", self._register_node)
         update_node = diff.node
-        checks_by_service: dict[str, list[HealthCheck]] = {}
+        checks_by_service: dict[ScopedID, list[HealthCheck]] = {}
         for check_id in diff.register_checks:
             if check_id in self.checks:
-                checks_by_service.setdefault(self.checks[check_id].service_id, []).append(self.checks[check_id])
+                checks_by_service.setdefault(owner_key(self.checks[check_id]), []).append(self.checks[check_id])
         await self._register_all(attempt, diff.register_services, checks_by_service, update_node)
         attempt.finish()
         self._needs_full_sync = False
 
-    async def _deregister_all(self, attempt: _SyncAttempt, services: Collection[str], checks: Collection[str]) -> None:
+    async def _deregister_all(
+        self, attempt: _SyncAttempt, services: Collection[ScopedID], checks: Collection[ScopedID]
+    ) -> None:
         """Deregister services, then checks."""
         for kind, ids in (("service", services), ("check", checks)):
-            calls = [partial(self._deregister, **{f"{kind}_id": identifier}) for identifier in ids]
+            calls = [partial(self._deregister, key.namespace, **{f"{kind}_id": key.id}) for key in ids]
             await _gather_limited(
                 [attempt.attempt(f"{kind}={identifier}", call) for identifier, call in zip(ids, calls, strict=True)]
             )
 
     async def _register_all(
-        self, attempt: _SyncAttempt, services: Collection[str], checks: dict[str, list[HealthCheck]], update_node: bool
+        self,
+        attempt: _SyncAttempt,
+        services: Collection[ScopedID],
+        checks: dict[ScopedID, list[HealthCheck]],
+        update_node: bool,
     ) -> None:
         """Register services, each with its checks, then the other checks; the first call updates the node."""
         calls: list[Coroutine[Any, Any, bool]] = []
@@ -502,7 +514,7 @@ class LocalState:
                 continue
             token = self.service_token(service_id)
             service_checks = checks.pop(service_id, [])
-            combined = [check for check in service_checks if self.check_token(check.check_id) == token]
+            combined = [check for check in service_checks if self.check_token(check_key(check)) == token]
             if len(combined) < len(service_checks):
                 checks[service_id] = [check for check in service_checks if check not in combined]
             registration = partial(self._register_service, service, combined, skip=not update_node)
@@ -514,10 +526,10 @@ class LocalState:
         await _gather_limited(calls)
         for rows in checks.values():
             for check in rows:
-                if check.check_id not in self.checks:
+                if check_key(check) not in self.checks:
                     continue
                 call = attempt.attempt(
-                    f"check={check.check_id}", partial(self._register_check, check, skip=not update_node)
+                    f"check={check_key(check)}", partial(self._register_check, check, skip=not update_node)
                 )
                 if update_node:
                     update_node = not await call
@@ -526,14 +538,14 @@ class LocalState:
         await _gather_limited(calls)
 
     async def _register_service(self, service: NodeService, checks: list[HealthCheck], skip: bool) -> None:
-        await self._register(service, checks, skip, self.service_token(service.id))
-        if self.services.get(service.id) is service:
-            self._recently_registered.discard(service.id)
-        log.info("Synced service: service=%s", service.id)
+        await self._register(service, checks, skip, self.service_token(service_key(service)))
+        if self.services.get(service_key(service)) is service:
+            self._recently_registered.discard(service_key(service))
+        log.info("Synced service: service=%s", service_key(service))
 
     async def _register_check(self, check: HealthCheck, skip: bool) -> None:
-        await self._register(None, [check], skip, self.check_token(check.check_id))
-        log.debug("Synced check: check=%s", check.check_id)
+        await self._register(None, [check], skip, self.check_token(check_key(check)))
+        log.debug("Synced check: check=%s", check_key(check))
 
     async def _register_node(self) -> None:
         await self._register(None, [], False, self._tokens.agent)
@@ -558,18 +570,19 @@ class LocalState:
             ),
         )
 
-    async def _deregister(self, service_id: str = "", check_id: str = "") -> None:
+    async def _deregister(self, namespace: str, service_id: str = "", check_id: str = "") -> None:
         request = DeregisterRequest(
             datacenter=self.node.datacenter,
             node=self.node.node,
             service_id=service_id,
             check_id=check_id,
+            namespace=namespace,
             token=self._tokens.agent,
         )
         await self._caller.call("Catalog.Deregister", request)
 
 
-def _store_token(tokens: dict[str, str], identifier: str, token: str) -> None:
+def _store_token(tokens: dict[ScopedID, str], identifier: ScopedID, token: str) -> None:
     if token:
         tokens[identifier] = token
     else:

@@ -4,9 +4,13 @@ Below the data directory: `services/`, `checks/` (definitions and rows), `checks
 and its expiry). A file is named by the hash of the ID, so that any ID is valid. Writes are atomic; damaged files are
 reported and skipped. Names and contents are those of Consul's agents, so that an agent of either kind can continue
 with the files of the other.
+
+Each namespace but `default` has the same folders below `namespaces/NAME/`. Agents without namespaces do not look there,
+so they never take those registrations for ones in `default`.
 """
 
 import contextlib
+import contextvars
 import hashlib
 import logging
 import math
@@ -22,6 +26,8 @@ from agent.services.file_updates import TEMPORARY_SUFFIX, FileUpdate, replace_wi
 from model.go.errors import go_text
 from model.go.json import JsonError, decode_json, encode_json
 from model.kinds import CHECK_STATUSES, CRITICAL
+from model.namespaces import is_valid_name, stored
+from model.scoped_ids import ScopedID, check_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 
 log = logging.getLogger("lictor.agent")
@@ -29,6 +35,7 @@ log = logging.getLogger("lictor.agent")
 Kind = Literal["services", "checks", "checks/state"]
 _API_SOURCE = "remote"
 """Marks registrations by the API, not by configuration files."""
+_NAMESPACES = "namespaces"
 _WARNING_INTERVAL = 60.0
 
 
@@ -56,21 +63,21 @@ class RegistrationStore:
         """Return the update that stores a service, and the token that it was registered with."""
         sidecar = service.locally_registered_as_sidecar
         body = {"Service": service, "LocallyRegisteredAsSidecar": sidecar, "Token": token, "Source": _API_SOURCE}
-        path = self._path("services", service.id)
-        return {path: encode_json(body)} if path is not None else {}
+        path = self._path("services", service_key(service))
+        return {path: _encode(body)} if path is not None else {}
 
     def encode_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> FileUpdate:
         """Return the update that stores a check, and the token that it was registered with."""
         # The first release reads the definition under another name, and would never run the check without it.
         body = {"Check": check, "ChkType": definition, "Definition": definition, "Token": token, "Source": _API_SOURCE}
-        path = self._path("checks", check.check_id)
-        return {path: encode_json(body)} if path is not None else {}
+        path = self._path("checks", check_key(check))
+        return {path: _encode(body)} if path is not None else {}
 
-    def removal(self, kind: Kind, identifiers: Iterable[str]) -> FileUpdate:
+    def removal(self, kind: Kind, identifiers: Iterable[ScopedID]) -> FileUpdate:
         """Return the update that removes entries; missing ones are ignored."""
         return {path: None for identifier in identifiers if (path := self._path(kind, identifier)) is not None}
 
-    def write_state(self, check_id: str, status: str, output: str, seconds: float) -> None:
+    def write_state(self, check_id: ScopedID, status: str, output: str, seconds: float) -> None:
         """Store the status of a TTL check, which expires in `seconds`.
 
         A failure is only logged: a full disk must not make healthy services critical, nor hide failed ones. In that
@@ -79,9 +86,9 @@ class RegistrationStore:
         path = self._path("checks/state", check_id)
         if path is None:
             return
-        body = {"CheckID": check_id, "Status": status, "Output": output, "Expires": int(time.time() + seconds)}
+        body = {"CheckID": check_id.id, "Status": status, "Output": output, "Expires": int(time.time() + seconds)}
         try:
-            replace_without_flush(path, encode_json(body))
+            replace_without_flush(path, _encode(body))
         except OSError as error:
             with contextlib.suppress(OSError):
                 path.unlink()
@@ -89,30 +96,30 @@ class RegistrationStore:
                 self._last_warning = time.monotonic()
                 log.warning("The status of a check will not survive a restart: check=%s error=%s", check_id, error)
 
-    def discard(self, kind: Kind, identifier: str) -> None:
+    def discard(self, kind: Kind, identifier: ScopedID) -> None:
         """Remove an entry that is no longer needed; a failure is only logged."""
         if (path := self._path(kind, identifier)) is not None:
             _discard(path)
 
     def discard_temporary_files(self) -> None:
         """Remove what interrupted writes have left behind."""
-        if self._directory is not None:
+        for _, directory in self._list_namespaces():
             for kind in get_args(Kind):
-                for path in (self._directory / kind).glob(f"*{TEMPORARY_SUFFIX}"):
+                for path in (directory / kind).glob(f"*{TEMPORARY_SUFFIX}"):
                     _discard(path)
 
-    def has_service(self, service_id: str) -> bool:
+    def has_service(self, service_id: ScopedID) -> bool:
         """Return whether a service is stored; also True when the directory is not readable."""
         path = self._path("services", service_id)
         try:
-            return path is not None and (path.exists() or path.with_name(_legacy_file_name(service_id)).exists())
+            return path is not None and (path.exists() or path.with_name(_legacy_file_name(service_id.id)).exists())
         except OSError:
             return True
 
     def load_services(self) -> list[tuple[NodeService, str]]:
         """Return the stored services with their tokens."""
         services = []
-        for path, raw in self._read_files("services"):
+        for namespace, path, raw in self._read_files("services"):
             try:
                 body = msgspec.json.decode(raw, type=dict[str, Any])
                 raw_service = body.get("Service", {})
@@ -125,7 +132,7 @@ class RegistrationStore:
                 log.error("cannot load a service: file=%s error=%s", path, error)
                 continue
             sidecar = bool(body.get("LocallyRegisteredAsSidecar"))
-            service = msgspec.structs.replace(service, locally_registered_as_sidecar=sidecar)
+            service = msgspec.structs.replace(service, locally_registered_as_sidecar=sidecar, namespace=namespace)
             _rename_legacy_file(path, service.id)
             services.append((service, _read_token(body)))
         return services
@@ -133,7 +140,7 @@ class RegistrationStore:
     def load_checks(self) -> list[tuple[HealthCheck, CheckType | None, str]]:
         """Return the stored checks with their definitions (maintenance checks have none) and tokens."""
         checks = []
-        for path, raw in self._read_files("checks"):
+        for namespace, path, raw in self._read_files("checks"):
             try:
                 body = msgspec.json.decode(raw, type=dict[str, Any])
                 check = decode_json(HealthCheck, msgspec.json.encode(body.get("Check")))
@@ -142,17 +149,17 @@ class RegistrationStore:
                     raise JsonError("it has no CheckID")
                 check_type = decode_json(CheckType, msgspec.json.encode(definition)) if definition else None
                 _rename_legacy_file(path, check.check_id)
-                checks.append((check, check_type, _read_token(body)))
+                checks.append((msgspec.structs.replace(check, namespace=namespace), check_type, _read_token(body)))
             except (JsonError, msgspec.DecodeError) as error:
                 log.error("cannot load a check: file=%s error=%s", path, error)
         return checks
 
-    def load_state(self, check_id: str, keep_expired: bool = False) -> CheckState | None:
+    def load_state(self, check_id: ScopedID, keep_expired: bool = False) -> CheckState | None:
         """Return the status of a TTL check from before the restart; one that has expired is critical, or removed."""
         path = self._path("checks/state", check_id)
         if path is None:
             return None
-        _rename_legacy_file(path.with_name(_legacy_file_name(check_id)), check_id)
+        _rename_legacy_file(path.with_name(_legacy_file_name(check_id.id)), check_id.id)
         if not path.exists():
             return None
         try:
@@ -169,20 +176,32 @@ class RegistrationStore:
             return None
         return state
 
-    def _read_files(self, kind: Kind) -> Iterator[tuple[Path, bytes]]:
+    def _list_namespaces(self) -> list[tuple[str, Path]]:
+        """Return the stored name and the directory of each namespace that may have files."""
         if self._directory is None:
-            return
-        for path in sorted((self._directory / kind).glob("*")):
-            if path.suffix != TEMPORARY_SUFFIX and path.is_file():
-                try:
-                    yield path, path.read_bytes()
-                except OSError as error:
-                    log.error("cannot read %s: %s", path, error)
+            return []
+        others = sorted((self._directory / _NAMESPACES).glob("*"))
+        return [("", self._directory), *((stored(path.name), path) for path in others if is_valid_name(path.name))]
 
-    def _path(self, kind: Kind, identifier: str) -> Path | None:
+    def _read_files(self, kind: Kind) -> Iterator[tuple[str, Path, bytes]]:
+        for namespace, directory in self._list_namespaces():
+            for path in sorted((directory / kind).glob("*")):
+                if path.suffix != TEMPORARY_SUFFIX and path.is_file():
+                    try:
+                        yield namespace, path, path.read_bytes()
+                    except OSError as error:
+                        log.error("cannot read %s: %s", path, error)
+
+    def _path(self, kind: Kind, identifier: ScopedID) -> Path | None:
         if self._directory is None:
             return None
-        return self._directory / kind / _file_name(identifier)
+        directory = self._directory / _NAMESPACES / identifier.namespace if identifier.namespace else self._directory
+        return directory / kind / _file_name(identifier.id)
+
+
+def _encode(body: dict[str, Any]) -> bytes:
+    """Encode a file outside the context of the request that caused it, in which rows may show `default`."""
+    return contextvars.Context().run(encode_json, body)
 
 
 def _discard(path: Path) -> None:

@@ -33,6 +33,7 @@ from model.durable_files import StorageError
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import CRITICAL, NODE_MAINTENANCE, PROXY_KINDS, SERVICE_MAINTENANCE
+from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.caller import Caller
@@ -65,7 +66,7 @@ class Registrations:
         directory: Path | None,
         node_id: str,
         caller: Caller,
-        reads_http: Callable[[str], bool | None] = lambda proxy_id: True,
+        reads_http: Callable[[ScopedID], bool | None] = lambda proxy_id: True,
     ) -> None:
         """`reads_http` returns whether a registered proxy parses HTTP, so that it can open ports for checks; None if it
         is not running.
@@ -84,11 +85,11 @@ class Registrations:
         self.checks = CheckRunner(
             self._on_check_result, surroundings, _probe_tools(config), self._last_output, self.exposed.reroute
         )
-        self._critical_since: dict[str, float] = {}
+        self._critical_since: dict[ScopedID, float] = {}
         self._loading = False
-        self._pending_checks: set[str] = set()
+        self._pending_checks: set[ScopedID] = set()
         """Checks from before the agent's start for which the first sync waits."""
-        self._unchecked: set[str] = set()
+        self._unchecked: set[ScopedID] = set()
         """Checks from before the agent's start that have no result yet."""
         local.on_catalog_read.append(self._adopt_catalog_results)
 
@@ -106,32 +107,35 @@ class Registrations:
         self.local.prefer_catalog_tags()
         self._unchecked = set(self._pending_checks)
         if self._pending_checks:
-            for service_id in ("", *self.local.services):
+            for service_id in (THE_NODE, *self.local.services):
                 self.local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_INITIAL_HOLD, self._mark_checked)
 
     def _adopt_catalog_results(self, rows: list[HealthCheck]) -> None:
         """Restore the last results of the checks that have not run since startup."""
         for row in rows:
-            if row.check_id in self._unchecked and row.service_id == self.local.checks[row.check_id].service_id:
-                self.checks.set_status(row.check_id, row.status)
-                self.local.update_check(row.check_id, row.status, row.output)
+            check_id = check_key(row)
+            if check_id in self._unchecked and row.service_id == self.local.checks[check_id].service_id:
+                self.checks.set_status(check_id, row.status)
+                self.local.update_check(check_id, row.status, row.output)
         self._unchecked.clear()
 
-    def _mark_checked(self, check_id: str = "") -> None:
-        """Record the first result of a check; "": stop waiting for the others."""
-        self._unchecked.discard(check_id)
+    def _mark_checked(self, check_id: ScopedID | None = None) -> None:
+        """Record the first result of a check; None: stop waiting for the others."""
+        if check_id is not None:
+            self._unchecked.discard(check_id)
         if not self._pending_checks:
             return
-        self._pending_checks.discard(check_id)
-        if not check_id:
+        if check_id is None:
             self._pending_checks.clear()
+        else:
+            self._pending_checks.discard(check_id)
         if not self._pending_checks:
             # Alias checks follow a moment later.
             asyncio.get_running_loop().call_later(2 * DEBOUNCE, self._release_all)
 
     def _release_all(self) -> None:
-        for service_id in ("", *self.local.services):
+        for service_id in (THE_NODE, *self.local.services):
             self.local.release(service_id, HOLD_REASON)
 
     def _load(self) -> None:
@@ -139,15 +143,15 @@ class Registrations:
         tokens = {}
         for service, token in self._store.load_services():
             self.local.put_service(service, token)
-            tokens[service.id] = token
+            tokens[service_key(service)] = token
         from_files = self._plan_files(self._config)
         self._apply(from_files)
         for service_id in from_files.services:
             self._store.discard("services", service_id)
         for check, definition, token in self._store.load_checks():
-            is_orphan = check.service_id and check.service_id not in self.local.services
-            if is_orphan or check.check_id in from_files.checks:
-                self._store.discard("checks", check.check_id)
+            is_orphan = check.service_id and owner_key(check) not in self.local.services
+            if is_orphan or check_key(check) in from_files.checks:
+                self._store.discard("checks", check_key(check))
             elif definition is None:
                 self.local.put_check(check, None, token)  # A maintenance check.
             else:
@@ -192,32 +196,34 @@ class Registrations:
             self._remove_checks_of(change, change.services.keys())
         return change
 
-    def plan_deregistration(self, service_id: str) -> Change:
+    def plan_deregistration(self, service_id: ScopedID) -> Change:
         """Remove a service, its checks, and the sidecar that came with it."""
         change = Change()
         self._remove_services(change, [service_id])
         return change
 
-    def plan_maintenance(self, service_id: str, enable: bool, reason: str, token: str = "") -> Change:
-        """Enable or disable maintenance mode for a service ("" for the node); `token` is for the catalog."""
-        check_id = f"{SERVICE_MAINTENANCE}{service_id}" if service_id else NODE_MAINTENANCE
+    def plan_maintenance(self, service_id: ScopedID, enable: bool, reason: str, token: str = "") -> Change:
+        """Enable or disable maintenance mode for a service or `THE_NODE`; `token` is for the catalog."""
+        is_service = service_id != THE_NODE
+        check_id = service_id.sibling(f"{SERVICE_MAINTENANCE}{service_id.id}" if is_service else NODE_MAINTENANCE)
         if enable == (check_id in self.local.checks):
             return Change()
         if not enable:
             return Change(removed_checks=[check_id])
         owner = self.local.services.get(service_id)
-        kind = "service" if service_id else "node"
+        kind = "service" if is_service else "node"
         default = f"Maintenance mode is enabled for this {kind}, but no reason was provided. This is a default message."
         check = HealthCheck(
             node=self._config.node_name,
-            check_id=check_id,
-            name="Service Maintenance Mode" if service_id else "Node Maintenance Mode",
+            check_id=check_id.id,
+            name="Service Maintenance Mode" if is_service else "Node Maintenance Mode",
             status=CRITICAL,
             notes=reason or default,
-            service_id=service_id,
+            service_id=service_id.id,
             service_name=owner.service if owner else "",
             service_tags=list(owner.tags or ()) if owner else [],
             type="maintenance",
+            namespace=service_id.namespace,
         )
         return Change(checks={check_id: (check, None, token)})
 
@@ -227,44 +233,45 @@ class Registrations:
         definitions = parse_definitions(config, (local.services.keys() - local.services_from_files).__contains__)
         change = Change(from_files=True)
 
-        def allocate_port(service_id: str) -> int:
+        def allocate_port(service_id: ScopedID) -> int:
             return self.allocate_sidecar_port(service_id, (service for service, _ in change.services.values()))
 
         for definition in definitions.services:
             parts = expand(definition, config.node_name, config.enable_local_script_checks, allocate_port)
             _add_parts(change, parts, definition.token)
         for entry in definitions.checks:
-            planned = change.services.get(entry.service_id)
-            owner = planned[0] if planned is not None else local.services.get(entry.service_id)
+            planned = change.services.get(entry.owner_key)
+            owner = planned[0] if planned is not None else local.services.get(entry.owner_key)
             row = create_check_row(entry.check, config.node_name, owner, entry.check_id, entry.name)
             row = msgspec.structs.replace(row, type="")  # Consul shows these without a type.
-            change.checks[entry.check_id] = row, entry.check, entry.token
+            change.checks[check_key(row)] = row, entry.check, entry.token
         self._remove_services(change, local.services_from_files - change.services.keys())
         outdated = (local.checks_from_files & local.checks.keys()).difference(change.checks, change.removed_checks)
         change.removed_checks += outdated
         return change
 
-    def _remove_services(self, change: Change, service_ids: Iterable[str]) -> None:
+    def _remove_services(self, change: Change, service_ids: Iterable[ScopedID]) -> None:
         """Add to a change the removal of services, with their sidecars and checks."""
-        removed: dict[str, None] = {}
+        removed: dict[ScopedID, None] = {}
         for service_id in service_ids:
-            sidecar = self.local.services.get(f"{service_id}-sidecar-proxy")
-            if sidecar is not None and sidecar.locally_registered_as_sidecar and sidecar.id not in change.services:
-                removed[sidecar.id] = None
+            sidecar_id = service_id.sibling(f"{service_id.id}-sidecar-proxy")
+            sidecar = self.local.services.get(sidecar_id)
+            if sidecar is not None and sidecar.locally_registered_as_sidecar and sidecar_id not in change.services:
+                removed[sidecar_id] = None
             if service_id in self.local.services:
                 removed[service_id] = None
         change.removed_services += removed
         self._remove_checks_of(change, removed.keys())
 
-    def _remove_checks_of(self, change: Change, service_ids: Container[str]) -> None:
+    def _remove_checks_of(self, change: Change, service_ids: Container[ScopedID]) -> None:
         """Add to a change the removal of all checks of services, except those that it adds."""
         change.removed_checks += [
             check_id
             for check_id, check in self.local.checks.items()
-            if check.service_id in service_ids and check_id not in change.checks
+            if owner_key(check) in service_ids and check_id not in change.checks
         ]
 
-    def allocate_sidecar_port(self, service_id: str, planned: Iterable[NodeService] = ()) -> int:
+    def allocate_sidecar_port(self, service_id: ScopedID, planned: Iterable[NodeService] = ()) -> int:
         """Return a port for a sidecar: its current one, or the lowest free one. Raises DefinitionError.
 
         `planned` are services of the same change, whose ports are taken, too.
@@ -277,7 +284,7 @@ class Registrations:
         if low <= 0 or high <= 0:
             raise DefinitionError(f"{prefix} auto-assignment disabled in config", 500)
         services = (*self.local.services.values(), *self._queue.pending_services(), *planned)
-        used = {service.port for service in services if service.id != service_id}
+        used = {service.port for service in services if service_key(service) != service_id}
         free = next((port for port in range(low, high + 1) if port not in used), None)
         if free is None:
             raise DefinitionError(f"{prefix} none left in the configured range [{low}, {high}]", 500)
@@ -305,20 +312,21 @@ class Registrations:
 
         An existing check keeps its status: the status in the definition is only the initial one.
         """
-        old = self.local.checks.get(check.check_id)
+        check_id = check_key(check)
+        old = self.local.checks.get(check_id)
         ttl = None
         if old is not None:
             check = msgspec.structs.replace(check, status=old.status, output=old.output)
         elif definition.ttl > 0:
-            state = self._store.load_state(check.check_id, keep_expired=from_file and self._loading)
+            state = self._store.load_state(check_id, keep_expired=from_file and self._loading)
             if state is not None:
                 check = msgspec.structs.replace(check, status=state.status, output=state.output)
                 ttl = min(state.ttl, definition.ttl / SECOND)
-        is_unchanged = self.local.definitions.get(check.check_id) == definition
+        is_unchanged = self.local.definitions.get(check_id) == definition
         self.local.put_check(check, definition, token)
         is_active = self.checks.is_active(definition)
         if self._loading and is_active:
-            self._pending_checks.add(check.check_id)
+            self._pending_checks.add(check_id)
         eager = self._checks_proxy(check, definition)  # Its callers wait for it.
         if is_unchanged and is_active and not eager:
             return  # Restarting it at every registration would postpone its next run, and reset its count of failures.
@@ -326,37 +334,37 @@ class Registrations:
             if is_unchanged:
                 return  # Unlike an API registration, a reload is not a heartbeat from the service.
             if ttl is None and check.status != CRITICAL:  # A restart must not reset it to the file's status.
-                self._store.write_state(check.check_id, check.status, check.output, definition.ttl / SECOND)
-        self.checks.add(check.check_id, definition, check.status, ttl, self._loading, eager)
+                self._store.write_state(check_id, check.status, check.output, definition.ttl / SECOND)
+        self.checks.add(check_id, definition, check.status, ttl, self._loading, eager)
 
     def _checks_proxy(self, check: HealthCheck, definition: CheckType) -> bool:
         """Return whether a check connects to the port of a sidecar or a gateway."""
-        service = self.local.services.get(check.service_id)
+        service = self.local.services.get(owner_key(check))
         return service is not None and service.kind in PROXY_KINDS and bool(definition.tcp)
 
-    def _explain_result(self, check_id: str, status: str, output: str) -> str:
+    def _explain_result(self, check_id: ScopedID, status: str, output: str) -> str:
         """Extend the output of a sidecar's check with a hint that the proxy is not running, and how to start it."""
         check, definition = self.local.checks.get(check_id), self.local.definitions.get(check_id)
         if status != CRITICAL or check is None or definition is None or not self._checks_proxy(check, definition):
             return output
-        proxy = self.local.services[check.service_id].proxy
-        if proxy is None or not proxy.destination_service_id or self._reads_http(check.service_id) is not None:
+        proxy = self.local.services[owner_key(check)].proxy
+        if proxy is None or not proxy.destination_service_id or self._reads_http(owner_key(check)) is not None:
             return output
         return add_advice(proxy.destination_service_id, output)
 
-    def update_ttl_check(self, check_id: str, status: str, output: str) -> None:
+    def update_ttl_check(self, check_id: ScopedID, status: str, output: str) -> None:
         """Set the status of a TTL check; it survives a restart until the TTL expires."""
         stored_output, seconds = self.checks.update_ttl(check_id, status, output)
         self._store.write_state(check_id, status, "" if self._config.discard_check_output else stored_output, seconds)
 
-    def _remove_check(self, check_id: str) -> None:
+    def _remove_check(self, check_id: ScopedID) -> None:
         self.checks.remove(check_id)
         self.local.remove_check(check_id)
         self._store.discard("checks/state", check_id)
         self._critical_since.pop(check_id, None)
         self._mark_checked(check_id)
 
-    def _on_check_result(self, check_id: str, status: str, output: str) -> None:
+    def _on_check_result(self, check_id: ScopedID, status: str, output: str) -> None:
         if self._config.discard_check_output:
             output = ""
         else:
@@ -394,35 +402,41 @@ class Registrations:
             with contextlib.suppress(StorageError):  # It is logged, and the next round tries again.
                 await self.commit(plan)
 
-    def find_reapable(self, now: float, default: int = 0) -> set[str]:
+    def find_reapable(self, now: float, default: int = 0) -> set[ScopedID]:
         """Return the services that have been critical for too long.
 
         `default` is the timeout in nanoseconds for checks without their own. It does not apply to services from files,
         which would never be registered again. While a service is exempt, the timers of such checks keep restarting.
         """
         local, service_ids = self.local, set()
-        names = self._config.node_name.lower(), self._config.node_id.lower()
-        node = NodeState(names, local.checks.__contains__, local.services.get)
         for check_id, since in self._critical_since.items():
             check, definition = local.checks.get(check_id), local.definitions.get(check_id)
-            if check is None or definition is None or (service := local.services.get(check.service_id)) is None:
+            if check is None or definition is None or (service := local.services.get(owner_key(check))) is None:
                 continue
-            timeout = removal_timeout(
-                service, definition, 0 if service.id in local.services_from_files else default, node
-            )
+            fallback = 0 if service_key(service) in local.services_from_files else default
+            timeout = removal_timeout(service, definition, fallback, self._node_state(service.namespace))
             if timeout and now - since > timeout / SECOND:
-                service_ids.add(service.id)
+                service_ids.add(service_key(service))
             elif default and not timeout:
                 self._critical_since[check_id] = now
         return service_ids
 
-    def _last_output(self, check_id: str) -> str:
+    def _node_state(self, namespace: str) -> NodeState:
+        """Return this node as the services of a namespace see it."""
+        local = self.local
+        return NodeState(
+            (self._config.node_name.lower(), self._config.node_id.lower()),
+            lambda check_id: ScopedID(check_id, "" if check_id == NODE_MAINTENANCE else namespace) in local.checks,
+            lambda service_id: local.services.get(ScopedID(service_id, namespace)),
+        )
+
+    def _last_output(self, check_id: ScopedID) -> str:
         check = self.local.checks.get(check_id)
         return check.output if check else ""
 
 
 def _add_parts(change: Change, parts: Iterable[ExpandedService], token: str) -> None:
     for part in parts:
-        change.services[part.service.id] = part.service, token
+        change.services[service_key(part.service)] = part.service, token
         for check, definition in part.checks:
-            change.checks[check.check_id] = check, definition, token
+            change.checks[check_key(check)] = check, definition, token

@@ -197,7 +197,8 @@ class Fleet:
         while True:
             await asyncio.sleep(FLAP_INTERVAL / self.count)
             local = random.choice(agents).local
-            local.update_check("c0", "passing" if local.checks["c0"].status == "critical" else "critical", "")
+            check_id = next(iter(local.checks))
+            local.update_check(check_id, "passing" if local.checks[check_id].status == "critical" else "critical", "")
             if random.random() < CHURN * FLAP_INTERVAL:
                 old = agents.pop(random.randrange(len(agents)))
                 await old.stop()

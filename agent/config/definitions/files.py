@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from agent.config.schema import fold_key, merge_values
 from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.go.json import JsonError, from_json
+from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckType, ServiceDefinition, Weights
 
 
@@ -18,6 +19,12 @@ class StandaloneCheck(NamedTuple):
     name: str
     service_id: str
     token: str = ""
+    namespace: str = ""
+
+    @property
+    def owner_key(self) -> ScopedID:
+        """The key of its service."""
+        return ScopedID(self.service_id, self.namespace)
 
 
 def parse_service(raw: dict[str, Any]) -> ServiceDefinition:

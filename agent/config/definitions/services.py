@@ -18,6 +18,8 @@ from model.go.durations import SECOND
 from model.go.errors import format_address
 from model.go.weak_decode import format_errors
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
+from model.namespaces import stored
+from model.scoped_ids import ScopedID
 from model.structs.catalog import (
     CheckType,
     ConnectProxyConfig,
@@ -62,6 +64,7 @@ def create_check_row(
         type=check_kind(check),
         interval=interval,
         timeout=timeout,
+        namespace=service.namespace if service else "",
     )
 
 
@@ -138,6 +141,7 @@ def create_service_row(definition: ServiceDefinition) -> NodeService:
         enable_tag_override=definition.enable_tag_override,
         proxy=_set_upstream_types(definition.proxy or ConnectProxyConfig()),
         connect=ServiceConnect(native=connect.native) if connect else ServiceConnect(),
+        namespace=stored(definition.namespace),
     )
     _raise_problems(service_problems(service))
     return with_default_port(service)
@@ -196,7 +200,7 @@ def list_checks(definition: ServiceDefinition) -> list[CheckType]:
 
 
 def expand(
-    definition: ServiceDefinition, node: str, scripts_allowed: bool, free_port: Callable[[str], int]
+    definition: ServiceDefinition, node: str, scripts_allowed: bool, free_port: Callable[[ScopedID], int]
 ) -> list[ExpandedService]:
     """Return a service and, if it is defined, its sidecar. `free_port(id)` returns a port for a sidecar, or raises.
 
@@ -229,10 +233,10 @@ def _create_sidecar(
     sidecar: ServiceDefinition,
     node: str,
     scripts_allowed: bool,
-    free_port: Callable[[str], int],
+    free_port: Callable[[ScopedID], int],
 ) -> ExpandedService:
     sidecar_id = f"{service.id}-sidecar-proxy"
-    port = sidecar.port or free_port(sidecar_id)
+    port = sidecar.port or free_port(ScopedID(sidecar_id, service.namespace))
     configured_proxy = sidecar.proxy or ConnectProxyConfig()
     proxy = msgspec.structs.replace(
         configured_proxy,
@@ -255,6 +259,7 @@ def _create_sidecar(
         locality=sidecar.locality or definition.locality,
         proxy=proxy,
         connect=None,
+        namespace=service.namespace,
     )
     try:
         row = msgspec.structs.replace(create_service_row(complete), locally_registered_as_sidecar=True)

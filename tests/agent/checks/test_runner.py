@@ -16,6 +16,7 @@ from model.codec.wire import Wire
 from model.errors import NoLeader, RpcError
 from model.go.durations import SECOND
 from model.go.json import from_json
+from model.scoped_ids import ScopedID, owner_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from rpc.caller import Caller
@@ -29,7 +30,7 @@ class HereAndThere(Caller):
     """This agent's rows, and a fake cluster that serves the test's data."""
 
     def __init__(self) -> None:
-        self.services: dict[str, NodeService] = {}
+        self.services: dict[ScopedID, NodeService] = {}
         self.checks: list[HealthCheck] = []
         self.changed = asyncio.Event()
         self.remote: IndexedHealthChecks | RpcError = IndexedHealthChecks(index=5)
@@ -37,8 +38,8 @@ class HereAndThere(Caller):
         self.remote_node: Node | None = Node(node="far")
         self.asked: list[Any] = []
 
-    def checks_of(self, service_id: str) -> list[HealthCheck]:
-        return [check for check in self.checks if check.service_id == service_id]
+    def checks_of(self, service_id: ScopedID) -> list[HealthCheck]:
+        return [check for check in self.checks if owner_key(check) == service_id]
 
     async def wait_for_change(self, seconds: float) -> None:
         await self.changed.wait()
@@ -63,7 +64,7 @@ async def world() -> Any:
     around = HereAndThere()
     seen: Seen = []
     runner = CheckRunner(
-        lambda *result: seen.append(result),
+        lambda check_id, *result: seen.append((str(check_id), *result)),
         AliasContext(around, ("Here", "an-id"), "dc1", around),
         ProbeContext(limit=10),
         lambda check_id: "was fine",
@@ -75,19 +76,22 @@ async def world() -> Any:
 
 async def test_a_ttl_check_expires_unless_it_is_updated(world: Any) -> None:
     runner, seen, _ = world
-    runner.add("t", a_check(Interval="", TTL="300ms"), "passing")
-    assert runner.is_ttl("t")
-    assert runner.update_ttl("t", "warning", "a longer output") == ("a longer o ... (captured 10 of 15 bytes)", 0.3)
+    runner.add(ScopedID("t"), a_check(Interval="", TTL="300ms"), "passing")
+    assert runner.is_ttl(ScopedID("t"))
+    assert runner.update_ttl(ScopedID("t"), "warning", "a longer output") == (
+        "a longer o ... (captured 10 of 15 bytes)",
+        0.3,
+    )
     assert seen == [("t", "warning", "a longer o ... (captured 10 of 15 bytes)")]
     await until_async(lambda: len(seen) == 2)
     assert seen[1] == ("t", "critical", "TTL expired (last output before timeout follows): was fine")
-    runner.remove("t")
-    assert not runner.is_ttl("t")
+    runner.remove(ScopedID("t"))
+    assert not runner.is_ttl(ScopedID("t"))
 
 
 async def test_the_remaining_ttl_is_honoured(world: Any) -> None:
     runner, seen, _ = world
-    runner.add("t", a_check(Interval="", TTL="1h"), "passing", remaining_ttl=0.05)
+    runner.add(ScopedID("t"), a_check(Interval="", TTL="1h"), "passing", remaining_ttl=0.05)
     await until_async(lambda: seen)
     assert seen == [("t", "critical", "TTL expired (last output before timeout follows): was fine")]
 
@@ -109,7 +113,7 @@ async def test_the_status_changes_only_when_a_threshold_is_reached(world: Any, m
     monkeypatch.setitem(runner_module.PROBES, "tcp", probe)
     monkeypatch.setattr(runner_module.asyncio, "sleep", sleep)
     check = a_check(TCP="x:1", Interval="7s", SuccessBeforePassing=2, FailuresBeforeWarning=1, FailuresBeforeCritical=2)
-    runner.add("c", check, "passing")
+    runner.add(ScopedID("c"), check, "passing")
     while len(seen) < 7:
         await real_sleep(0)
     assert [status for _, status, _ in seen] == [
@@ -135,7 +139,7 @@ async def test_no_check_runs_more_often_than_once_a_second(world: Any, monkeypat
 
     monkeypatch.setitem(runner_module.PROBES, "tcp", probe)
     monkeypatch.setattr(runner_module.asyncio, "sleep", sleep)
-    runner.add("c", a_check(TCP="x:1", Interval="10ms"), "critical")
+    runner.add(ScopedID("c"), a_check(TCP="x:1", Interval="10ms"), "critical")
     while len(pauses) < 3:
         await real_sleep(0)
     assert pauses[1:] == [1.0, 1.0]  # A bug in a probe does not stop its check.
@@ -143,10 +147,10 @@ async def test_no_check_runs_more_often_than_once_a_second(world: Any, monkeypat
 
 async def test_an_alias_follows_a_local_service(world: Any) -> None:
     runner, seen, around = world
-    runner.add("a", from_json(CheckType, {"AliasService": "web"}), "critical")
+    runner.add(ScopedID("a"), from_json(CheckType, {"AliasService": "web"}), "critical")
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Service web could not be found on node ")
-    around.services["web"] = NodeService(id="web")
+    around.services[ScopedID("web")] = NodeService(id="web")
     around.changed.set()
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "No checks found.")
@@ -162,10 +166,10 @@ async def test_an_alias_follows_a_local_service(world: Any) -> None:
 
 async def test_a_failing_node_check_fails_a_service_alias(world: Any) -> None:
     runner, seen, around = world
-    around.services["web"] = NodeService(id="web")
+    around.services[ScopedID("web")] = NodeService(id="web")
     here = [HealthCheck(check_id="_node_maintenance", name="Node Maintenance Mode", status="critical", output="reboot")]
     around.checks = [*here, HealthCheck(check_id="c", service_id="web", status="passing")]
-    runner.add("a", from_json(CheckType, {"AliasService": "web"}), "critical")
+    runner.add(ScopedID("a"), from_json(CheckType, {"AliasService": "web"}), "critical")
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", 'Aliased check "Node Maintenance Mode" failing: reboot')
     # Aliases of different services, which are checks of the node themselves, must not hold each other down.
@@ -177,7 +181,7 @@ async def test_a_failing_node_check_fails_a_service_alias(world: Any) -> None:
     serf = HealthCheck(check_id="serfHealth", name="Serf Health Status", status="critical", output="failed")
     well = HealthCheck(check_id="c", service_id="web", status="passing")
     around.remote = IndexedHealthChecks(health_checks=[well, serf], index=7)
-    runner.add("far", from_json(CheckType, {"AliasNode": "far", "AliasService": "web"}), "critical")
+    runner.add(ScopedID("far"), from_json(CheckType, {"AliasNode": "far", "AliasService": "web"}), "critical")
     await until_async(lambda: seen)
     assert seen.pop() == ("far", "critical", 'Aliased check "Serf Health Status" failing: failed')
 
@@ -185,8 +189,8 @@ async def test_a_failing_node_check_fails_a_service_alias(world: Any) -> None:
 async def test_an_alias_of_this_node_by_name_or_id_uses_local_state(world: Any) -> None:
     runner, seen, around = world
     around.checks = [HealthCheck(check_id="n", name="mem", status="critical", output="none")]
-    runner.add("a", from_json(CheckType, {"AliasNode": "hERE"}), "critical")
-    runner.add("b", from_json(CheckType, {"AliasNode": "an-id"}), "critical")
+    runner.add(ScopedID("a"), from_json(CheckType, {"AliasNode": "hERE"}), "critical")
+    runner.add(ScopedID("b"), from_json(CheckType, {"AliasNode": "an-id"}), "critical")
     await until_async(lambda: len(seen) == 2)
     assert {output for _, _, output in seen} == {'Aliased check "mem" failing: none'}
     assert not around.asked
@@ -194,18 +198,18 @@ async def test_an_alias_of_this_node_by_name_or_id_uses_local_state(world: Any) 
 
 async def test_an_alias_that_names_this_node_counts_its_serf_check(world: Any) -> None:
     runner, seen, _ = world
-    runner.add("a", from_json(CheckType, {"AliasNode": "here"}), "critical")
+    runner.add(ScopedID("a"), from_json(CheckType, {"AliasNode": "here"}), "critical")
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "All checks passing.")
 
 
 async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> None:
     runner, seen, around = world
-    around.services["db"] = NodeService(id="db")
+    around.services[ScopedID("db")] = NodeService(id="db")
     check = HealthCheck(check_id="x", name="disk", service_id="db", status="critical", output="full")
     others = [HealthCheck(status="warning"), HealthCheck(service_id="web", status="critical")]
     around.remote = IndexedHealthChecks(health_checks=[*others, check], index=7)
-    runner.add("a", from_json(CheckType, {"AliasNode": "far", "AliasService": "db"}), "critical")
+    runner.add(ScopedID("a"), from_json(CheckType, {"AliasNode": "far", "AliasService": "db"}), "critical")
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", 'Aliased check "disk" failing: full')
     await until_async(lambda: len(around.asked) == 2)
@@ -224,7 +228,7 @@ async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> Non
 async def test_an_alias_of_an_unknown_node_is_critical(world: Any) -> None:
     runner, seen, around = world
     around.remote_node = None
-    runner.add("a", from_json(CheckType, {"AliasNode": "nowhere"}), "critical")
+    runner.add(ScopedID("a"), from_json(CheckType, {"AliasNode": "nowhere"}), "critical")
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Node nowhere could not be found")
 
@@ -234,9 +238,9 @@ def test_the_worst_check_decides() -> None:
         HealthCheck(check_id=str(number), name=str(number), status=status, output="o")
         for number, status in enumerate(("passing", "warning", "critical", "passing"))
     ]
-    assert worst_result("", rows[:1]) == ("passing", "All checks passing.")
-    assert worst_result("", rows[:2]) == ("warning", 'Aliased check "1" failing: o')
-    assert worst_result("", rows) == ("critical", 'Aliased check "2" failing: o')
+    assert worst_result(ScopedID(""), rows[:1]) == ("passing", "All checks passing.")
+    assert worst_result(ScopedID(""), rows[:2]) == ("warning", 'Aliased check "1" failing: o')
+    assert worst_result(ScopedID(""), rows) == ("critical", 'Aliased check "2" failing: o')
 
 
 @pytest.mark.parametrize(
@@ -303,6 +307,11 @@ async def test_first_runs_are_staggered_according_to_the_number_of_checks(
     monkeypatch.setattr(runner_module.asyncio, "sleep", sleep)
     monkeypatch.setattr(runner_module.random, "random", lambda: 1.0)
     for number in range(count):
-        runner.add(str(number), CheckType(tcp="127.0.0.1:1", interval=interval * SECOND), "critical", immediately=True)
+        runner.add(
+            ScopedID(str(number)),
+            CheckType(tcp="127.0.0.1:1", interval=interval * SECOND),
+            "critical",
+            immediately=True,
+        )
     await asyncio.wait_for(all_wait.wait(), 60)
     assert set(delays) == {spread}

@@ -20,6 +20,7 @@ from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
 from model.errors import NoLeader, RpcError, classify
 from model.go.time import GoTime
+from model.scoped_ids import ScopedID, service_key
 from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
@@ -34,8 +35,8 @@ class Agent(World):
 
     def __init__(self) -> None:
         super().__init__()
-        self.services: dict[str, NodeService] = {}
-        self.on_change: list[Callable[[str], None]] = []
+        self.services: dict[ScopedID, NodeService] = {}
+        self.on_change: list[Callable[[ScopedID], None]] = []
         self.calls: list[str] = []
         self.broken: dict[str, Exception] = {}
         self.server.limits = self.server.limits._replace(hold_timeout=0.01)
@@ -43,14 +44,14 @@ class Agent(World):
             self, self, LeafCertificates(self, "dc1"), ClusterSettings("dc1", "10.0.0.9", True)
         )
 
-    def service_token(self, service_id: str) -> str:
+    def service_token(self, service_id: ScopedID) -> str:
         return ""
 
     async def put(self, name: str, address: str, **proxy: Any) -> None:
         service = await self.sidecar(name, address, **proxy)
-        self.services[service.id] = service
+        self.services[service_key(service)] = service
         for callback in self.on_change:
-            callback(service.id)
+            callback(service_key(service))
 
     async def call(self, method: str, args: Wire) -> Any:
         self.calls.append(method)
@@ -71,7 +72,7 @@ async def test_a_snapshot_follows_the_cluster() -> None:
     agent = Agent()
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert kept.snapshot.endpoints == {f"web.{TAIL}": (Endpoint("10.0.0.2", 21000),)}
         before = kept.snapshot
@@ -80,8 +81,8 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         assert kept.snapshot.clusters == before.clusters
         await agent.put("client", "10.0.0.1", Upstreams=[])
         await until_async(lambda: not kept.snapshot.endpoints)  # type: ignore[union-attr]
-        del agent.services["client-sidecar-proxy"]
-        agent.on_change[0]("client-sidecar-proxy")
+        del agent.services[ScopedID("client-sidecar-proxy")]
+        agent.on_change[0](ScopedID("client-sidecar-proxy"))
         await until_async(lambda: kept.snapshot is None)
     assert not agent.snapshots._long_polls, "nobody needs anything any longer"
     agent.snapshots.close()
@@ -93,12 +94,12 @@ async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkey
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
     close = LongPoll.close
     monkeypatch.setattr(LongPoll, "close", lambda one: (ended.append(one.what), close(one)))
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
         followed = len(agent.snapshots._long_polls)
         monkeypatch.setattr(fairness, "BATCH_SIZE", 3)
-        del agent.services["client-sidecar-proxy"]
-        agent.on_change[0]("client-sidecar-proxy")
+        del agent.services[ScopedID("client-sidecar-proxy")]
+        agent.on_change[0](ScopedID("client-sidecar-proxy"))
         most = 0
         async with asyncio.timeout(60):
             while len(ended) < followed:
@@ -114,14 +115,14 @@ async def test_ended_watches_leave_no_garbage() -> None:
     agent = Agent()
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
         long_polls = [weakref.ref(shared.long_poll) for shared in agent.snapshots._long_polls.values()]
         gc.collect()
         gc.disable()
         try:
-            del agent.services["client-sidecar-proxy"]
-            agent.on_change[0]("client-sidecar-proxy")
+            del agent.services[ScopedID("client-sidecar-proxy")]
+            agent.on_change[0](ScopedID("client-sidecar-proxy"))
             async with asyncio.timeout(60):
                 while any(one() is not None for one in long_polls):
                     await asyncio.sleep(0.01)
@@ -134,13 +135,13 @@ async def test_ended_watches_leave_no_garbage() -> None:
 async def test_proxies_keep_their_snapshots_when_the_agent_leaves() -> None:
     agent = Agent()
     await agent.put("client", "10.0.0.1")
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
     agent.snapshots.freeze()
-    del agent.services["client-sidecar-proxy"]
-    agent.on_change[0]("client-sidecar-proxy")
+    del agent.services[ScopedID("client-sidecar-proxy")]
+    agent.on_change[0](ScopedID("client-sidecar-proxy"))
     await asyncio.sleep(0.05)
-    with agent.snapshots.track("client-sidecar-proxy") as again:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as again:
         assert again.snapshot is not None and again.snapshot is kept.snapshot
     agent.snapshots.close()
 
@@ -152,7 +153,7 @@ async def test_proxies_share_what_they_need() -> None:
     for name in names:
         await agent.put(name, "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     for name in names:
-        with agent.snapshots.track(f"{name}-sidecar-proxy") as kept:
+        with agent.snapshots.track(ScopedID(f"{name}-sidecar-proxy")) as kept:
             assert await kept.wait(0, 60)
     followed = [
         dependency for dependency, _ in agent.snapshots._long_polls if dependency.method == "Health.ServiceNodes"
@@ -165,7 +166,7 @@ async def test_a_peers_exports_are_not_refetched_on_every_change(monkeypatch: py
     monkeypatch.setattr(ImportedServices, "min_interval", 600.0)
     agent = Agent()
     await agent.put("client", "10.0.0.1", Mode="transparent")
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
         for name in ("a", "b", "c"):
             served = ConnectProxyConfig(destination_service_name=name)
@@ -182,7 +183,7 @@ async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest
     agent = Agent()
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     agent.broken["DiscoveryChain.Get"] = NoLeader()
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert not await kept.wait(0, 0.5), "a proxy that runs already would lose its upstream"
         agent.broken["DiscoveryChain.Get"] = RpcError('discovery chain "web" uses inconsistent protocols')
         assert await kept.wait(0, 60) and kept.snapshot is not None
@@ -202,8 +203,8 @@ async def test_the_event_loop_goes_on_while_a_gateway_is_composed(monkeypatch: p
     real = module.compose
     monkeypatch.setattr(module, "compose", compose)
     gateway = await agent.register("edge", "10.0.0.1", Service="edge", Kind="mesh-gateway", Port=443)
-    agent.services[gateway.id] = gateway
-    with agent.snapshots.track(gateway.id) as kept:
+    agent.services[service_key(gateway)] = gateway
+    with agent.snapshots.track(service_key(gateway)) as kept:
         kept.thread_callbacks += [lambda snapshot: 1 // 0, made.append]
         asyncio.get_running_loop().call_later(0.01, goes_on.set)
         assert await kept.wait(0, 120)
@@ -223,7 +224,7 @@ async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: py
     monkeypatch.setattr(module, "compose", compose)
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None
     assert len(broken_off) == 1, "it takes as long each time"
     agent.snapshots.close()
@@ -236,7 +237,7 @@ async def test_not_every_reply_triggers_a_composition(monkeypatch: pytest.Monkey
     monkeypatch.setattr(fairness, "TIME_SLICE", 0.0)  # Answers come one after the other.
     upstreams = [{"DestinationName": f"web{number}", "LocalBindPort": 9000 + number} for number in range(40)]
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
     assert len(composed) < 10
     agent.snapshots.close()
@@ -246,10 +247,12 @@ async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(module, "SNAPSHOT_TTL", 0.05)
     agent = Agent()
     await agent.put("client", "10.0.0.1")
-    with agent.snapshots.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
     await until_async(lambda: not agent.snapshots._long_polls)
-    assert agent.snapshots.is_registered("client-sidecar-proxy") and not agent.snapshots.is_registered("client")
+    assert agent.snapshots.is_registered(ScopedID("client-sidecar-proxy")) and not agent.snapshots.is_registered(
+        ScopedID("client")
+    )
 
 
 async def test_servers_of_the_first_release_have_no_peers_and_keep_no_proxy_waiting() -> None:
@@ -257,7 +260,7 @@ async def test_servers_of_the_first_release_have_no_peers_and_keep_no_proxy_wait
     for method in ("Peering.TrustBundles", "Peering.List", "Internal.PeeredUpstreams"):
         agent.broken[method] = classify(f"rpc error making call: rpc: can't find service {method}")
     await agent.put("web", "10.0.0.2")
-    with agent.snapshots.track("web-sidecar-proxy", reads_http=False) as kept:
+    with agent.snapshots.track(ScopedID("web-sidecar-proxy"), reads_http=False) as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert kept.snapshot.problems == ()
     agent.snapshots.close()

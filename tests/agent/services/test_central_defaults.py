@@ -9,6 +9,7 @@ import pytest
 from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
 from model.errors import NoLeader
+from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, MeshGatewayConfig, Node, NodeService
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from tests.support.waiting import until_async
@@ -58,11 +59,11 @@ def proxy(name: str = "web") -> NodeService:
 
 async def test_a_proxy_is_shown_with_its_defaults_and_follows_them(cluster: Cluster, local: LocalState) -> None:
     local.put_service(proxy())
-    assert local.services["p"].proxy.mesh_gateway.mode == ""
-    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
+    assert local.services[ScopedID("p")].proxy.mesh_gateway.mode == ""
+    await until_async(lambda: local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local")
     cluster.change("remote")
-    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "remote")
-    assert local.registered["p"] == proxy()
+    await until_async(lambda: local.services[ScopedID("p")].proxy.mesh_gateway.mode == "remote")
+    assert local.registered[ScopedID("p")] == proxy()
 
 
 async def test_a_change_right_after_another_one_waits_for_no_timer(cluster: Cluster, local: LocalState) -> None:
@@ -71,16 +72,16 @@ async def test_a_change_right_after_another_one_waits_for_no_timer(cluster: Clus
         cluster.change(mode)
         for _ in range(20):
             await asyncio.sleep(0)
-        assert local.services["p"].proxy.mesh_gateway.mode == mode
+        assert local.services[ScopedID("p")].proxy.mesh_gateway.mode == mode
 
 
 async def test_registering_again_refetches_the_defaults(cluster: Cluster, local: LocalState) -> None:
     local.put_service(proxy())
     await until_async(lambda: len(cluster.asked) > 1)
     local.put_service(proxy("db"))
-    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
+    await until_async(lambda: local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local")
     assert cluster.asked[-1].name == "db"
-    local.remove_service("p")
+    local.remove_service(ScopedID("p"))
     asked = len(cluster.asked)
     cluster.change("remote")
     await asyncio.sleep(0.05)
@@ -90,12 +91,12 @@ async def test_registering_again_refetches_the_defaults(cluster: Cluster, local:
 async def test_a_proxy_is_released_unchanged_if_no_defaults_arrive(cluster: Cluster, local: LocalState) -> None:
     cluster.failing = 1
     local.put_service(proxy())
-    assert local.is_held("p")
-    await until_async(lambda: not local.is_held("p"))
-    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
+    assert local.is_held(ScopedID("p"))
+    await until_async(lambda: not local.is_held(ScopedID("p")))
+    await until_async(lambda: local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local")
 
 
 async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState) -> None:
     local.put_service(NodeService(id="web", service="web"))
     await asyncio.sleep(0.05)
-    assert not cluster.asked and not local.is_held("web")
+    assert not cluster.asked and not local.is_held(ScopedID("web"))

@@ -11,6 +11,7 @@ from agent.services import local_state as local_module
 from agent.services.local_state import LocalState
 from model.codec.wire import Wire
 from model.errors import RpcError, classify
+from model.scoped_ids import ScopedID
 from model.structs.catalog import HealthCheck, Node, NodeService, NodeServiceList
 from model.structs.catalog_rpc import DeregisterRequest, IndexedHealthChecks, IndexedNodeServiceList, RegisterRequest
 from rpc.caller import Caller
@@ -73,7 +74,7 @@ async def test_without_a_leader_nothing_more_is_tried() -> None:
 async def test_a_held_back_service_holds_back_its_checks() -> None:
     catalog = Catalog()
     local = an_agent(catalog)
-    local.hold("c", "x")
+    local.hold(ScopedID("c"), "x")
     await local.sync()
     assert catalog.taken == ["-old", "a", "b", "n1"]
 
@@ -83,7 +84,7 @@ async def test_the_node_is_registered_even_if_all_services_are_held_back() -> No
     catalog.held = []
     local = LocalState(catalog, Node(node="n", address="10.0.0.1"), False)
     local.put_service(NodeService(id="c", service="c"))
-    local.hold("c", "x")
+    local.hold(ScopedID("c"), "x")
     await local.sync()
     assert catalog.taken == [""], "the node alone"
 
@@ -97,14 +98,14 @@ async def test_changes_are_synced_without_reading_the_catalog() -> None:
     assert catalog.taken == []
     local.put_service(NodeService(id="a", service="a", port=1))
     local.put_service(NodeService(id="b", service="b"))  # As it was.
-    local.update_check("c1", "critical", "")
-    local.update_check("n1", "passing", "")
+    local.update_check(ScopedID("c1"), "critical", "")
+    local.update_check(ScopedID("n1"), "passing", "")
     await local.sync_changes()
     assert sorted(catalog.taken) == ["a", "c1", "n1"]
     catalog.taken.clear()
-    local.remove_check("c1")
-    local.remove_service("c")
-    local.remove_check("n1")
+    local.remove_check(ScopedID("c1"))
+    local.remove_service(ScopedID("c"))
+    local.remove_check(ScopedID("n1"))
     local.put_service(NodeService(id="d", service="d"))
     local.put_check(HealthCheck(check_id="d1", service_id="d"), None)
     await local.sync_changes()
@@ -115,13 +116,13 @@ async def test_changes_are_synced_without_reading_the_catalog() -> None:
 async def test_a_released_service_is_synced_with_its_checks() -> None:
     catalog = Catalog()
     local = an_agent(catalog)
-    local.hold("c", "x")
+    local.hold(ScopedID("c"), "x")
     await local.sync()
     catalog.taken.clear()
-    local.update_check("c1", "warning", "")
+    local.update_check(ScopedID("c1"), "warning", "")
     await local.sync_changes()
     assert catalog.taken == []
-    local.release("c", "x")
+    local.release(ScopedID("c"), "x")
     await local.sync_changes()
     assert catalog.taken == ["c+c1"]
 
@@ -137,13 +138,13 @@ async def test_the_last_writer_of_tags_wins() -> None:
     local.prefer_catalog_tags()  # As after a restart.
     catalog.held = [a_tagged("theirs")]
     await local.sync()
-    assert local.services["a"].tags == ["theirs"] and "a" not in catalog.taken
+    assert local.services[ScopedID("a")].tags == ["theirs"] and "a" not in catalog.taken
 
     local.put_service(a_tagged("new", port=5))  # Registered again: the new tags are synced at once.
     await local.sync_changes()
     assert (catalog.taken.count("a"), catalog.read) == (1, 1)
     await local.sync()  # The catalog still has its old tags.
-    assert local.services["a"].tags == ["theirs"]
+    assert local.services[ScopedID("a")].tags == ["theirs"]
 
 
 async def test_new_tags_survive_a_comparison_until_the_catalog_takes_them() -> None:
@@ -155,7 +156,7 @@ async def test_new_tags_survive_a_comparison_until_the_catalog_takes_them() -> N
     for _ in range(2):
         with pytest.raises(RpcError):
             await local.sync()
-        assert local.services["a"].tags == ["new"]
+        assert local.services[ScopedID("a")].tags == ["new"]
     catalog.refused.clear()
     await local.sync()
     assert catalog.taken == ["a"]
@@ -170,9 +171,9 @@ async def test_the_same_registration_again_does_not_bring_back_old_tags() -> Non
     await local.sync()
     local.put_service(a_tagged("mine"))
     await local.sync_changes()
-    assert local.services["a"].tags == ["theirs"] and catalog.taken.count("a") == 1
+    assert local.services[ScopedID("a")].tags == ["theirs"] and catalog.taken.count("a") == 1
     local.set_effective_service(a_tagged("mine", port=7))  # As central defaults do.
-    assert (local.services["a"].tags, local.services["a"].port) == (["theirs"], 7)
+    assert (local.services[ScopedID("a")].tags, local.services[ScopedID("a")].port) == (["theirs"], 7)
 
 
 async def test_a_failure_is_followed_by_a_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,13 +214,13 @@ async def test_a_caller_can_wait_until_its_change_is_synced(monkeypatch: pytest.
         local.put_service(NodeService(id="f", service="f"))
         await local.wait_for_sync()
         assert {"e", "f"} <= set(catalog.taken)
-        local.hold("f", "x")
+        local.hold(ScopedID("f"), "x")
         local.put_service(NodeService(id="f", service="f", port=2))
         waiting = asyncio.ensure_future(local.wait_for_sync())
         await asyncio.sleep(0.1)
         assert not waiting.done()
         catalog.taken.clear()
-        local.release("f", "x")
+        local.release(ScopedID("f"), "x")
         await waiting
         assert "f" in catalog.taken
     waiting = asyncio.ensure_future(local.wait_for_sync())

@@ -10,6 +10,7 @@ import pytest
 
 from agent.services.file_updates import apply_updates
 from agent.services.registration_store import RegistrationStore
+from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckType, HealthCheck
 
 CHECK = {
@@ -55,11 +56,11 @@ def test_files_left_by_a_consul_agent_are_loaded_and_can_be_removed(tmp_path: Pa
     assert (check.check_id, token) == ("service:web", "secret")
     assert definition is not None
     assert definition.ttl == 600 * 10**9
-    held = kept.load_state("service:web")
+    held = kept.load_state(ScopedID("service:web"))
     assert held is not None
     assert (held.status, held.output) == ("passing", "fine")
-    kept.discard("services", "web")
-    kept.discard("checks", "service:web")
+    kept.discard("services", ScopedID("web"))
+    kept.discard("checks", ScopedID("service:web"))
     assert not kept.load_services()
     assert not kept.load_checks()
 
@@ -77,7 +78,7 @@ def test_a_check_is_stored_in_consuls_format(tmp_path: Path) -> None:
     said = json.loads(file.read_bytes())
     assert (said["Source"], said["Token"], said["Check"]["CheckID"]) == ("remote", "secret", "c")
     assert (said["ChkType"]["TCP"], said["ChkType"]["Interval"]) == ("127.0.0.1:80", "10s")
-    kept.write_state("c", "passing", "", 2.5)
+    kept.write_state(ScopedID("c"), "passing", "", 2.5)
     [file] = (tmp_path / "checks" / "state").iterdir()
     assert isinstance(json.loads(file.read_bytes())["Expires"], int)  # Anything else is dropped by Consul.
 
@@ -89,7 +90,7 @@ def test_a_service_file_that_predates_tokens_is_loaded(tmp_path: Path) -> None:
     kept = RegistrationStore(tmp_path)
     [(found, token)] = kept.load_services()
     assert (found.id, found.service, found.port, found.meta, token) == ("web-1", "web", 80, {"a": "b"}, "")
-    kept.discard("services", "web-1")
+    kept.discard("services", ScopedID("web-1"))
     assert not kept.load_services()
 
 

@@ -27,6 +27,7 @@ from model.codec.wire import Wire
 from model.durable_files import StorageError
 from model.errors import NoLeader
 from model.go.json import JsonError, from_json
+from model.scoped_ids import ScopedID, check_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, ServiceDefinition
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from model.structs.operator import IndexedRetention, Retention
@@ -58,15 +59,19 @@ async def register(agent: Registrations, **fields: Any) -> None:
 
 
 async def deregister(agent: Registrations, service_id: str) -> None:
-    await agent.commit(lambda: agent.plan_deregistration(service_id))
+    await agent.commit(lambda: agent.plan_deregistration(ScopedID(service_id)))
 
 
 async def add_ttl_check(agent: Registrations, row: HealthCheck) -> None:
-    await agent.commit(lambda: Change(checks={row.check_id: (row, from_json(CheckType, TTL), "")}))
+    await agent.commit(lambda: Change(checks={check_key(row): (row, from_json(CheckType, TTL), "")}))
 
 
 async def set_maintenance(agent: Registrations, service_id: str, enable: bool, reason: str = "") -> None:
-    await agent.commit(lambda: agent.plan_maintenance(service_id, enable, reason))
+    await agent.commit(lambda: agent.plan_maintenance(ScopedID(service_id), enable, reason))
+
+
+def ids(*identifiers: str) -> set[ScopedID]:
+    return set(map(ScopedID, identifiers))
 
 
 def contents(folder: Path) -> list[bytes]:
@@ -82,10 +87,10 @@ async def test_a_ttl_status_survives_a_restart_until_it_expires(tmp_path: Path) 
     await register(
         first, Name="web", Port=80, Checks=[{**TTL, "CheckID": "a"}, {**TTL, "CheckID": "b"}, {**TTL, "CheckID": "c"}]
     )
-    first.update_ttl_check("a", "passing", "fine")
-    first.update_ttl_check("b", "warning", "so so")
+    first.update_ttl_check(ScopedID("a"), "passing", "fine")
+    first.update_ttl_check(ScopedID("b"), "warning", "so so")
     second = an_agent(tmp_path)
-    assert {key: (one.status, one.output) for key, one in second.local.checks.items()} == {
+    assert {key.id: (one.status, one.output) for key, one in second.local.checks.items()} == {
         "a": ("passing", "fine"),
         "b": ("warning", "so so"),
         "c": ("critical", ""),
@@ -103,7 +108,7 @@ async def test_a_ttl_status_survives_a_restart_until_it_expires(tmp_path: Path) 
 async def test_a_removed_check_leaves_no_state_behind(tmp_path: Path) -> None:
     agent = an_agent(tmp_path)
     await register(agent, Name="web", Check={**TTL, "CheckID": "a"})
-    agent.update_ttl_check("a", "passing", "")
+    agent.update_ttl_check(ScopedID("a"), "passing", "")
     await deregister(agent, "web")
     assert not contents(tmp_path)
     await agent.checks.close()
@@ -112,8 +117,8 @@ async def test_a_removed_check_leaves_no_state_behind(tmp_path: Path) -> None:
 async def test_discarded_outputs_do_not_reach_the_disk(tmp_path: Path) -> None:
     agent = an_agent(tmp_path, discard_check_output=True)
     await register(agent, Name="web", Check={**TTL, "CheckID": "a"})
-    agent.update_ttl_check("a", "passing", "a secret")
-    assert agent.local.checks["a"].output == ""
+    agent.update_ttl_check(ScopedID("a"), "passing", "a secret")
+    assert agent.local.checks[ScopedID("a")].output == ""
     assert contents(tmp_path)
     assert not any(b"a secret" in one for one in contents(tmp_path))
     await agent.checks.close()
@@ -126,10 +131,10 @@ async def test_only_inline_sidecars_are_removed_with_their_service_after_a_resta
     await register(first, Name="db", Port=81)
     await register(first, Name="db-sidecar-proxy", ID="db-sidecar-proxy", Kind="connect-proxy", Port=82, Proxy=proxy)
     second = an_agent(tmp_path)
-    assert set(second.local.services) == {"web", "web-sidecar-proxy", "db", "db-sidecar-proxy"}
+    assert set(second.local.services) == ids("web", "web-sidecar-proxy", "db", "db-sidecar-proxy")
     await deregister(second, "web")
     await deregister(second, "db")
-    assert set(second.local.services) == {"db-sidecar-proxy"}
+    assert set(second.local.services) == ids("db-sidecar-proxy")
     for agent in (first, second):
         await agent.checks.close()
 
@@ -159,9 +164,9 @@ async def test_a_file_replaces_a_registration_with_the_same_id(tmp_path: Path) -
     await set_maintenance(first, "web", True, "tired")
     in_file = [{"name": "web", "port": 90, "check": {"id": "own", "ttl": "5m"}}]
     second = an_agent(tmp_path, services=in_file)
-    assert second.local.services["web"].port == 90
-    assert second.local.definitions["own"].ttl == 300 * 10**9
-    assert set(second.local.checks) == {"own", "extra", "_service_maintenance:web"}
+    assert second.local.services[ScopedID("web")].port == 90
+    assert second.local.definitions[ScopedID("own")].ttl == 300 * 10**9
+    assert set(second.local.checks) == ids("own", "extra", "_service_maintenance:web")
     third = an_agent(tmp_path)  # The file is gone, and with it the service.
     assert not third.local.services
     assert not third.local.checks
@@ -175,17 +180,20 @@ async def test_a_reload_keeps_api_registrations(tmp_path: Path) -> None:
     await register(agent, Name="api", Port=80)
     row = HealthCheck(node="node1", check_id="extra", name="extra", service_id="web", status="critical")
     await add_ttl_check(agent, row)
-    agent.update_ttl_check("own", "passing", "fine")
+    agent.update_ttl_check(ScopedID("own"), "passing", "fine")
     changed = [{"name": "web", "port": 91, "checks": [{"id": "own", "ttl": "6m"}]}]
     await agent.reload(Config(node_name="node1", services=changed, check_output_max_size=3))
-    assert agent.local.services["web"].port == 91
-    assert set(agent.local.services) == {"web", "api"}
-    assert set(agent.local.checks) == {"own", "extra"}
-    assert (agent.local.checks["own"].status, agent.local.checks["own"].output) == ("passing", "fine")
-    agent.update_ttl_check("own", "passing", "long output")
-    assert agent.local.checks["own"].output == "lon ... (captured 3 of 11 bytes)"
+    assert agent.local.services[ScopedID("web")].port == 91
+    assert set(agent.local.services) == ids("web", "api")
+    assert set(agent.local.checks) == ids("own", "extra")
+    assert (agent.local.checks[ScopedID("own")].status, agent.local.checks[ScopedID("own")].output) == (
+        "passing",
+        "fine",
+    )
+    agent.update_ttl_check(ScopedID("own"), "passing", "long output")
+    assert agent.local.checks[ScopedID("own")].output == "lon ... (captured 3 of 11 bytes)"
     await agent.reload(Config(node_name="node1"))
-    assert set(agent.local.services) == {"api"}
+    assert set(agent.local.services) == ids("api")
     assert not agent.local.checks
     await agent.checks.close()
 
@@ -206,9 +214,9 @@ async def test_a_reload_that_fails_changes_nothing(tmp_path: Path, broken: dict[
     with pytest.raises((DefinitionError, JsonError)):
         await agent.reload(Config(node_name="node1", check_output_max_size=3, **broken))
     assert {one.id: one.port for one in agent.local.services.values()} == {"web": 90}
-    assert set(agent.local.checks) == {"own"}
-    agent.update_ttl_check("own", "passing", "long output")
-    assert agent.local.checks["own"].output == "long output"
+    assert set(agent.local.checks) == ids("own")
+    agent.update_ttl_check(ScopedID("own"), "passing", "long output")
+    assert agent.local.checks[ScopedID("own")].output == "long output"
     await agent.reload(Config(node_name="node1"))
     assert not agent.local.services and not agent.local.checks
     await agent.checks.close()
@@ -220,7 +228,7 @@ async def test_a_reload_without_ports_for_sidecars_changes_nothing(tmp_path: Pat
     many = [{"name": name, "port": 1, "connect": {"sidecar_service": {}}} for name in ("a", "b")]
     with pytest.raises(DefinitionError, match="none left"):
         await agent.reload(Config(node_name="node1", services=many, ports=ports))
-    assert set(agent.local.services) == {"web"}
+    assert set(agent.local.services) == ids("web")
     await agent.reload(Config(node_name="node1", ports=ports))
     assert not agent.local.services
     await agent.checks.close()
@@ -235,14 +243,14 @@ async def test_critical_services_are_reaped_after_at_least_a_minute() -> None:
     await register(agent, Name="well", Check={**TTL, "CheckID": "well", after: "1s"})
     await register(agent, Name="new", Check={**TTL, "CheckID": "new", after: "1s"})
     for check_id in ("soon", "late", "never", "well"):
-        agent.update_ttl_check(check_id, "critical", "")
-    agent.update_ttl_check("well", "warning", "")
+        agent.update_ttl_check(ScopedID(check_id), "critical", "")
+    agent.update_ttl_check(ScopedID("well"), "warning", "")
     now = time.monotonic()
     assert agent.find_reapable(now + 50) == set()
-    assert agent.find_reapable(now + 61) == {"soon"}
-    assert agent.find_reapable(now + 121) == {"soon", "late"}
-    agent.update_ttl_check("soon", "critical", "again")  # Still critical: the timer keeps running.
-    assert agent.find_reapable(now + 61) == {"soon"}
+    assert agent.find_reapable(now + 61) == ids("soon")
+    assert agent.find_reapable(now + 121) == ids("soon", "late")
+    agent.update_ttl_check(ScopedID("soon"), "critical", "again")  # Still critical: the timer keeps running.
+    assert agent.find_reapable(now + 61) == ids("soon")
     await deregister(agent, "soon")
     assert agent.find_reapable(now + 61) == set()
     await agent.checks.close()
@@ -252,7 +260,7 @@ def test_damaged_files_are_skipped(tmp_path: Path, caplog: pytest.LogCaptureFixt
     kept = RegistrationStore(tmp_path)
     apply_updates([kept.encode_service(NodeService(id="web", service="web"))])
     apply_updates([kept.encode_check(HealthCheck(check_id="c"), CheckType(ttl=1))])
-    kept.write_state("c", "passing", "", 60)
+    kept.write_state(ScopedID("c"), "passing", "", 60)
     (tmp_path / "services" / "garbage").write_bytes(b"\xff{")
     (tmp_path / "services" / "empty").write_bytes(b"")
     (tmp_path / "services" / "half.tmp").write_bytes(b"{")
@@ -260,12 +268,12 @@ def test_damaged_files_are_skipped(tmp_path: Path, caplog: pytest.LogCaptureFixt
     (tmp_path / "checks" / "wrong").write_bytes(b'{"Check": {"CheckID": 7}}')
     assert [one.id for one, _ in kept.load_services()] == ["web"]
     assert [one.check_id for one, _, _ in kept.load_checks()] == ["c"]
-    state = kept.load_state("c")
+    state = kept.load_state(ScopedID("c"))
     assert state is not None
     assert state.status == "passing"
     for path in (tmp_path / "checks" / "state").iterdir():
         path.write_bytes(b"{}")
-    assert kept.load_state("c") is None
+    assert kept.load_state(ScopedID("c")) is None
     assert RegistrationStore(None).load_services() == []
 
 
@@ -275,19 +283,19 @@ async def test_an_output_only_change_is_deferred(monkeypatch: pytest.MonkeyPatch
         local = LocalState(Nobody(), Node(node="n"), False, interval)
         local.put_check(HealthCheck(check_id="c", status="passing"), None)
         local._dirty.clear()
-        local.update_check("c", "passing", "one")
+        local.update_check(ScopedID("c"), "passing", "one")
         assert local._dirty.is_set() == sooner
-        local.update_check("c", "passing", "two")
+        local.update_check(ScopedID("c"), "passing", "two")
         remote = [HealthCheck(check_id="c", status="passing", output="")]
         waiting = local._output_timers.keys()
         found = local_module.compute_catalog_diff(local.node, {}, local.checks, local.node, [], remote, False, waiting)
-        assert found.register_checks == (["c"] if sooner else [])
+        assert found.register_checks == ([ScopedID("c")] if sooner else [])
         async with asyncio.timeout(60):
             await local._dirty.wait()
         assert not local._output_timers
         local._dirty.clear()
-        local.update_check("c", "passing", "three")
-        local.update_check("c", "critical", "three")  # A new status is synced at once, with the output.
+        local.update_check(ScopedID("c"), "passing", "three")
+        local.update_check(ScopedID("c"), "critical", "three")  # A new status is synced at once, with the output.
         assert local._dirty.is_set()
         assert not local._output_timers
 
@@ -295,8 +303,8 @@ async def test_an_output_only_change_is_deferred(monkeypatch: pytest.MonkeyPatch
 async def test_a_sidecar_whose_checks_consul_did_not_keep_gets_its_default_ones(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
     await register(first, Name="web", Port=80, Connect={"SidecarService": {}})
-    checks = {check.check_id: check for check in first.local.checks.values()}
-    assert set(checks) == {"service:web-sidecar-proxy:1", "service:web-sidecar-proxy:2"}
+    checks = {check_key(check): check for check in first.local.checks.values()}
+    assert set(checks) == ids("service:web-sidecar-proxy:1", "service:web-sidecar-proxy:2")
     for file in (tmp_path / "checks").iterdir():
         file.unlink()
     again = an_agent(tmp_path)
@@ -319,13 +327,13 @@ async def test_the_datacenter_timeout_reaps_only_unprotected_services() -> None:
         await register(agent, Name=name, Check={**TTL, "CheckID": name})
     await set_maintenance(agent, "serviced", True, "")
     for check_id in ("filed", "own", "dead", "serviced"):
-        agent.update_ttl_check(check_id, "critical", "")
+        agent.update_ttl_check(ScopedID(check_id), "critical", "")
     now = time.monotonic()
     for servers.timeout in (None, 0, 600):
         await agent.reap(now + 500)
-        assert "dead" in agent.local.services
+        assert ScopedID("dead") in agent.local.services
     await agent.reap(now + 601)
-    assert set(agent.local.services) == {"filed", "own", "serviced"}
+    assert set(agent.local.services) == ids("filed", "own", "serviced")
     await agent.checks.close()
 
 
@@ -337,13 +345,13 @@ async def test_maintenance_suspends_reaping_and_restarts_the_timer() -> None:
     await register(agent, Name="proxy", Kind="connect-proxy", Port=1, Proxy=proxy, Check={**TTL, "CheckID": "proxy"})
     await register(agent, Name="alias", Check={"AliasService": "web", "CheckID": "alias"})
     for check_id in ("proxy", "alias"):
-        agent._on_check_result(check_id, "critical", "")
+        agent._on_check_result(ScopedID(check_id), "critical", "")
     now = time.monotonic()
     assert agent.find_reapable(now + 1000, minute) == set()
     await set_maintenance(agent, "web", False, "")
-    agent._on_check_result("alias", "critical", "")
+    agent._on_check_result(ScopedID("alias"), "critical", "")
     assert agent.find_reapable(now + 1001, minute) == set()
-    assert agent.find_reapable(now + 1061, minute) >= {"proxy", "alias"}
+    assert agent.find_reapable(now + 1061, minute) >= ids("proxy", "alias")
     await agent.checks.close()
 
 
@@ -380,7 +388,7 @@ CHANGES: dict[str, Callable[[Registrations], Awaitable[None]]] = {
     "replace": lambda agent: register(agent, Name="web", Port=2, Check={"TTL": "2h"}, Connect=SIDECAR),
     "deregister": lambda agent: deregister(agent, "web"),
     "add check": lambda agent: add_ttl_check(agent, HealthCheck(check_id="extra", service_id="web")),
-    "remove check": lambda agent: agent.commit(lambda: Change(removed_checks=["service:web"])),
+    "remove check": lambda agent: agent.commit(lambda: Change(removed_checks=[ScopedID("service:web")])),
     "start maintenance": lambda agent: set_maintenance(agent, "", True),
     "end maintenance": lambda agent: set_maintenance(agent, "web", False),
     "reload": lambda agent: agent.reload(Config(node_name="node1", services=[{"name": "a"}, {"name": "web"}])),
@@ -394,8 +402,8 @@ async def test_a_disk_error_at_any_step_changes_nothing(
     agent = an_agent(tmp_path)
     await register(agent, Name="web", Port=80, Check=TTL, Connect=SIDECAR)
     await set_maintenance(agent, "web", True)
-    agent.checks.remove("service:web-sidecar-proxy:1")  # Their results would change the rows.
-    agent.checks.remove("service:web-sidecar-proxy:2")
+    agent.checks.remove(ScopedID("service:web-sidecar-proxy:1"))  # Their results would change the rows.
+    agent.checks.remove(ScopedID("service:web-sidecar-proxy:2"))
     before, disk = state_of(agent, tmp_path), FaultyDisk(monkeypatch)
     for number in range(100):
         disk.fail(number)
@@ -455,7 +463,7 @@ async def test_concurrent_changes_of_one_service_are_made_in_order(tmp_path: Pat
         register(agent, Name="web", Port=3),
     )
     for state in (agent.local, an_agent(tmp_path).local):
-        assert (state.services["web"].port, state.checks) == (3, {})
+        assert (state.services[ScopedID("web")].port, state.checks) == (3, {})
 
 
 async def test_a_cancelled_registration_is_completed(tmp_path: Path) -> None:
@@ -464,7 +472,7 @@ async def test_a_cancelled_registration_is_completed(tmp_path: Path) -> None:
     await asyncio.sleep(0)
     request.cancel()
     await agent.close()
-    assert set(agent.local.services) == set(an_agent(tmp_path).local.services) == {"web"}
+    assert set(agent.local.services) == set(an_agent(tmp_path).local.services) == ids("web")
 
 
 @pytest.mark.parametrize("failing_call", [0, 1], ids=["write", "rename"])
@@ -473,12 +481,12 @@ async def test_a_heartbeat_on_a_full_disk_takes_effect_and_leaves_no_file(
 ) -> None:
     agent = an_agent(tmp_path)
     await register(agent, Name="web", Check=TTL)
-    agent.update_ttl_check("service:web", "passing", "")
+    agent.update_ttl_check(ScopedID("service:web"), "passing", "")
     disk = FaultyDisk(monkeypatch)
     for _ in range(3):
         disk.fail(failing_call)
-        agent.update_ttl_check("service:web", "critical", "")
-    assert agent.local.checks["service:web"].status == "critical"
+        agent.update_ttl_check(ScopedID("service:web"), "critical", "")
+    assert agent.local.checks[ScopedID("service:web")].status == "critical"
     assert not list((tmp_path / "checks" / "state").iterdir()), "nor the outdated status"
     assert caplog.text.count("will not survive a restart") == 1
     await agent.close()
@@ -498,7 +506,7 @@ async def test_a_failed_check_stays_critical_after_a_reload_or_reregistration() 
     await register(agent, Name="api", Check={**TTL, "CheckID": "api", "Status": "passing"})
     assert {check.status for check in agent.local.checks.values()} == {"passing"}
     for check_id in ("file", "api"):
-        agent.update_ttl_check(check_id, "critical", "down")
+        agent.update_ttl_check(ScopedID(check_id), "critical", "down")
     await agent.reload(Config(node_name="node1", services=in_file))
     await register(agent, Name="api", Check={**TTL, "CheckID": "api", "Status": "passing"})
     assert {(check.status, check.output) for check in agent.local.checks.values()} == {("critical", "down")}
@@ -515,7 +523,7 @@ async def test_repeated_registrations_do_not_postpone_a_failure(monkeypatch: pyt
     check = {"TCP": "127.0.0.1:1", "Interval": "50ms", "Status": "passing", "FailuresBeforeCritical": 3}
     async with asyncio.timeout(60):
         await register(agent, Name="web", Check=check)
-        while agent.local.checks["service:web"].status != "critical":
+        while agent.local.checks[ScopedID("service:web")].status != "critical":
             await register(agent, Name="web", Check=check)
             await asyncio.sleep(0.005)
     await agent.close()
@@ -543,10 +551,10 @@ async def test_after_a_restart_a_check_keeps_the_catalogs_status_until_it_runs(
     agent = Registrations(Config(node_name="node1", checks=checks), local, tmp_path, "an-id", Nobody())
     agent.load()
     async with asyncio.timeout(60):
-        while not local.checks["quick"].output:
+        while not local.checks[ScopedID("quick")].output:
             await asyncio.sleep(0.01)
     await local.sync()
-    statuses = {name: check.status for name, check in local.checks.items()}
+    statuses = {name.id: check.status for name, check in local.checks.items()}
     assert statuses == {"quick": "critical", "slow": "passing", "dead": "critical", "added": "critical"}
     await agent.close()
 
@@ -558,7 +566,7 @@ async def test_a_registration_renews_a_ttl_and_a_reload_does_not() -> None:
     timers = dict(agent.checks._timers)
     await agent.reload(Config(node_name="node1", services=in_file))
     await register(agent, Name="api", Check={**TTL, "CheckID": "api"})
-    assert {check_id: timer.cancelled() for check_id, timer in timers.items()} == {"file": False, "api": True}
+    assert {check_id.id: timer.cancelled() for check_id, timer in timers.items()} == {"file": False, "api": True}
     await agent.close()
 
 
@@ -569,5 +577,5 @@ async def test_restarts_do_not_revive_an_expired_ttl_check_of_a_file(tmp_path: P
     path.write_text(json.dumps({**json.loads(path.read_bytes()), "Expires": time.time() - 1}))
     for _ in range(2):
         agent = an_agent(tmp_path, services=in_file)
-        assert agent.local.checks["file"].status == "critical"
+        assert agent.local.checks[ScopedID("file")].status == "critical"
         await agent.close()

@@ -13,6 +13,7 @@ from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner
 from model.go.json import encode_json, to_json
 from model.kinds import CHECK_STATUSES, CRITICAL, PASSING, WARNING
+from model.scoped_ids import ScopedID, check_key
 from model.structs.catalog import CheckType, HealthCheck, ServiceID
 
 NO_CHECK = "There is no such check."
@@ -33,7 +34,7 @@ async def checks(request: ApiRequest) -> Any:
     authz = await request.authorizer()
 
     def respond() -> ApiResponse:
-        rows = agent.local.checks
+        rows = {key.id: check for key, check in agent.local.checks.items()}
         # Permissions first: a filter must not reveal the contents of hidden checks.
         visible = {
             key: to_json(check)
@@ -74,13 +75,13 @@ async def register_check(request: ApiRequest) -> ApiResponse:
     authz = await request.authorizer()
 
     def plan() -> Change:
-        owner = agent.local.services.get(definition.service_id)
+        owner = agent.local.services.get(ScopedID(definition.service_id))
         if definition.service_id and owner is None:
             raise HttpError(404, f'ServiceID "{definition.service_id}" does not exist')
         row = create_check_row(base, agent.config.node_name, owner, check_id, definition.name)
         require_check_owner(authz, row, agent.config.node_name)
         require_check_id(agent, authz, row)
-        return Change(checks={row.check_id: (row, base, definition.token or request.own_token)})
+        return Change(checks={check_key(row): (row, base, definition.token or request.own_token)})
 
     return await commit_and_sync(request, plan)
 
@@ -92,14 +93,14 @@ async def deregister_check(request: ApiRequest) -> ApiResponse:
 
     def plan() -> Change:
         _require_check_write(request, authz)
-        return Change(removed_checks=[request.rest])
+        return Change(removed_checks=[ScopedID(request.rest)])
 
     return await commit_and_sync(request, plan)
 
 
 def _require_check_write(request: ApiRequest, authz: Authorizer) -> None:
     """Raise HttpError if the check in the path does not exist, RpcError if the token may not write it."""
-    check = request.agent.local.checks.get(request.rest)
+    check = request.agent.local.checks.get(ScopedID(request.rest))
     if check is None:
         raise HttpError(404, unknown("check", request.rest))
     require_check_owner(authz, check, request.agent.config.node_name)
@@ -107,7 +108,7 @@ def _require_check_write(request: ApiRequest, authz: Authorizer) -> None:
 
 async def _update_ttl_check(request: ApiRequest, status: str, output: str) -> ApiResponse:
     agent = request.agent
-    check_id = request.rest
+    check_id = ScopedID(request.rest)
     _require_check_write(request, await request.authorizer())
     if not agent.checks.is_ttl(check_id):
         raise HttpError(500, f'CheckID "{check_id}" does not have associated TTL')

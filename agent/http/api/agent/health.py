@@ -8,6 +8,7 @@ from agent.http.descriptions import Operation, Param
 from agent.http.routing import JSON, TEXT, ApiRequest, ApiResponse, HttpError, route
 from model.go.json import encode_json, to_json
 from model.kinds import CRITICAL, MAINTENANCE, NODE_MAINTENANCE, PASSING, SERVICE_MAINTENANCE, WARNING, HealthStatus
+from model.scoped_ids import THE_NODE, ScopedID, service_key
 from model.structs.catalog import HealthCheck, NodeService
 
 TEXT_FORMAT = Param("format", "text: return only the status, as plain text.", choice=("text",))
@@ -20,9 +21,9 @@ HEALTH_STATUSES = {
 _STATUS_CODES = {PASSING: 200, WARNING: 429, CRITICAL: 503, MAINTENANCE: 503}
 
 
-def _aggregate_status(request: ApiRequest, service_id: str) -> tuple[str, list[HealthCheck]]:
+def _aggregate_status(request: ApiRequest, service_id: ScopedID) -> tuple[str, list[HealthCheck]]:
     local = request.agent.local
-    checks = [*local.checks_of(""), *local.checks_of(service_id)]
+    checks = [*local.checks_of(THE_NODE), *local.checks_of(service_id)]
     status = PASSING
     for check in checks:
         if check.check_id == NODE_MAINTENANCE or check.check_id.startswith(SERVICE_MAINTENANCE):
@@ -47,7 +48,7 @@ def _check_row(check: HealthCheck) -> dict[str, Any]:
 
 
 def _compose_health(request: ApiRequest, service_row: NodeService) -> tuple[str, dict[str, Any]]:
-    status, checks = _aggregate_status(request, service_row.id)
+    status, checks = _aggregate_status(request, service_key(service_row))
     body = {
         "AggregatedStatus": status,
         "Service": shown_service(service_row, request.agent.config.datacenter),
@@ -68,7 +69,7 @@ def _wants_text(request: ApiRequest) -> bool:
 )
 async def health_by_id(request: ApiRequest) -> ApiResponse:
     """The health of one service, as a status code."""
-    service_row = request.agent.local.services.get(request.rest)
+    service_row = request.agent.local.services.get(ScopedID(request.rest))
     if not request.rest:
         raise HttpError(500, "Missing serviceID")
     if service_row is None:

@@ -10,6 +10,7 @@ from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner, require_reserved_id
 from model.errors import UnknownMethod
 from model.feature_gates import RESTRICT_PROXY_CODE
+from model.scoped_ids import ScopedID, check_key, service_key
 from model.structs.catalog import HealthCheck, service_names
 from model.structs.catalog_rpc import DCSpecificRequest
 
@@ -33,7 +34,7 @@ def authorize_service(
 
     Raises RpcError unless the token may write it, and also the service and checks that currently have its IDs.
     """
-    service, existing = part.service, agent.local.registered.get(part.service.id)
+    service, existing = part.service, agent.local.registered.get(service_key(part.service))
     for name in (*service_names(service), *([existing.service] if existing is not None else ())):
         authz.require("service", "write", name)
     for check, _ in part.checks:
@@ -52,10 +53,10 @@ def require_check_id(agent: AgentContext, authz: Authorizer, check: HealthCheck)
     """Raise RpcError if the ID of a new check belongs to a service, or to the node, that a token may not write."""
 
     def service_name(service_id: str) -> str:
-        service = agent.local.services.get(service_id)
+        service = agent.local.services.get(ScopedID(service_id, check.namespace))
         return service.service if service is not None else ""
 
-    existing = agent.local.checks.get(check.check_id)
+    existing = agent.local.checks.get(check_key(check))
     if existing is not None:
         require_check_owner(authz, existing, agent.config.node_name)
     require_reserved_id(authz, check, agent.config.node_name, service_name)

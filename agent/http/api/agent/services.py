@@ -21,6 +21,7 @@ from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
+from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.catalog import NodeService, ServiceDefinition
 
 ENABLE = Param("enable", "true enables maintenance mode, false disables it.", "truth", required=True)
@@ -35,7 +36,7 @@ async def services(request: ApiRequest) -> Any:
     authz = await request.authorizer()
 
     def respond() -> ApiResponse:
-        rows = agent.local.services
+        rows = {key.id: row for key, row in agent.local.services.items()}
         # Permissions first: a filter must not reveal the contents of hidden services.
         visible = {key: row for key, row in sorted(rows.items()) if authz.service_read(row.service)}
         headers = request.filtered_headers(len(visible) < len(rows))
@@ -61,7 +62,7 @@ async def service(request: ApiRequest) -> ApiResponse:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait
     while True:
-        row = agent.local.services.get(request.rest)
+        row = agent.local.services.get(ScopedID(request.rest))
         if row is None:
             raise HttpError(404, f"unknown service ID: {request.rest}")
         await request.require("service", "read", row.service)
@@ -131,14 +132,14 @@ async def deregister_service(request: ApiRequest) -> ApiResponse:
 
     def plan() -> Change:
         _require_service_write(request, authz)
-        return request.agent.registrations.plan_deregistration(request.rest)
+        return request.agent.registrations.plan_deregistration(ScopedID(request.rest))
 
     return await commit_and_sync(request, plan)
 
 
 def _require_service_write(request: ApiRequest, authz: Authorizer) -> None:
     """Raise HttpError if the service in the path does not exist, RpcError if the token may not write it."""
-    service = request.agent.local.services.get(request.rest)
+    service = request.agent.local.services.get(ScopedID(request.rest))
     if service is None:
         raise HttpError(404, unknown("service", request.rest))
     authz.require("service", "write", service.service)
@@ -169,7 +170,9 @@ async def service_maintenance(request: ApiRequest) -> ApiResponse:
 
     def plan() -> Change:
         _require_service_write(request, authz)
-        return registrations.plan_maintenance(request.rest, enable, request.param("reason"), request.own_token)
+        return registrations.plan_maintenance(
+            ScopedID(request.rest), enable, request.param("reason"), request.own_token
+        )
 
     return await commit_and_sync(request, plan)
 
@@ -179,5 +182,5 @@ async def node_maintenance(request: ApiRequest) -> ApiResponse:
     """Start or end maintenance of this node."""
     enable, agent = _parse_flag(request, "enable"), request.agent
     await request.require("node", "write", agent.config.node_name)
-    plan = partial(agent.registrations.plan_maintenance, "", enable, request.param("reason"), request.own_token)
+    plan = partial(agent.registrations.plan_maintenance, THE_NODE, enable, request.param("reason"), request.own_token)
     return await commit_and_sync(request, plan)

@@ -19,6 +19,7 @@ from model.codec.wire import Name, Wire
 from model.go.json import encode_json, to_json
 from model.load import USAGE
 from model.namespaces import DEFAULT_NAMESPACE
+from model.scoped_ids import ScopedID
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
@@ -153,7 +154,7 @@ def _format_intention(one: Intention) -> str:
 async def _require_proxy_access(request: ApiRequest) -> None:
     """Raise RpcError unless the token may write the proxy's service, whose key is in the document."""
     authz = await request.authorizer()
-    proxy = request.agent.local.services.get(request.rest)
+    proxy = request.agent.local.services.get(ScopedID(request.rest))
     if proxy is not None:
         authz.require("service", "write", proxy.proxy.destination_service_name or proxy.service)
 
@@ -176,9 +177,9 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
     """
     request.query_options()  # Rejects conflicting options.
     await _require_proxy_access(request)
-    if not request.agent.proxies.is_registered(request.rest):
+    if not request.agent.proxies.is_registered(ScopedID(request.rest)):
         raise HttpError(404, f'unknown proxy service ID: "{request.rest}"')
-    response = await _next_snapshot(request, request.rest, compose_document)
+    response = await _next_snapshot(request, ScopedID(request.rest), compose_document)
     await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
     return response
 
@@ -221,7 +222,9 @@ def _keep_outbound(snapshot: Snapshot, version: str) -> Snapshot:
     return msgspec.structs.replace(snapshot, listeners=outbound)
 
 
-async def _next_snapshot(request: ApiRequest, proxy_id: str, shown: Callable[[Snapshot, str], Snapshot]) -> ApiResponse:
+async def _next_snapshot(
+    request: ApiRequest, proxy_id: ScopedID, shown: Callable[[Snapshot, str], Snapshot]
+) -> ApiResponse:
     """Return the current snapshot of a proxy, or wait for the next if the request has this one already.
 
     `shown` converts a snapshot and its version to the body of the response.
@@ -254,7 +257,7 @@ async def proxy_status(request: ApiRequest) -> ApiResponse:
     """The state of a proxy of this agent: whether it runs and is fully configured, and any problems."""
     request.query_options()
     await _require_proxy_access(request)
-    proxy_id = request.rest
+    proxy_id = ScopedID(request.rest)
     if not request.agent.proxies.is_registered(proxy_id):
         raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
     return request.json(request.agent.proxy_inspector.state(proxy_id))

@@ -27,6 +27,7 @@ from model.errors import ClusterUnavailable, RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import go_text, lookup_text
 from model.kinds import CONNECT_PROXY
+from model.scoped_ids import ScopedID
 from model.structs.base import Empty
 from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
 from model.structs.operator import RaftStats
@@ -52,10 +53,10 @@ async def check(request: ApiRequest) -> dict[str, object]:
     authz = await request.authorizer()
     members = await agent.delegate.gossip.list_members()
     sidecars = {
-        service.id: service.proxy.destination_service_id or service.proxy.destination_service_name
+        key: service.proxy.destination_service_id or service.proxy.destination_service_name
         if authz.service_read(service.service)
         else "(hidden service)"
-        for service in agent.local.services.values()
+        for key, service in agent.local.services.items()
         if service.kind == CONNECT_PROXY and service.proxy is not None
     }
     sees_nodes = all(authz.node_read(member.name) for member in members)
@@ -80,7 +81,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
 
 
 async def collect_facts(
-    agent: AgentContext, members: Sequence[Member], sidecars: Mapping[str, str], may_name: bool
+    agent: AgentContext, members: Sequence[Member], sidecars: Mapping[ScopedID, str], may_name: bool
 ) -> Facts:
     """Probe everything at once. `sidecars` has the service of each registered sidecar.
 
