@@ -22,8 +22,12 @@ _CANNOT_CONNECT = "Error connecting to Consul agent"
 
 
 def create_client(flags: Flags, timeout: float = TIMEOUT) -> ApiClient:
-    """Return the client for a command. Raises CommandError for invalid settings."""
-    return ApiClient(read_api_config(flags.values), timeout)
+    """Return the client for a command. Raises CommandError for invalid settings.
+
+    CONSUL_NAMESPACE applies only to commands that have -namespace; the others are about the whole cluster.
+    """
+    api = ApiClient(read_api_config(flags.values), timeout)
+    return api if "namespace" in flags.values else api.within("")
 
 
 def read_api_config(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ) -> ApiConfig:

@@ -69,10 +69,20 @@ SERVER = (
     Flag("stale", "Allow any server to respond, not only the leader; the data may be slightly old.", "bool", False),
 )
 """Flags that select the servers."""
-PARTITION = (Flag("partition", "Admin partition (Consul Enterprise only)."),)
-NAMESPACE = (Flag("namespace", "Namespace (Consul Enterprise only)."),)
+PARTITION = (
+    Flag("partition", "Admin partition; only default exists. Also set by CONSUL_PARTITION.", names="|default|"),
+)
+NAMESPACE = (
+    Flag(
+        "namespace",
+        "Namespace of the request; by default, that of the token, or else default. Also set by CONSUL_NAMESPACE.",
+        names="namespace",
+    ),
+)
 BOTH = (CLIENT, SERVER)
 TENANT = (CLIENT, SERVER, NAMESPACE, PARTITION)
+LOCAL_TENANT = (CLIENT, NAMESPACE, PARTITION)
+"""The flags of a command about a namespace that only asks the agent's own datacenter."""
 HTTP_FLAGS = (*CLIENT, *SERVER, *NAMESPACE, *PARTITION)
 """All shared flags."""
 FORMAT = Flag("format", "Format of the output: pretty or json.", default="pretty", names="|pretty|json|")

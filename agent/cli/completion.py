@@ -2,7 +2,7 @@
 
 A shell runs `lictor` with the line in COMP_LINE and the cursor's position in COMP_POINT, like `complete -C` of bash;
 each line of the output is one suggestion. These come from the table of commands. Names in the cluster (keys, services,
-nodes …) are queried with the line's own -http-addr and -token, and a short timeout. They can be arbitrary
+nodes …) are queried with the line's own -http-addr, -token and -namespace, and a short timeout. They can be arbitrary
 strings, so shell metacharacters are escaped.
 """
 
@@ -227,6 +227,10 @@ def _fetch_peers(api: Any, current: str, flags: Flags) -> list[str]:
     return [row["Name"] for row in api.get("/v1/peerings") or ()]
 
 
+def _fetch_namespaces(api: Any, current: str, flags: Flags) -> list[str]:
+    return [row["Name"] for row in api.within("").get("/v1/namespaces") if not row.get("DeletedAt")]
+
+
 def _fetch_field(path: str, field: str) -> Callable[[Any, str, Flags], list[str]]:
     """Create a function that returns one field of the rows of a list."""
     return lambda api, current, flags: [row[field] for row in api.get(path) or ()]
@@ -240,6 +244,7 @@ NAMES: dict[str, Callable[[Any, str, Flags], list[str]]] = {
     "event": _fetch_events,
     "key": _fetch_keys,
     "member": _fetch_members,
+    "namespace": _fetch_namespaces,
     "node": _fetch_nodes,
     "peer": _fetch_peers,
     "policy": _fetch_field("/v1/acl/policies", "Name"),

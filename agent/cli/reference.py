@@ -23,7 +23,7 @@ ENVIRONMENT = {
     "`CONSUL_CACERT`, `CONSUL_CAPATH`": "CA certificates, like `-ca-file` and `-ca-path`",
     "`CONSUL_CLIENT_CERT`, `CONSUL_CLIENT_KEY`": "the client certificate, like `-client-cert` and `-client-key`",
     "`CONSUL_TLS_SERVER_NAME`": "the expected name, like `-tls-server-name`",
-    "`CONSUL_NAMESPACE`, `CONSUL_PARTITION`": "like `-namespace` and `-partition`",
+    "`CONSUL_NAMESPACE`, `CONSUL_PARTITION`": "like `-namespace` and `-partition`, where a command has them",
     "`LICTOR_TRACEBACK`": "`1`: internal errors print a traceback",
 }
 
@@ -68,7 +68,7 @@ lictor completion fish | source       # in fish
 ```
 
 Shells then complete commands, flags and their values, and names that the agent knows: keys, services, nodes, members,
-datacenters, events, peers.
+datacenters, namespaces, events, peers.
 If the agent does not respond within half a second, there are no suggestions.
 
 ## Shared flags

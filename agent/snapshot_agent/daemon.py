@@ -70,7 +70,8 @@ def agent(flags: Flags) -> int:
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}
     config = read_api_config({**flags.values, **connection, "stale": False})
-    reader_config = config._replace(params={**config.params, "stale": settings.snapshot.stale})
+    # The namespace is that of the lock and the service: it must not narrow the snapshots.
+    reader_config = config._replace(params={**config.params, "stale": settings.snapshot.stale, "ns": ""})
     if not settings.login.auth_method:
         return _run(settings, ApiClient(config), ApiClient(reader_config))
     login = Login(settings.login, config)

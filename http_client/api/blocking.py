@@ -32,6 +32,15 @@ class ApiClient:
     def with_token(self, token: str) -> ApiClient:
         return ApiClient(self.config._replace(token=token), self._timeout)
 
+    @property
+    def namespace(self) -> str:
+        """The namespace that all requests name; "" leaves the choice to the token."""
+        return str(self.config.params.get("ns") or "")
+
+    def within(self, namespace: str) -> ApiClient:
+        """Return a client whose requests name another namespace, or none."""
+        return ApiClient(self.config._replace(params={**self.config.params, "ns": namespace}), self._timeout)
+
     def get(self, path: str, **params: Any) -> Any:
         return self.call("GET", path, params)
 

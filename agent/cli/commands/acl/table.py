@@ -438,7 +438,7 @@ With `acl.enable_token_persistence`, the agent keeps it across restarts.
         "list_all",
         "Lists the templated policies",
         (FORMAT,),
-        http=BOTH,
+        http=TENANT,
         failed="Failed to retrieve the templated policies list",
     ),
     "acl templated-policy preview": Command(
@@ -456,7 +456,7 @@ Shows the policy that a templated policy generates; nothing is written.
 
     $ lictor acl templated-policy preview -name=builtin/service -var=name:web
 """,
-        http=BOTH,
+        http=TENANT,
         failed="Failed to generate the templated policy preview",
     ),
     "acl templated-policy read": Command(
@@ -464,7 +464,7 @@ Shows the policy that a templated policy generates; nothing is written.
         "read",
         "Shows a templated policy",
         (F("name", "Name of the templated policy (required).", names="templated-policy"), FORMAT),
-        http=BOTH,
+        http=TENANT,
         failed="Error reading templated policy",
     ),
     "acl token clone": Command(

@@ -1,6 +1,6 @@
 """The flags and help texts of the commands in this package."""
 
-from agent.cli.command import BOTH, CLIENT, FORMAT, PARTITION, TENANT, Command, Flag
+from agent.cli.command import BOTH, FORMAT, LOCAL_TENANT, PARTITION, TENANT, Command, Flag
 
 _PEER = Flag("name", "Name of the peer (required).", names="peer")
 _PEER_META = Flag("meta", "Metadata of the peer.", "map")
@@ -331,7 +331,7 @@ To replace a running proxy, start this command again beside it: it takes over th
     $ lictor connect proxy -service=db -service-addr=127.0.0.1:5432 -listen=:8443 -register
 """,
         "",
-        BOTH,
+        TENANT,
         "Error running the proxy",
     ),
     "connect redirect-traffic": Command(
@@ -367,7 +367,7 @@ The ports that the proxy exposes, the agent's ports, and the port of your SSH co
     $ lictor connect redirect-traffic -undo
 """,
         "",
-        BOTH,
+        TENANT,
         "Error redirecting traffic",
     ),
     "connect tap": Command(
@@ -392,7 +392,7 @@ shows no bodies, headers or query strings. The token must be allowed to write th
     $ lictor connect tap -source=shop -slower-than=200ms -max=10 web
 """,
         "SERVICE",
-        (CLIENT,),
+        LOCAL_TENANT,
         "Error showing requests",
         ("service",),
     ),
@@ -431,7 +431,7 @@ not be checked.
     $ lictor explain -from=entries/ web api
 """,
         "SRC DST",
-        (CLIENT,),
+        LOCAL_TENANT,
         "Error explaining the call",
         ("service",),
     ),

@@ -4,6 +4,8 @@ from agent.cli.client import create_client
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from model.namespaces import ANY_NAMESPACE
 
 
 def _format_pairs(values: dict[str, str] | None) -> str:
@@ -54,17 +56,28 @@ def nodes(flags: Flags) -> int:
     return 0
 
 
+def _read_services(api: ApiClient, flags: Flags) -> dict[str, list[str]]:
+    """Return the tags of each service in the client's namespace."""
+    if not flags["node"]:
+        return api.call("GET", "/v1/catalog/services", {"node-meta": _metadata_filters(flags)}) or {}
+    tags_by_name: dict[str, list[str]] = {}
+    for service in ((api.get(f"/v1/catalog/node/{flags['node']}") or {}).get("Services") or {}).values():
+        tags_by_name.setdefault(service["Service"], []).extend(service["Tags"] or [])
+    return tags_by_name
+
+
 def services(flags: Flags) -> int:
     """List services."""
     limit_arguments(flags)
     api = create_client(flags)
-    if flags["node"]:
-        node = api.get(f"/v1/catalog/node/{flags['node']}")
-        tags_by_name: dict[str, list[str]] = {}
-        for service in ((node or {}).get("Services") or {}).values():
-            tags_by_name.setdefault(service["Service"], []).extend(service["Tags"] or [])
+    if api.namespace == ANY_NAMESPACE:
+        tags_by_name = {
+            f"{row['Name']}/{name}": tags
+            for row in api.get("/v1/namespaces")
+            for name, tags in _read_services(api.within(row["Name"]), flags).items()
+        }
     else:
-        tags_by_name = api.call("GET", "/v1/catalog/services", {"node-meta": _metadata_filters(flags)})
+        tags_by_name = _read_services(api, flags)
     if not tags_by_name:
         fail("No services match the given query - try expanding your search.")
         return 0

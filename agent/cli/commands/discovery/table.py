@@ -59,7 +59,7 @@ Lists nodes with their IDs and addresses.
     $ lictor catalog nodes -service=web -detailed
 """,
         "",
-        (*BOTH, PARTITION),
+        TENANT,
         "Error listing nodes",
     ),
     "catalog services": Command(
@@ -72,7 +72,7 @@ Lists nodes with their IDs and addresses.
             Flag("tags", "Show the services' tags, too.", "bool", False),
         ),
         """
-Lists the names of all services.
+Lists the names of all services. With -namespace='*', it lists those of all namespaces, as NAMESPACE/NAME.
 
     $ lictor catalog services -tags
     $ lictor catalog services -node=worker-1
@@ -180,7 +180,7 @@ services` lists those of the whole datacenter.
     $ lictor services list
 """,
         "",
-        (CLIENT,),
+        _IDENTITY,
         "Error listing services",
     ),
     "services deregister": Command(

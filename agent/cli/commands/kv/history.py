@@ -14,6 +14,7 @@ from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable, shorten
 from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
+from model.namespaces import ANY_NAMESPACE
 
 _MAX_VALUE_WIDTH = 40
 _UNITS = {"": 0, "K": 10, "M": 20}
@@ -30,6 +31,9 @@ def history(flags: Flags) -> int:
         return 0
     if changes := result["Changes"]:
         rows = [["Index", "Time", "Operation", "Key", "Token", "From", "Value"], *map(_format_change, changes)]
+        if "Namespace" in changes[0]:
+            for row, namespace in zip(rows, ["Namespace", *(change["Namespace"] for change in changes)], strict=True):
+                row.insert(3, namespace)
         print("\n".join(format_columns(rows)))
     if len(changes) == flags["limit"] > 0:
         print(f"These are the last {len(changes)} changes; -limit=0 shows all.")
@@ -57,6 +61,8 @@ def rollback(flags: Flags) -> int:
     if not flags["index"]:
         return fail("Error! Missing -index: `lictor kv history` shows the indexes")
     api = create_client(flags)
+    if api.namespace == ANY_NAMESPACE:
+        return fail("Error! Keys are rolled back in one namespace at a time")
     now, then = (_read_keys(api, key, flags["recurse"], index) for index in (None, flags["index"]))
     changed = [name for name in sorted(now | then) if _content(now.get(name)) != _content(then.get(name))]
     for name in changed:

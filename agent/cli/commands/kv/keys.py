@@ -1,14 +1,11 @@
-"""`kv`."""
+"""`kv get`, `kv put` and `kv delete`."""
 
 import base64
 import json
-import math
 import os
-import re
 import sys
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -16,22 +13,17 @@ from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, write_bytes
-from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, status_error
 from model.errors import RateLimited, TooManyWrites
 from model.go.errors import go_text
+from model.namespaces import ANY_NAMESPACE
 
 T = TypeVar("T")
 MAX_LIMIT_WAIT = 120
 """Maximum seconds that each request of a bulk operation waits on a rate limit."""
 MAX_INPUT = 1 << 29
 """The maximum bytes read from a file or standard input."""
-_EXPORTED_FIELDS = (
-    *("key", "flags", "value", "expiration_time", "namespace", "partition"),
-    *("createindex", "modifyindex", "lockindex", "session", "expirationtime"),
-)
-"""The fields of `kv export` and of the HTTP API's rows, in lower case."""
 
 
 def parse_key(flags: Flags, optional: bool = False) -> str:
@@ -61,13 +53,13 @@ def fits_path(key: str) -> bool:
     return not has_controls and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
 
 
-def _encode_transaction(operation: dict[str, Any]) -> bytes:
+def encode_transaction(operation: dict[str, Any]) -> bytes:
     return json.dumps([{"KV": operation}]).encode()
 
 
 def transact(api: ApiClient, **operation: Any) -> bool:
     """Change an arbitrary key in a transaction; returns False if its index did not match. Raises ApiError."""
-    status, body, _ = api.request("PUT", "/v1/txn", {}, _encode_transaction(operation))
+    status, body, _ = api.request("PUT", "/v1/txn", {}, encode_transaction(operation))
     if status == 409 and b"index is stale" in body:
         return False
     if status != 200:
@@ -114,8 +106,14 @@ def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
     if "ExpirationTime" in pair:
         rows.append(("ExpirationTime", pair["ExpirationTime"]))
     rows.append(("Session", pair.get("Session") or "-"))
+    rows += [(name, pair[name]) for name in ("Partition", "Namespace") if name in pair]
     lines = [_encode_text(f"{name:<16} {item}\n") for name, item in rows]
     return b"".join([*lines, f"{'Value':<16} ".encode(), _decode_value(pair, as_base64), b"\n"])
+
+
+def _format_line(pair: dict[str, Any], as_base64: bool, with_namespace: bool) -> bytes:
+    name = f"{pair['Namespace']}/{pair['Key']}" if with_namespace else pair["Key"]
+    return _encode_text(f"{name}:") + _decode_value(pair, as_base64) + b"\n"
 
 
 def get(flags: Flags) -> int:
@@ -133,9 +131,7 @@ def get(flags: Flags) -> int:
         if flags["detailed"]:
             _write_values(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
         else:
-            _write_values(
-                *(_encode_text(f"{pair['Key']}:") + _decode_value(pair, flags["base64"]) + b"\n" for pair in pairs)
-            )
+            _write_values(*(_format_line(pair, flags["base64"], api.namespace == ANY_NAMESPACE) for pair in pairs))
         return 0
     if not key:
         return fail("Error! Missing KEY argument")
@@ -149,7 +145,7 @@ def get(flags: Flags) -> int:
     return 0
 
 
-def _read_data(text: str) -> bytes:
+def read_data(text: str) -> bytes:
     """Return an argument's content: the text itself, a file (@name), or standard input (-). Raises CommandError."""
     if text == "-":
         data = sys.stdin.buffer.read(MAX_INPUT + 1)
@@ -178,7 +174,7 @@ def put(flags: Flags) -> int:
         return fail("Error! Missing -session (required with -acquire and -release)")
     if flags["acquire"] and flags["release"]:
         return fail("Error! Only one of -acquire and -release can be given")
-    data = _read_data(flags.arguments[1]) if len(flags.arguments) == 2 else b""
+    data = read_data(flags.arguments[1]) if len(flags.arguments) == 2 else b""
     if flags["base64"]:
         from model.go.json import decode_base64
         from model.parsers.config_json import decode_text
@@ -224,128 +220,3 @@ def delete(flags: Flags) -> int:
         return fail(f"Error! Did not delete key {key}: CAS failed")
     print(f"Success! Deleted keys with prefix: {key}" if flags["recurse"] else f"Success! Deleted key: {key}")
     return 0
-
-
-def export(flags: Flags) -> int:
-    """Print keys as JSON."""
-    key = parse_key(flags, optional=True)
-    if flags["format"] != "json":
-        return fail(f"Unknown format {flags['format']!r}: it must be json")
-    pairs = query_keys(create_client(flags), key, {"recurse": True}) or []
-    rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
-    for row, pair in zip(rows, pairs, strict=True):
-        if "ExpirationTime" in pair:
-            row["expiration_time"] = pair["ExpirationTime"]
-    print(json.dumps(rows, indent="\t", ensure_ascii=False))
-    return 0
-
-
-def import_(flags: Flags) -> int:
-    """Import keys from JSON: the argument itself, a file (@name), or standard input (-)."""
-    from model.go.json import parse_json
-    from model.parsers.config_json import decode_text
-
-    limit_arguments(flags, 1, "Error! ")
-    if not flags.arguments:
-        return fail("Error! Missing DATA argument")
-    data = flags.arguments[0]
-    try:
-        document = parse_json(decode_text(_read_data(data)).encode(), allow_trailing=False)
-    except ValueError as error:
-        hint = f"\nTo read a file, use @{data}" if re.fullmatch(r"[\w./~][\w./~-]{0,200}", data) else ""
-        return fail(f"Cannot unmarshal data: {error}{hint}")
-    pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
-    api = create_client(flags)
-    if pairs:
-        _check_import(api, pairs)
-    for done, pair in enumerate(pairs):
-        try:
-            is_written = retry_while_limited(partial(_import_key, api, *pair))
-        except (ApiError, KeyboardInterrupt):
-            progress = f"The import stopped at {printable(pair[0])}, after {done} of {len(pairs)} keys"
-            print(f"{progress}. It is safe to repeat it.", file=sys.stderr)
-            raise
-        if is_written:
-            print(f"Imported: {printable(pair[0])}")
-        else:
-            print(f"Skipped, because it has expired: {printable(pair[0])}", file=sys.stderr)
-    return 0
-
-
-def _check_import(api: ApiClient, pairs: list[tuple[str, int, bytes, float | None]]) -> None:
-    """Raise CommandError for a key that the agent is known to reject."""
-    try:
-        settings = api.get("/v1/agent/self").get("DebugConfig") or {}
-    except ApiError as error:
-        if not error.status:
-            raise
-        settings = {}  # The token may write keys without agent:read.
-    max_value = settings.get("KVMaxValueSize") or math.inf
-    max_transaction = max(max_value, settings.get("TxnMaxReqLen") or 0)
-    for name, number, value, expiration in pairs:
-        if expiration is not None and expiration < time.time():
-            continue
-        if len(value) > max_value:
-            problem = f"its value has {len(value)} bytes, and limits.kv_max_value_size allows {max_value}"
-        elif fits_path(name):
-            continue
-        elif expiration is not None:
-            problem = "this key cannot be written as a URL, so it cannot have an expiration_time"
-        elif len(_encode_transaction(_set_operation(name, number, value))) > max_transaction:
-            problem = f"this key needs a transaction, and limits.txn_max_req_len allows {max_transaction} bytes"
-        else:
-            continue
-        raise CommandError(f"Error! Nothing was imported: {printable(name)}: {problem}")
-
-
-def _set_operation(name: str, number: int, value: bytes) -> dict[str, Any]:
-    return {"Verb": "set", "Key": name, "Flags": number, "Value": base64.b64encode(value).decode()}
-
-
-def _import_key(api: ApiClient, name: str, number: int, value: bytes, expiration: float | None) -> bool:
-    """Write a key unless it has expired; returns whether it was written. Raises ApiError."""
-    ttl = None if expiration is None else math.floor(expiration - time.time())
-    if ttl is not None and ttl < 1:
-        return False
-    if fits_path(name):
-        api.call("PUT", f"/v1/kv/{name}", {"flags": number or None, "ttl": ttl and f"{ttl}s"}, value)
-    else:
-        transact(api, **_set_operation(name, number, value))
-    return True
-
-
-def _require_list(document: Any) -> list[Any]:
-    if document is None:
-        return []
-    if not isinstance(document, list):
-        raise CommandError("Cannot unmarshal data: it must be a list of objects with key, flags and value")
-    return document
-
-
-def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, bytes, float | None]:
-    """Parse one key of an import, with its flags, value and Unix time of expiry. Raises CommandError."""
-    from model.go.json import decode_base64, match_fields
-    from model.go.time import GoTime
-
-    error_prefix = f"Cannot unmarshal data: entry {number}"
-    if not isinstance(row, dict):
-        raise CommandError(f"{error_prefix} is not an object")
-    fields = match_fields(row, "key", "flags", "value")
-    key, flags, value = fields.get("key"), fields.get("flags", 0), fields.get("value", "")
-    if not isinstance(key, str) or not key:
-        raise CommandError(f"{error_prefix}: key must be a non-empty string")
-    if not isinstance(flags, int) or isinstance(flags, bool) or not 0 <= flags < 1 << 64:
-        raise CommandError(f"{error_prefix} ({key}): flags must be an integer from 0 to 2^64-1, not {flags!r:.40}")
-    if not isinstance(value, str):
-        raise CommandError(f"{error_prefix} ({key}): value must be a base64 string")
-    try:
-        content = decode_base64(value)
-    except ValueError as error:
-        raise CommandError(f"{error_prefix} ({key}): value is not base64: {error}") from None
-    if not content and (unknown := [name for name in fields if name.lower() not in _EXPORTED_FIELDS]):
-        print(f"Warning: entry {number} ({key}) has no value; its field {unknown[0]!r} is ignored.", file=sys.stderr)
-    try:
-        expiration = GoTime.parse(str(row["expiration_time"])).unix if row.get("expiration_time") else None
-    except ValueError as error:
-        raise CommandError(f"{error_prefix} ({key}): expiration_time is not a time: {error}") from None
-    return (f"{prefix.rstrip('/')}/{key}" if prefix else key), flags, content, expiration

@@ -1,6 +1,6 @@
 """The flags and help texts of the commands in this package."""
 
-from agent.cli.command import BOTH, FORMAT, TENANT, Command, Flag
+from agent.cli.command import FORMAT, TENANT, Command, Flag
 
 _CAS = Flag("cas", "Check-and-set: change the key only if its index is still -modify-index.", "bool", False)
 _INDEX = Flag("modify-index", "ModifyIndex that you last read, for -cas.", "count", 0)
@@ -39,15 +39,17 @@ and without a prefix all keys.
         ("key",),
     ),
     "kv export": Command(
-        ".keys",
+        ".transfer",
         "export",
         "Exports keys as JSON",
         (Flag("format", "Format of the output: json.", default="json", names="|json|"),),
         """
 Prints all keys with the prefix as JSON, for `lictor kv import`. Values are encoded in base64.
-Keys with a time to live also have `expiration_time`, which `import` keeps.
+Keys with a time to live also have `expiration_time`, which `import` keeps. In a cluster with namespaces, each key has
+its `namespace`.
 
     $ lictor kv export app/ > app.json
+    $ lictor kv export -namespace='*' > all.json
 """,
         "[PREFIX]",
         TENANT,
@@ -61,14 +63,15 @@ Keys with a time to live also have `expiration_time`, which `import` keeps.
         (
             Flag("at", "Show keys as they were at this index; see `lictor kv history`.", "count", 0),
             Flag("base64", "Show values in base64.", "bool", False),
-            Flag("detailed", "Also show indexes, flags and the session.", "bool", False),
+            Flag("detailed", "Also show indexes, flags, the session and the namespace.", "bool", False),
             Flag("keys", "List only the names of keys with the prefix.", "bool", False),
             Flag("recurse", "Show all keys with the prefix.", "bool", False),
             Flag("separator", "With -keys, list names only up to this separator, like folders.", default="/"),
         ),
         """
 Prints the value of a key, byte for byte, and a line feed. It is an error if the key does not exist. With -keys or
--recurse, the argument is a prefix; leave it out for all keys.
+-recurse, the argument is a prefix; leave it out for all keys. With -recurse, -namespace='*' reads all namespaces, and
+prints NAMESPACE/KEY.
 
     $ lictor kv get app/greeting
     $ lictor kv get -detailed app/greeting
@@ -99,22 +102,28 @@ Enable the history first: lictor operator retention set -key-history=16MB
     $ lictor kv get -at=456 app/greeting
 """,
         "[KEY_OR_PREFIX]",
-        BOTH,
+        TENANT,
         "Error querying Consul agent",
         ("key",),
     ),
     "kv import": Command(
-        ".keys",
+        ".transfer",
         "import_",
         "Imports keys from JSON",
-        (Flag("prefix", "Prefix to add to every key."),),
+        (
+            Flag("ignore-namespaces", "Write all keys to -namespace, wherever they were exported from.", "bool", False),
+            Flag("prefix", "Prefix to add to every key."),
+        ),
         """
 Writes the keys in a JSON document from `lictor kv export`. DATA is the document itself, @FILE, or - for standard input.
 The document is checked before the first key is written, and with agent:read also the sizes of the values. Keys are
 written one by one, waiting for rate limits; if the import stops, it reports how far it got, and can be repeated.
 
+A key with a `namespace` is written to that namespace, which must exist; the others are written to -namespace.
+
     $ lictor kv import @app.json
     $ lictor kv export app/ | lictor kv import -prefix=copy/ -
+    $ lictor kv export -namespace=prod | lictor kv import -namespace=staging -ignore-namespaces -
 """,
         "[DATA]",
         TENANT,
@@ -167,7 +176,7 @@ It changes one key at a time, and stops if a key is modified concurrently.
     $ lictor kv rollback -index=456 -recurse -dry-run app/
 """,
         "[KEY_OR_PREFIX]",
-        BOTH,
+        TENANT,
         "Error! Failed rolling back",
         ("key",),
     ),
@@ -206,7 +215,7 @@ CONSUL_LOCK_HELD=true.
     $ lictor lock -n=3 -timeout=10s jobs/workers ./work
 """,
         "PREFIX COMMAND...",
-        BOTH,
+        TENANT,
         "Lock error",
         ("key", "command"),
         child=True,

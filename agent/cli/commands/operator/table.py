@@ -1,6 +1,6 @@
 """The flags and help texts of the commands in this package."""
 
-from agent.cli.command import BOTH, CLIENT, FORMAT, Command, Flag
+from agent.cli.command import BOTH, CLIENT, FORMAT, TENANT, Command, Flag
 
 GROUPS = {
     "operator": (
@@ -398,13 +398,14 @@ An asterisk stands for many small callers or targets together. A server's intern
 Saves the cluster's state regularly to a directory, to S3 or a compatible store, to Azure Blob Storage or
 to Google Cloud Storage, and deletes old snapshots. Several agents can run: the one that holds a lock in the cluster
 saves snapshots, and another one takes over when it fails. Flags and configuration files are those of Consul Enterprise.
+The lock, the service and the auth method are those of -namespace; a snapshot always contains all namespaces.
 
     $ lictor snapshot agent -local-path=/var/backups/consul -retain=48
     $ lictor snapshot agent -interval=0 -aws-s3-region=eu-west-1 -aws-s3-bucket=backups
     $ lictor snapshot agent -gcs-bucket=backups -login-auth-method=k8s -login-bearer-token-file=/run/token
 """,
         "",
-        BOTH,
+        TENANT,
         "Error running snapshot agent",
     ),
     "snapshot inspect": Command(

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from agent.cli.commands.connect.expose import add_service
+from agent.cli.completion import find_suggestions
 from agent.cli.errors import CommandError
 from agent.cli.run import run
 
@@ -243,3 +244,94 @@ def test_commands_report_what_is_missing(
     run(line.split())
     printed = capsys.readouterr().err
     assert advice in printed if advice else not printed
+
+
+# Namespaces
+
+
+def test_the_namespace_of_the_environment_reaches_only_commands_with_the_flag(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("CONSUL_NAMESPACE", "shop")
+    for line in (
+        "kv history a",
+        "kv rollback -index=3 a",
+        "catalog nodes -service=web",
+        "services list",
+        "lock a true",
+    ):
+        asked.clear()
+        run(line.split())
+        assert asked and all("ns=shop" in question for question, _ in asked), line
+    for line in ("exec true", "operator raft list-peers", f"snapshot save {tmp_path}/a.snap", "members"):
+        asked.clear()
+        run(line.split())
+        assert asked and not any("ns=" in question for question, _ in asked), line
+
+
+def test_the_snapshot_agent_saves_all_namespaces_whichever_has_its_lock(tmp_path: Path) -> None:
+    run(["snapshot", "agent", "-interval=0", "-namespace=default", f"-local-path={tmp_path}"])
+    assert [question for question, _ in asked] == ["GET /v1/snapshot"]
+
+
+_PAIRS = [
+    {"Key": "a", "Flags": 0, "Value": "MQ==", "Namespace": namespace, "Partition": "default"}
+    | {"CreateIndex": 1, "ModifyIndex": 1, "LockIndex": 0}
+    for namespace in ("default", "shop")
+]
+
+
+def test_keys_of_all_namespaces_are_shown_with_theirs(capsys: pytest.CaptureFixture[str]) -> None:
+    answers["GET /v1/kv/"] = _PAIRS
+    assert run(["kv", "get", "-recurse", "-namespace=*"]) == 0
+    assert capsys.readouterr().out == "default/a:1\nshop/a:1\n"
+    assert run(["kv", "get", "-recurse", "-detailed", "-namespace=*"]) == 0
+    assert "\nNamespace        shop\nValue            1\n" in capsys.readouterr().out
+
+
+def _export_all(capsys: pytest.CaptureFixture[str]) -> str:
+    answers.update({"GET /v1/kv/": _PAIRS, "PUT /v1/kv/a": True})
+    assert run(["kv", "export", "-namespace=*"]) == 0
+    return capsys.readouterr().out
+
+
+def _writes() -> list[str]:
+    return [question for question, _ in asked if question.startswith("PUT")]
+
+
+def test_an_import_writes_each_key_to_the_namespace_that_it_came_from(capsys: pytest.CaptureFixture[str]) -> None:
+    document = _export_all(capsys)
+    assert run(["kv", "import", document]) == 1
+    assert 'namespace "shop" does not exist' in capsys.readouterr().err and not _writes()
+    answers["GET /v1/namespace/shop"] = {"Name": "shop"}
+    assert run(["kv", "import", document]) == 0
+    assert _writes() == ["PUT /v1/kv/a?ns=default", "PUT /v1/kv/a?ns=shop"]
+
+
+def test_an_import_moves_keys_to_another_namespace_only_on_request(capsys: pytest.CaptureFixture[str]) -> None:
+    document = _export_all(capsys)
+    of_shop = json.dumps(json.loads(document)[1:])
+    assert run(["kv", "import", "-namespace=staging", of_shop]) == 1
+    assert run(["kv", "import", "-namespace=staging", "-ignore-namespaces", document]) == 1
+    assert "occurs twice" in capsys.readouterr().err and not _writes()
+    assert run(["kv", "import", "-namespace=staging", "-ignore-namespaces", of_shop]) == 0
+    assert _writes() == ["PUT /v1/kv/a?ns=staging"]
+
+
+@pytest.mark.parametrize("field", [{"namespace": "*"}, {"namespace": 7}, {"partition": "east"}])
+def test_an_import_with_an_impossible_place_sends_nothing(field: dict[str, Any]) -> None:
+    assert run(["kv", "import", json.dumps([{"key": "a", "value": "", **field}])]) == 1
+    assert not asked
+
+
+def test_services_of_all_namespaces_are_listed_with_theirs(capsys: pytest.CaptureFixture[str]) -> None:
+    answers["GET /v1/namespaces"] = [{"Name": "default"}, {"Name": "shop"}]
+    answers["GET /v1/catalog/services"] = {"web": []}
+    assert run(["catalog", "services", "-namespace=*"]) == 0
+    assert capsys.readouterr().out == "default/web\nshop/web\n"
+    assert asked[-1][0] == "GET /v1/catalog/services?ns=shop"
+
+
+def test_namespaces_are_completed() -> None:
+    answers["GET /v1/namespaces"] = [{"Name": "default"}, {"Name": "shop"}, {"Name": "staging", "DeletedAt": "2026"}]
+    assert find_suggestions(["kv", "get"], "-namespace=s") == ["-namespace=shop"]

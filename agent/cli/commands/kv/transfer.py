@@ -1,0 +1,213 @@
+"""`kv export` and `kv import`."""
+
+import base64
+import json
+import math
+import re
+import sys
+import time
+from functools import partial
+from typing import Any, NamedTuple
+
+from agent.cli.client import create_client
+from agent.cli.commands.kv.keys import (
+    encode_transaction,
+    fits_path,
+    parse_key,
+    query_keys,
+    read_data,
+    retry_while_limited,
+    transact,
+)
+from agent.cli.errors import CommandError
+from agent.cli.flags import Flags, limit_arguments
+from agent.cli.output import fail
+from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
+from model.namespaces import DEFAULT_NAMESPACE, is_valid_name, partition_problem
+
+_EXPORTED_FIELDS = (
+    *("key", "flags", "value", "expiration_time", "namespace", "partition"),
+    *("createindex", "modifyindex", "lockindex", "session", "expirationtime"),
+)
+"""The fields of `kv export` and of the HTTP API's rows, in lower case."""
+_NOTHING_IMPORTED = "Error! Nothing was imported"
+_OPTIONAL_FIELDS = {"namespace": "Namespace", "partition": "Partition", "expiration_time": "ExpirationTime"}
+
+
+class _Entry(NamedTuple):
+    """A key to import; `expiration` is a Unix time, and `namespace` is empty if the document names none."""
+
+    key: str
+    flags: int
+    value: bytes
+    expiration: float | None
+    namespace: str
+
+    def __str__(self) -> str:
+        is_plain = self.namespace in ("", DEFAULT_NAMESPACE)
+        return printable(self.key if is_plain else f"{self.key} (namespace {self.namespace})")
+
+
+def export(flags: Flags) -> int:
+    """Print keys as JSON."""
+    key = parse_key(flags, optional=True)
+    if flags["format"] != "json":
+        return fail(f"Unknown format {flags['format']!r}: it must be json")
+    pairs = query_keys(create_client(flags), key, {"recurse": True}) or []
+    rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
+    for row, pair in zip(rows, pairs, strict=True):
+        row |= {name: pair[field] for name, field in _OPTIONAL_FIELDS.items() if field in pair}
+    print(json.dumps(rows, indent="\t", ensure_ascii=False))
+    return 0
+
+
+def import_(flags: Flags) -> int:
+    """Import keys from JSON: the argument itself, a file (@name), or standard input (-)."""
+    from model.go.json import parse_json
+    from model.parsers.config_json import decode_text
+
+    limit_arguments(flags, 1, "Error! ")
+    if not flags.arguments:
+        return fail("Error! Missing DATA argument")
+    data = flags.arguments[0]
+    try:
+        document = parse_json(decode_text(read_data(data)).encode(), allow_trailing=False)
+    except ValueError as error:
+        hint = f"\nTo read a file, use @{data}" if re.fullmatch(r"[\w./~][\w./~-]{0,200}", data) else ""
+        return fail(f"Cannot unmarshal data: {error}{hint}")
+    entries = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
+    if flags["ignore-namespaces"]:
+        entries = [entry._replace(namespace="") for entry in entries]
+        _require_distinct_keys(entries)
+    api = create_client(flags)
+    if entries:
+        _check_import(api, entries)
+    clients = {name: _client_for(api, name, flags["namespace"]) for name in sorted({row.namespace for row in entries})}
+    for done, entry in enumerate(entries):
+        try:
+            is_written = retry_while_limited(partial(_import_key, clients[entry.namespace], entry))
+        except (ApiError, KeyboardInterrupt):
+            progress = f"The import stopped at {entry}, after {done} of {len(entries)} keys"
+            print(f"{progress}. It is safe to repeat it.", file=sys.stderr)
+            raise
+        if is_written:
+            print(f"Imported: {entry}")
+        else:
+            print(f"Skipped, because it has expired: {entry}", file=sys.stderr)
+    return 0
+
+
+def _require_distinct_keys(entries: list[_Entry]) -> None:
+    """Raise CommandError if keys of several namespaces would overwrite each other in one."""
+    seen: set[str] = set()
+    for entry in entries:
+        if entry.key in seen:
+            raise CommandError(f"{_NOTHING_IMPORTED}: {entry} occurs twice, and -ignore-namespaces would keep only one")
+        seen.add(entry.key)
+
+
+def _client_for(api: ApiClient, namespace: str, chosen: str) -> ApiClient:
+    """Return the client for the keys with a `namespace`, given the flag -namespace. Raises CommandError, ApiError."""
+    if not namespace:
+        return api
+    if chosen not in ("", namespace):
+        raise CommandError(
+            f"{_NOTHING_IMPORTED}: the document has keys of the namespace {namespace}, but -namespace is {chosen}. "
+            "Use -ignore-namespaces to write them there, or leave out -namespace."
+        )
+    if namespace == DEFAULT_NAMESPACE:
+        # A cluster without namespaces has only this one, but refuses requests that name it.
+        is_refused = api.within(namespace).request("GET", "/v1/kv/_").status == 400
+        return api.within("" if is_refused else namespace)
+    row = api.within("").find(f"/v1/namespace/{namespace}")
+    if row is None or row.get("DeletedAt"):
+        raise CommandError(f'{_NOTHING_IMPORTED}: namespace "{namespace}" does not exist, or the token cannot see it')
+    return api.within(namespace)
+
+
+def _check_import(api: ApiClient, entries: list[_Entry]) -> None:
+    """Raise CommandError for a key that the agent is known to reject."""
+    try:
+        settings = api.within("").get("/v1/agent/self").get("DebugConfig") or {}
+    except ApiError as error:
+        if not error.status:
+            raise
+        settings = {}  # The token may write keys without agent:read.
+    max_value = settings.get("KVMaxValueSize") or math.inf
+    max_transaction = max(max_value, settings.get("TxnMaxReqLen") or 0)
+    for entry in entries:
+        name, number, value, expiration, _ = entry
+        if expiration is not None and expiration < time.time():
+            continue
+        if len(value) > max_value:
+            problem = f"its value has {len(value)} bytes, and limits.kv_max_value_size allows {max_value}"
+        elif fits_path(name):
+            continue
+        elif expiration is not None:
+            problem = "this key cannot be written as a URL, so it cannot have an expiration_time"
+        elif len(encode_transaction(_set_operation(name, number, value))) > max_transaction:
+            problem = f"this key needs a transaction, and limits.txn_max_req_len allows {max_transaction} bytes"
+        else:
+            continue
+        raise CommandError(f"{_NOTHING_IMPORTED}: {entry}: {problem}")
+
+
+def _set_operation(name: str, number: int, value: bytes) -> dict[str, Any]:
+    return {"Verb": "set", "Key": name, "Flags": number, "Value": base64.b64encode(value).decode()}
+
+
+def _import_key(api: ApiClient, entry: _Entry) -> bool:
+    """Write a key unless it has expired; returns whether it was written. Raises ApiError."""
+    name, number, value, expiration, _ = entry
+    ttl = None if expiration is None else math.floor(expiration - time.time())
+    if ttl is not None and ttl < 1:
+        return False
+    if fits_path(name):
+        api.call("PUT", f"/v1/kv/{name}", {"flags": number or None, "ttl": ttl and f"{ttl}s"}, value)
+    else:
+        transact(api, **_set_operation(name, number, value))
+    return True
+
+
+def _require_list(document: Any) -> list[Any]:
+    if document is None:
+        return []
+    if not isinstance(document, list):
+        raise CommandError("Cannot unmarshal data: it must be a list of objects with key, flags and value")
+    return document
+
+
+def _parse_import_entry(number: int, row: Any, prefix: str) -> _Entry:
+    """Parse one key of an import. Raises CommandError."""
+    from model.go.json import decode_base64, match_fields
+    from model.go.time import GoTime
+
+    error_prefix = f"Cannot unmarshal data: entry {number}"
+    if not isinstance(row, dict):
+        raise CommandError(f"{error_prefix} is not an object")
+    fields = match_fields(row, "key", "flags", "value", "namespace", "partition")
+    key, flags, value = fields.get("key"), fields.get("flags", 0), fields.get("value", "")
+    if not isinstance(key, str) or not key:
+        raise CommandError(f"{error_prefix}: key must be a non-empty string")
+    if not isinstance(flags, int) or isinstance(flags, bool) or not 0 <= flags < 1 << 64:
+        raise CommandError(f"{error_prefix} ({key}): flags must be an integer from 0 to 2^64-1, not {flags!r:.40}")
+    if not isinstance(value, str):
+        raise CommandError(f"{error_prefix} ({key}): value must be a base64 string")
+    try:
+        content = decode_base64(value)
+    except ValueError as error:
+        raise CommandError(f"{error_prefix} ({key}): value is not base64: {error}") from None
+    if not content and (unknown := [name for name in fields if name.lower() not in _EXPORTED_FIELDS]):
+        print(f"Warning: entry {number} ({key}) has no value; its field {unknown[0]!r} is ignored.", file=sys.stderr)
+    try:
+        expiration = GoTime.parse(str(row["expiration_time"])).unix if row.get("expiration_time") else None
+    except ValueError as error:
+        raise CommandError(f"{error_prefix} ({key}): expiration_time is not a time: {error}") from None
+    namespace = fields.get("namespace") or ""
+    if not isinstance(namespace, str) or (namespace and not is_valid_name(namespace)):
+        raise CommandError(f"{error_prefix} ({key}): namespace must be the name of a namespace, not {namespace!r:.80}")
+    if problem := partition_problem(fields.get("partition")):
+        raise CommandError(f"{error_prefix} ({key}): {problem}")
+    return _Entry(f"{prefix.rstrip('/')}/{key}" if prefix else key, flags, content, expiration, namespace)
