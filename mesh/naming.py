@@ -1,7 +1,7 @@
 """Every name in the mesh: SPIFFE IDs, server names (SNI), and the names of a proxy's resources and statistics.
 
 They are spelled as Consul spells them, since its agents, peers, dashboards and scripts expect that. No other module
-formats or takes apart such a name.
+formats or takes apart such a name. A `namespace` may be given in its stored or its spelled form.
 
     spiffe://<trust domain>/ns/<namespace>/dc/<datacenter>/svc/<service>
     spiffe://<trust domain>/agent/client/dc/<datacenter>/id/<node>
@@ -17,7 +17,7 @@ import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
-from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION, spelled, stored
 
 TOP_LEVEL_DOMAIN = "consul"
 """The last label of every trust domain, whatever the agents' DNS domain is."""
@@ -25,7 +25,17 @@ TOP_LEVEL_DOMAIN = "consul"
 
 def qualified_name(service: str, namespace: str = DEFAULT_NAMESPACE, partition: str = DEFAULT_PARTITION) -> str:
     """Return a service's name with its namespace and partition, as most names below contain it."""
-    return f"{service}.{namespace}.{partition}"
+    return f"{service}.{spelled(namespace)}.{partition}"
+
+
+def service_label(name: str, namespace: str) -> str:
+    """Return a name of a service, instance or entry that is unique among all namespaces: `PARTITION/NAMESPACE/NAME`.
+
+    In `default` it is the name itself, unless that looks like the label of another namespace's.
+    """
+    if stored(namespace) or (name.startswith(f"{DEFAULT_PARTITION}/") and name.count("/") > 1):
+        return f"{DEFAULT_PARTITION}/{spelled(namespace)}/{name}"
+    return name
 
 
 def trust_domain_of(cluster_id: str, domain: str = TOP_LEVEL_DOMAIN) -> str:
@@ -152,7 +162,7 @@ def parse_identity(uri: str) -> Identity:
 
 def service_uri(service: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """Return the SPIFFE ID of a service."""
-    return ServiceIdentity(trust_domain, namespace, datacenter, service).uri
+    return ServiceIdentity(trust_domain, spelled(namespace), datacenter, service).uri
 
 
 # Patterns
@@ -163,8 +173,8 @@ ANY_SEGMENT = "[^/]+"
 CALLER_PATTERN = r".*URI=spiffe://([^/]+)(?:/ap/([^/]+))?/ns/([^/]+)/dc/([^/]+)/svc/([^/;,]+).*"
 """Finds a service's SPIFFE ID in the header `x-forwarded-client-cert`; its groups are `CALLER_PARTS`."""
 CALLER_PARTS = ("trust-domain", "partition", "namespace", "datacenter", "service")
-NAMESPACE_PATTERN = DEFAULT_NAMESPACE
-"""A regular expression for the namespace in the name of a cluster."""
+NAMESPACE_PATTERN = f"(?:{DEFAULT_NAMESPACE}|[^.]+)"
+"""A regular expression for the namespace in the name of a cluster; matching a fixed word is cheap."""
 
 
 def name_pattern(service: str) -> str:
@@ -174,7 +184,7 @@ def name_pattern(service: str) -> str:
 
 def service_pattern(trust_domain: str, names: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """Return a regular expression for the SPIFFE IDs, in any datacenter, of the services that `names` matches."""
-    return f"spiffe://{re.escape(trust_domain)}/ns/{name_pattern(namespace)}/dc/{ANY_SEGMENT}/svc/{names}"
+    return f"spiffe://{re.escape(trust_domain)}/ns/{name_pattern(spelled(namespace))}/dc/{ANY_SEGMENT}/svc/{names}"
 
 
 def namesake_pattern(service: str) -> str:
@@ -199,7 +209,7 @@ def service_sni(
     service: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE, subset: str = ""
 ) -> str:
     """Return the server name for calls to a service, which is also the name of its cluster."""
-    return f"{_in_subset(service, subset)}.{namespace}.{datacenter_sni(datacenter, trust_domain)}"
+    return f"{_in_subset(service, subset)}.{spelled(namespace)}.{datacenter_sni(datacenter, trust_domain)}"
 
 
 def _in_subset(service: str, subset: str) -> str:
@@ -251,19 +261,21 @@ def peering_server_name(datacenter: str, trust_domain: str) -> str:
 # DNS names
 
 
-def gateway_wildcards(label: str, datacenter: str, domain: str) -> tuple[str, str]:
-    """Return the DNS names of all services behind the gateways with a label, "ingress" or "api-gateway"."""
-    return f"*.{label}.{domain}", f"*.{label}.{datacenter}.{domain}"
+def gateway_wildcards(label: str, datacenter: str, domain: str, namespace: str = DEFAULT_NAMESPACE) -> tuple[str, ...]:
+    """Return the DNS names of a namespace's services behind the gateways with a label, "ingress" or "api-gateway"."""
+    if not stored(namespace):
+        return f"*.{label}.{domain}", f"*.{label}.{datacenter}.{domain}"
+    return tuple(f"*.{label}.{namespace}.{rest}{domain}" for rest in ("ns.", f"ns.{datacenter}.dc.", f"{datacenter}."))
 
 
-def ingress_host(service: str) -> str:
+def ingress_host(service: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """Return the wildcard host of a service at an ingress gateway whose entry lists no hosts for it."""
-    return f"{service}.ingress.*"
+    return f"{service}.ingress.{namespace}.*" if stored(namespace) else f"{service}.ingress.*"
 
 
 def virtual_dns_name(service: str, datacenter: str, domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """Return the fully qualified DNS name of a service's virtual address."""
-    return f"{service}.virtual.{namespace}.ns.{DEFAULT_PARTITION}.ap.{datacenter}.dc.{domain}"
+    return f"{service}.virtual.{spelled(namespace)}.ns.{DEFAULT_PARTITION}.ap.{datacenter}.dc.{domain}"
 
 
 # Discovery chains
@@ -312,7 +324,7 @@ def local_cluster_port(cluster: str) -> str | None:
 
 def peer_cluster(service: str, peer: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """Return the cluster for a service that a peer exports to this cluster."""
-    return f"{service}.{namespace}.{peer}.external.{trust_domain}"
+    return f"{service}.{spelled(namespace)}.{peer}.external.{trust_domain}"
 
 
 def cluster_variant(cluster: str, *variants: str) -> str:
@@ -378,7 +390,10 @@ def udp_listener_name(tcp_listener: str) -> str:
 
 
 def upstream_label(name: str, is_query: bool, port: str, peer: str, datacenter: str, dialed: int = 0) -> str:
-    """Return the label of an upstream's listener, which is also the name of its route table."""
+    """Return the label of an upstream's listener, which is also the name of its route table.
+
+    `name` is a prepared query's, or from `service_label`.
+    """
     if is_query:
         name = f"{PREPARED_QUERY}:{name}"
     parameters = ("port", port.lower()), ("peer", peer), ("dc", datacenter), ("dialed", dialed)
@@ -452,17 +467,21 @@ def upstream_stats(service: str, datacenter: str, namespace: str = DEFAULT_NAMES
 
 
 def peered_upstream_stats(service: str, peer: str, namespace: str = DEFAULT_NAMESPACE) -> str:
-    return f"upstream_peered.{service}.{namespace}.{peer}"
+    return f"upstream_peered.{service}.{spelled(namespace)}.{peer}"
 
 
-def unknown_port_stats(service: str) -> str:
+def unknown_port_stats(service: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """Return the prefix for calls to a named port whose chain is not known yet."""
-    return f"{UNKNOWN_STATS}.{service}"
+    return f"{UNKNOWN_STATS}.{service_label(service, namespace)}"
 
 
 def service_in_stats(prefix: str) -> str:
-    """Return the service in a prefix for outbound calls, or the whole prefix if it names none."""
-    return prefix.partition(".")[2].partition(".")[0] or prefix
+    """Return the `service_label` in a prefix for outbound calls, or the whole prefix if it names no service."""
+    kind, *parts = prefix.split(".")
+    after_name = 2 if kind.endswith("_peered") else 3
+    if len(parts) > after_name:
+        return service_label(parts[0], parts[-after_name])
+    return parts[0] if parts and parts[0] else prefix
 
 
 def ingress_stats(port: int, is_udp: bool = False) -> str:

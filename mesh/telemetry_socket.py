@@ -7,21 +7,21 @@ to the collector, which it gets later. So both sides compute the same name, whic
 import base64
 import hashlib
 
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import spelled
 
 SETTING = "envoy_telemetry_collector_bind_socket_dir"
 """The setting with the directory of the sockets."""
 OLD_SETTING = "envoy_hcp_metrics_bind_socket_dir"
 """Its name in Consul 1.15. It no longer has an effect, but Consul still validates it."""
 COLLECTOR = "consul-telemetry-collector"
-"""The service that receives metrics."""
+"""The service in `default` that receives the metrics of all namespaces."""
 MAX_PATH_BYTES = 70
 """Maximum length of the directory's path, as that of a socket is limited."""
 
 
-def socket_path(directory: str, proxy_id: str) -> str:
+def socket_path(directory: str, proxy_id: str, namespace: str = "") -> str:
     """Return the path of a proxy's socket."""
-    digest = hashlib.sha1(f"{DEFAULT_NAMESPACE}_{proxy_id}".encode(), usedforsecurity=False).digest()
+    digest = hashlib.sha1(f"{spelled(namespace)}_{proxy_id}".encode(), usedforsecurity=False).digest()
     return f"{directory.rstrip('/')}/{base64.urlsafe_b64encode(digest).decode().rstrip('=')}.sock"
 
 

@@ -369,7 +369,7 @@ class ProxySnapshots:
             shared = self._long_polls.get((dependency, token))
             is_first = shared is None or shared.long_poll.version == 0
             return msgspec.structs.replace(
-                dependency.request(),
+                dependency.args(False),
                 token=token,
                 allow_stale=not is_first,
                 require_consistent=is_first and not dependency.poll,

@@ -12,7 +12,7 @@ from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listene
 from mesh.gateways.tokens import accepted_tokens
 from mesh.intentions import jwt_requirements
 from mesh.snapshot.authorization import compose_provider
-from mesh.snapshot.dependencies import Endpoints, Entry
+from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_routes import Rank, RouteComposer, ranked_matches
@@ -22,6 +22,7 @@ from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, 
 from mesh.snapshot.requests import DirectResponse, Normalization, RequestMatch, Route, RouteTable, VirtualHost
 from mesh.snapshot.route_filters import pin_shares, with_filters
 from model.kinds import EntryKind
+from model.namespaces import resolve
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -46,8 +47,8 @@ _Bound = tuple[APIGatewayListener, BoundAPIGatewayListener]
 def compose_api_gateway(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for an API gateway."""
     name = draft.service.service
-    entry = draft.require(Entry(EntryKind.API_GATEWAY, name, draft.datacenter))
-    bound = draft.require(Entry(EntryKind.BOUND_API_GATEWAY, name, draft.datacenter))
+    entry = draft.entry(EntryKind.API_GATEWAY, name)
+    bound = draft.entry(EntryKind.BOUND_API_GATEWAY, name)
     if not isinstance(entry, APIGatewayConfigEntry) or not isinstance(bound, BoundAPIGatewayConfigEntry):
         return
     bound_by_name = {bound_listener.name: bound_listener for bound_listener in bound.listeners or ()}
@@ -67,7 +68,7 @@ def compose_api_gateway(draft: Draft, trust_domain: str) -> None:
 
 def _bound_routes(draft: Draft, bound: BoundAPIGatewayListener, kind: type[Any]) -> list[Any]:
     """Return the entries of the routes that are bound to a listener, the oldest first."""
-    entries = [draft.require(Entry(item.kind, item.name, draft.datacenter)) for item in bound.routes or ()]
+    entries = [draft.entry(item.kind, item.name, item.namespace) for item in bound.routes or ()]
     return sorted((item for item in entries if isinstance(item, kind)), key=lambda item: item.create_index)
 
 
@@ -77,12 +78,15 @@ def _add_udp_listener(draft: Draft, port: int, route: TCPRouteConfigEntry) -> No
     total = sum(max(1, item.weight) for item in services)
     weights: dict[tuple[str, int], float] = {}
     for service in services:
-        dependency = Endpoints(service.name, draft.datacenter, connect=False, port=service.port.lower())
+        namespace = resolve(service.namespace, route.namespace)
+        dependency = Endpoints(
+            service.name, draft.datacenter, connect=False, port=service.port.lower(), namespace=namespace
+        )
         instances = draft.instances(dependency).endpoints or ()
         unit = MAX_WEIGHT * max(1, service.weight) / total / max(1, sum(item.weight for item in instances))
         for item in instances:
             weights[item.address, item.port] = weights.get((item.address, item.port), 0) + unit * item.weight
-    name = naming.udp_cluster(route.name)
+    name = naming.udp_cluster(naming.service_label(route.name, route.namespace))
     endpoints = tuple(Endpoint(*place, max(1, round(weight))) for place, weight in sorted(weights.items()))
     draft.add_cluster(Cluster(name, limits=Limits(connections=MAX_UDP_SESSIONS)), endpoints)
     draft.udp_listeners += [
@@ -136,7 +140,7 @@ class _Port:
                 ]
             hosts = [host for host in common if host not in used_hosts]
             used_hosts.update(hosts)
-            reached = [(item, self._composer.traffic(item)) for item in route.services or ()]
+            reached = [(item, self._composer.traffic(item, route.namespace)) for item in route.services or ()]
             weighted = [(max(1, item.weight), traffic) for item, traffic in reached if traffic is not None]
             total = sum(weight for weight, _ in weighted)
             clusters = [
@@ -188,7 +192,7 @@ class _Port:
         for rank, match, rule in ranked_matches(entry):
             tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, rule))))
             # Requests that need a token must never fall through to a later route, which may need none.
-            route = self._composer.route(rule, self._port) or (_UNAVAILABLE if tokens else None)
+            route = self._composer.route(rule, entry.namespace, self._port) or (_UNAVAILABLE if tokens else None)
             if route is not None:
                 yield rank, msgspec.structs.replace(route, match=match, tokens=tokens)
 

@@ -17,16 +17,16 @@ from model.structs.jwt import JWTProviderConfigEntry
 
 
 def compose_authorization(
-    draft: Draft, service: str, trust_domain: str, validated: Sequence[str] = ()
+    draft: Draft, service: str, namespace: str, trust_domain: str, validated: Sequence[str] = ()
 ) -> Authorization:
     """Return the intentions to a service, with the cluster's default for callers that none matches.
 
     With `validated` providers, invalid tokens are rejected regardless of the intentions.
     """
-    rules = draft.require(Intentions(service, draft.datacenter)) or ()
+    rules = draft.require(Intentions(service, draft.datacenter, namespace=namespace)) or ()
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
-    peers = draft.require(PeerRoots(service, draft.datacenter)) or ()
+    peers = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
     draft.peers.update((peer.peer, peer) for peer in peers)
     domains = tuple((peer.peer, peer.trust_domain) for peer in peers)
     default_allow = draft.registration.default_allow

@@ -5,6 +5,8 @@ added, and never change their meaning. The first release had different fields: t
 to the snapshot, and its agents' documents are converted to snapshots.
 """
 
+from typing import Any
+
 import msgspec
 
 from mesh import naming
@@ -68,6 +70,7 @@ class Document(Snapshot, frozen=True, omit_defaults=False, kw_only=True):
     default_allow: bool = False
     upstreams: tuple[Upstream, ...] = ()
     version: str = ""
+    namespace: str | msgspec.UnsetType = msgspec.UNSET  # type: ignore[assignment]  # Omitted for `default`.
 
 
 def compose_document(snapshot: Snapshot, version: str) -> Document:
@@ -77,7 +80,7 @@ def compose_document(snapshot: Snapshot, version: str) -> Document:
     )
     authorization = _tcp_proxy(inbound).authorization if inbound is not None else None
     return Document(
-        **{name: getattr(snapshot, name) for name in Snapshot.__struct_fields__},
+        **_snapshot_fields(snapshot),
         roots=snapshot.trust[0].roots,
         public=_public_listener(snapshot, inbound) if inbound is not None and authorization is not None else None,
         # Peers cannot call a proxy that trusts only this cluster's CAs.
@@ -100,10 +103,17 @@ def parse_snapshot(body: bytes) -> Snapshot:
     """Parse the snapshot in an agent's document. Raises msgspec.DecodeError for an invalid one."""
     document = msgspec.json.decode(body, type=Document)
     if document.kind:
-        return Snapshot(**{name: getattr(document, name) for name in Snapshot.__struct_fields__})
+        return Snapshot(**_snapshot_fields(document))
     if not document.roots:
         raise msgspec.ValidationError("Object missing required field `kind`")
     return _convert_first_release(document)
+
+
+def _snapshot_fields(snapshot: Snapshot) -> dict[str, Any]:
+    fields = {name: getattr(snapshot, name) for name in Snapshot.__struct_fields__}
+    if not snapshot.namespace:
+        del fields["namespace"]
+    return fields
 
 
 def _is_tcp(listener: Listener) -> bool:

@@ -53,7 +53,7 @@ def compose(registration: Registration, results: Results) -> Composition:
     add_telemetry_listener(draft, trust_domain)
     add_extensions(draft, trust_domain)
     add_safe_retries(draft)
-    leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names))))
+    leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
     routes = list(draft.routes.values())
     if routes and draft.mesh.validate_clusters:
         routes = [msgspec.structs.replace(table, validates_clusters=True) for table in routes]
@@ -87,6 +87,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
         has_unprivileged_code=is_marked(service.proxy.config) and bool(code_of_proxy(service.proxy)),
+        namespace=draft.namespace,
     )
     return Composition(snapshot, dependencies)
 

@@ -55,7 +55,8 @@ def compose_tunnel_chains(draft: Draft, chain: parts.FilterChain, ports: Sequenc
     tcp, proxy = chain.proxy, draft.service.proxy
     assert isinstance(tcp, parts.TcpProxy)
     assert tcp.authorization is not None
-    failing = draft.require(FailingInstances(proxy.destination_service_name, draft.datacenter)) or ()
+    dependency = FailingInstances(proxy.destination_service_name, draft.datacenter, namespace=draft.namespace)
+    failing = draft.require(dependency) or ()
     tunnel = parts.UdpTunnel(
         tcp.clusters[0].cluster,
         tcp.authorization,
@@ -69,7 +70,7 @@ def compose_tunnel_chains(draft: Draft, chain: parts.FilterChain, ports: Sequenc
 def add_udp_listener(draft: Draft, tcp_listener: parts.Listener, upstream: Upstream, settings: Settings) -> None:
     """Add the listener for the datagrams to an upstream, beside the one for its connections."""
     if obstacle := find_outbound_obstacle(upstream, draft.registration.reads_http):
-        draft.add_problem(f"upstream {upstream.destination_name} {NO_DATAGRAMS}: {obstacle}")
+        draft.add_problem(f"upstream {tcp_listener.upstream} {NO_DATAGRAMS}: {obstacle}")
         return
     (chain,) = tcp_listener.chains
     assert isinstance(chain.proxy, parts.TcpProxy)

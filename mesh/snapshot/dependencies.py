@@ -1,12 +1,14 @@
 """The data that a proxy's snapshot depends on: one class for each query, its subject in the fields.
 
-A dependency is its own key: equal ones are one query, however many proxies have it. `request()` returns the arguments
+A dependency is its own key: equal ones are one query, however many proxies have it. `args()` returns the arguments
 of its RPC method, and `extract(reply)` the part of the reply that snapshots use, once for all proxies.
 """
 
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
+
+import msgspec
 
 from mesh.intentions import rules_of
 from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
@@ -25,7 +27,7 @@ from mesh.snapshot.endpoints import (
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.snapshot.requests import Part, Rule
 from model.kinds import CRITICAL, ServiceKind
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import spelled
 from model.structs.base import Query
 from model.structs.catalog import (
     VIRTUAL_TAG,
@@ -35,6 +37,7 @@ from model.structs.catalog import (
     MeshGatewayConfig,
     NodeService,
     PeeringServiceMeta,
+    ServiceRef,
 )
 from model.structs.catalog_rpc import (
     DatacenterIndexedCheckServiceNodes,
@@ -71,7 +74,7 @@ from model.structs.queries import PreparedQueryExecuteRequest, PreparedQueryExec
 T_co = TypeVar("T_co", covariant=True)
 
 
-class Dependency(Part, Generic[T_co], frozen=True):
+class Dependency(Part, Generic[T_co], frozen=True, kw_only=True):
     """One query.
 
     `poll`: seconds after which to repeat it, where there are no blocking reads; 0 for blocking reads. `min_interval`:
@@ -83,6 +86,8 @@ class Dependency(Part, Generic[T_co], frozen=True):
     poll: ClassVar[float] = 0.0
     min_interval: ClassVar[float] = 0.05
     is_optional: ClassVar[bool] = False
+    namespace: str = ""
+    """The namespace of its subject in stored form, or "*" for a list of all."""
 
     def __str__(self) -> str:
         """A readable description, such as `endpoints (service web, datacenter dc2)`."""
@@ -94,8 +99,15 @@ class Dependency(Part, Generic[T_co], frozen=True):
             f" ({description})" if description else ""
         )
 
+    def args(self, has_namespaces: bool) -> Query:
+        """Return the arguments of `method`. With namespaces they name even `default`, or the token's would apply."""
+        request = self.request()
+        if has_namespaces or self.namespace:
+            return msgspec.structs.replace(request, namespace=spelled(self.namespace))
+        return request
+
     def request(self) -> Query:
-        """Return the arguments of `method`."""
+        """Return the arguments of `method` without the namespace."""
         raise NotImplementedError
 
     def extract(self, reply: Any) -> T_co:
@@ -176,7 +188,7 @@ class Intentions(Dependency[tuple[Rule, ...]], frozen=True):
     datacenter: str
 
     def request(self) -> Query:
-        entry = IntentionMatchEntry(name=self.service, namespace=DEFAULT_NAMESPACE)
+        entry = IntentionMatchEntry(name=self.service, namespace=spelled(self.namespace))
         match_query = IntentionQueryMatch(type="destination", entries=[entry])
         return IntentionQueryRequest(match=match_query, datacenter=self.datacenter)
 
@@ -203,6 +215,7 @@ class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):
             name=self.service,
             datacenter=self.datacenter,
             evaluate_in_datacenter=self.evaluate_in or self.datacenter,
+            evaluate_in_namespace=self.namespace,
             override_protocol=self.protocol,
             override_connect_timeout=self.connect_timeout,
             override_mesh_gateway=MeshGatewayConfig(mode=self.gateway_mode),
@@ -348,6 +361,7 @@ class QueryInstances(Part, frozen=True):
     service: str
     datacenter: str
     endpoints: tuple[Endpoint, ...]
+    namespace: str = ""
 
 
 class QueryResult(Dependency[QueryInstances], frozen=True):
@@ -363,7 +377,8 @@ class QueryResult(Dependency[QueryInstances], frozen=True):
 
     def extract(self, reply: PreparedQueryExecuteResponse) -> QueryInstances:
         endpoints = endpoints_of(reply.nodes or (), wan=reply.datacenter != self.datacenter)
-        return QueryInstances(reply.service, reply.datacenter, endpoints)
+        namespace = next((row.service.namespace for row in reply.nodes or () if row.service is not None), "")
+        return QueryInstances(reply.service, reply.datacenter, endpoints, namespace)
 
 
 class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
@@ -470,7 +485,7 @@ class GatewayServices(Dependency[tuple[GatewayService, ...]], frozen=True):
 class AllowedUpstreams(Part, frozen=True):
     """The services that intentions allow a service to call, and the addresses of others that must be blocked."""
 
-    services: tuple[str, ...] = ()
+    services: tuple[ServiceRef, ...] = ()
     barred: tuple[str, ...] = ()
 
 
@@ -485,11 +500,11 @@ class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
         return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter)
 
     def extract(self, reply: IndexedServiceList) -> AllowedUpstreams:
-        return AllowedUpstreams(tuple(service.name for service in reply.services or ()), tuple(reply.barred or ()))
+        return AllowedUpstreams(tuple(reply.services or ()), tuple(reply.barred or ()))
 
 
-class ImportedServices(Dependency[tuple[tuple[str, str], ...]], frozen=True):
-    """The services of peers that have a virtual address here: the names of service and peer."""
+class ImportedServices(Dependency[tuple[tuple[ServiceRef, str], ...]], frozen=True):
+    """The services of peers that have a virtual address here, each with its peer."""
 
     method = "Internal.PeeredUpstreams"
     is_optional = True
@@ -499,8 +514,8 @@ class ImportedServices(Dependency[tuple[tuple[str, str], ...]], frozen=True):
     def request(self) -> Query:
         return PartitionSpecificRequest(datacenter=self.datacenter)
 
-    def extract(self, reply: IndexedPeeredServiceList) -> tuple[tuple[str, str], ...]:
-        return tuple((service.service_name.name, service.peer) for service in reply.services or ())
+    def extract(self, reply: IndexedPeeredServiceList) -> tuple[tuple[ServiceRef, str], ...]:
+        return tuple((service.service_name, service.peer) for service in reply.services or ())
 
 
 class IntentionDestinations(IntentionUpstreams, frozen=True):
@@ -510,8 +525,8 @@ class IntentionDestinations(IntentionUpstreams, frozen=True):
     is_optional = True
 
 
-class Services(Dependency[tuple[str, ...]], frozen=True):
-    """The names of all services."""
+class Services(Dependency[tuple[ServiceRef, ...]], frozen=True):
+    """All services."""
 
     method = "Catalog.ServiceList"
     datacenter: str
@@ -519,8 +534,8 @@ class Services(Dependency[tuple[str, ...]], frozen=True):
     def request(self) -> Query:
         return DCSpecificRequest(datacenter=self.datacenter)
 
-    def extract(self, reply: IndexedServiceList) -> tuple[str, ...]:
-        return tuple(service.name for service in reply.services or ())
+    def extract(self, reply: IndexedServiceList) -> tuple[ServiceRef, ...]:
+        return tuple(reply.services or ())
 
 
 class Servers(Dependency[tuple[Endpoint, ...]], frozen=True):

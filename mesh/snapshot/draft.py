@@ -4,15 +4,16 @@ A composition continues when a result is missing, so that all its dependencies a
 Its parts are used only when nothing was missing.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
+from mesh.naming import PREPARED_QUERY, gateway_wildcards
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.dependencies import Dependency, Entry, Instances
+from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (
     AppProtocol,
@@ -30,7 +31,8 @@ from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
 from model.budget import charge
 from model.kinds import EntryKind
-from model.structs.catalog import ExposePath, Locality, NodeService
+from model.namespaces import ANY_NAMESPACE, resolve
+from model.structs.catalog import ExposePath, Locality, NodeService, Upstream
 from model.structs.config_entries import (
     MeshConfigEntry,
     MeshDirectionalTLSConfig,
@@ -49,7 +51,8 @@ class Registration(NamedTuple):
     plane only carries bytes, so routers, splitters and everything else about requests is left out. `consul_version` is
     the one that lictor emulates. `has_ipv6`: whether connections by IPv6 may be redirected to the proxy, too.
     `locality` is where the proxy runs, if that is known. `recursors` are the DNS servers for names outside the mesh,
-    for a proxy that may have to answer DNS requests, else None.
+    for a proxy that may have to answer DNS requests, else None. Without `has_namespaces`, those that the registration
+    names have no effect, as in Consul.
     """
 
     service: NodeService
@@ -63,6 +66,7 @@ class Registration(NamedTuple):
     has_ipv6: bool = False
     locality: Locality = UNKNOWN_LOCALITY
     recursors: tuple[Endpoint, ...] | None = None
+    has_namespaces: bool = False
 
 
 class Unavailable(NamedTuple):
@@ -87,6 +91,12 @@ class Draft:
         self.registration = registration
         self.service = registration.service
         self.datacenter = registration.datacenter
+        self.namespace = registration.service.namespace
+        self.has_namespaces = registration.has_namespaces or bool(self.namespace)
+        self.any_namespace = ANY_NAMESPACE if self.has_namespaces else ""
+        """The namespace of a dependency on the rows of all."""
+        self.upstreams = [self._resolve_upstream(item) for item in self.service.proxy.upstreams or ()]
+        """Those of the registration, each with its namespace in stored form."""
         self._results = results
         self.dependencies: set[Dependency[Any]] = set()
         self.missing = False
@@ -110,6 +120,21 @@ class Draft:
         """Adds a setting that cannot be applied to the problems, once."""
         self.settings = Settings(config, "the proxy's configuration", self.add_problem, PROXY_KEYS)
 
+    def resolve(self, named: str) -> str:
+        """Return the stored form of a namespace that the proxy or its entry names; "" means the proxy's own."""
+        return resolve(named, self.namespace) if self.has_namespaces else ""
+
+    def _resolve_upstream(self, upstream: Upstream) -> Upstream:
+        is_query = upstream.destination_type == PREPARED_QUERY  # All namespaces share them.
+        namespace = "" if is_query else self.resolve(upstream.destination_namespace)
+        if namespace == upstream.destination_namespace:
+            return upstream
+        return msgspec.structs.replace(upstream, destination_namespace=namespace)
+
+    def local_chain(self, service: str, namespace: str, port: str = "") -> Chain:
+        """Return the dependency on a service's chain in this datacenter, without overrides."""
+        return Chain(service, self.datacenter, evaluate_in=self.datacenter, port=port.lower(), namespace=namespace)
+
     def require(self, dependency: Dependency[T]) -> T | None:
         """Return the result of a dependency; None if it is missing, unavailable, or None itself."""
         charge(10)
@@ -122,6 +147,10 @@ class Draft:
             self.add_problem(result.reason)
             return None
         return result
+
+    def entry(self, kind: str, name: str, named: str = "") -> Any:
+        """Return a configuration entry, or None; it is in the proxy's namespace unless another is `named`."""
+        return self.require(Entry(kind, name, self.datacenter, namespace=self.resolve(named)))
 
     def instances(self, dependency: Dependency[Instances]) -> Instances:
         """Return the result of a dependency on instances."""
@@ -146,6 +175,12 @@ class Draft:
         self.clusters[cluster.name] = cluster
         if cluster.discovery == "endpoints" and endpoints is not None:
             self.endpoints[cluster.name] = endpoints
+
+    def add_gateway_names(self, label: str, namespaces: Iterable[str]) -> None:
+        """Make the certificate valid for the DNS names of the services behind a gateway; see `gateway_wildcards`."""
+        for namespace in namespaces:
+            for domain in self.registration.domains:
+                self.dns_names.update(gateway_wildcards(label, self.datacenter, domain, namespace))
 
     def protocol(self, text: str) -> AppProtocol:
         """Return the protocol of a service, as far as the proxy supports it: all others are TCP."""

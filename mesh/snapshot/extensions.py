@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from mesh import naming
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
@@ -11,22 +12,22 @@ from mesh.extensions.builtin import Wasm
 from mesh.extensions.own import Jwt, Mirror, PlainCallers
 from mesh.extensions.rules import KINDS, TRACING, decode_arguments, version_matches
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
-from mesh.snapshot.dependencies import Chain
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Extension
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
-from model.structs.catalog import EnvoyExtension, Upstream
+from model.namespaces import resolve
+from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
 
 
 def add_extensions(draft: Draft, trust_domain: str) -> None:
     """Add the extensions of a proxy. The services that they call must be among its clusters already."""
     proxy = draft.service.proxy
     for extension in proxy.envoy_extensions or ():
-        _add_extension(draft, extension, "", trust_domain)
-    for upstream in proxy.upstreams or ():
+        _add_extension(draft, extension, None, trust_domain)
+    for upstream in draft.upstreams:
         for extension in _upstream_extensions(upstream):
-            _add_extension(draft, extension, upstream.destination_name, trust_domain)
+            _add_extension(draft, extension, upstream, trust_domain)
 
 
 def _upstream_extensions(upstream: Upstream) -> Iterator[EnvoyExtension]:
@@ -38,30 +39,28 @@ def _upstream_extensions(upstream: Upstream) -> Iterator[EnvoyExtension]:
             continue  # Not from the central configuration, which is validated.
 
 
-def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: str, trust_domain: str) -> None:
+def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream | None, trust_domain: str) -> None:
     kind = KINDS.get(extension.name)
     if kind is None:  # From a registration; entries have only valid ones.
         draft.add_problem(f"there is no extension {extension.name[:100]!r}")
-    if kind is None or kind.upstream != bool(upstream):
+    if kind is None or kind.upstream != (upstream is not None):
         return
     try:
         if not version_matches(extension.consul_version, draft.registration.consul_version):
             return
-        target_service = _called_service(decode_arguments(extension))
+        target = _called_service(decode_arguments(extension))
     except (WeakError, ValueError) as error:
         draft.add_problem(f"extension {extension.name}: {error}")
         return
     if kind in (Jwt, PlainCallers):  # They are part of the inbound side itself.
         return
+    namespace = upstream.destination_namespace if upstream is not None else draft.namespace
+    target_namespace = resolve(target.namespace, namespace) if draft.has_namespaces else ""
     if isinstance(decode_arguments(extension), Mirror):  # It need not be an upstream otherwise.
-        chain_traffic(
-            draft,
-            Chain(target_service, draft.datacenter, evaluate_in=draft.datacenter),
-            trust_domain,
-            UpstreamOptions(),
-        )
+        chain_traffic(draft, draft.local_chain(target.name, target_namespace), trust_domain, UpstreamOptions())
+    target_service = target.name and naming.service_label(target.name, target_namespace)
     cluster = next(
-        (item.name for item in draft.clusters.values() if target_service and item.service == target_service), ""
+        (item.name for item in draft.clusters.values() if target_service and item.service_label == target_service), ""
     )
     if target_service and not cluster:
         draft.add_problem(f'extension {extension.name}: "{target_service}" is not among the upstreams of the proxy')
@@ -69,18 +68,20 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: str, trust
     if extension.name == TRACING:
         settings.setdefault("ServiceName", draft.service.proxy.destination_service_name or draft.service.service)
     arguments = json.dumps(settings, sort_keys=True)
+    label = naming.service_label(upstream.destination_name, namespace) if upstream is not None else ""
+    context = namespace if draft.has_namespaces else None
     draft.extensions.append(
-        Extension(extension.name, arguments, extension.required, extension.envoy_version, upstream, cluster)
+        Extension(extension.name, arguments, extension.required, extension.envoy_version, label, cluster, context)
     )
 
 
-def _called_service(arguments: Arguments) -> str:
-    """Return the service of the mesh that an extension itself calls, or ""."""
+def _called_service(arguments: Arguments) -> ServiceRef:
+    """Return the service of the mesh that an extension itself calls; it has no name if there is none."""
     if isinstance(arguments, ExtAuthz | AccessLogging):
-        return arguments.target.service.name
+        return arguments.target.service
     if isinstance(arguments, Mirror):
-        return arguments.service
+        return ServiceRef(arguments.service)
     if isinstance(arguments, Wasm):
         remote = arguments.plugin_config.vm_config.code.remote
-        return remote.http_uri.service.name if remote is not None else ""
-    return ""
+        return remote.http_uri.service if remote is not None else ServiceRef()
+    return ServiceRef()

@@ -10,7 +10,6 @@ import msgspec
 from mesh.entries.api_gateways import responds_locally
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot import requests
-from mesh.snapshot.dependencies import Chain, Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options
 from mesh.snapshot.route_filters import compose_fault, compose_persistence
@@ -27,6 +26,7 @@ from mesh.snapshot.traffic import (
     timeout_seconds,
 )
 from model.go.durations import SECOND
+from model.namespaces import resolve
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
@@ -43,6 +43,7 @@ from model.structs.api_gateway import (
     TCPService,
     URLRewrite,
 )
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import IngressServiceConfig
 from model.structs.routing import HTTPRedirect
 
@@ -82,22 +83,23 @@ class RouteComposer:
         self._traffic_by_target: dict[object, Traffic | None] = {}
         """Many routes have the same target."""
 
-    def traffic(self, service: HTTPService | TCPService) -> Traffic | None:
-        """Return the traffic for a share of a route; None while it is unknown."""
+    def traffic(self, service: HTTPService | TCPService, namespace: str) -> Traffic | None:
+        """Return the traffic for a share of a route that is in `namespace`; None while it is unknown."""
         if service.refuse:
             return _NO_SERVICE
         tls = backend_tls(service.tls, self._certificate) if isinstance(service, HTTPService) else None
-        key, datacenter = (service.name, service.port.lower(), service.outside, tls), self._draft.datacenter
+        target = _reference(service, namespace)
+        key = target, service.port.lower(), service.outside, tls
         if key not in self._traffic_by_target:
-            dependency = Chain(service.name, datacenter, evaluate_in=datacenter, port=service.port.lower())
-            limits = self._limits.get(service.name, IngressServiceConfig())
+            dependency = self._draft.local_chain(target.name, target.namespace, service.port)
+            limits = self._limits.get(target, IngressServiceConfig())
             options = compose_upstream_options(limits, self._gateway.defaults)._replace(
                 outside=service.outside, tls=tls
             )
             self._traffic_by_target[key] = chain_traffic(self._draft, dependency, self._trust_domain, options)
         return self._traffic_by_target[key]
 
-    def route(self, rule: HTTPRouteRule, port: int) -> requests.Route | None:
+    def route(self, rule: HTTPRouteRule, namespace: str, port: int) -> requests.Route | None:
         """Return the route of a rule at a port, without conditions; None while none of its services is known."""
         fault = compose_fault(rule.filters.fault)
         responses = _merge_header_changes((rule.response_filters,))
@@ -108,7 +110,7 @@ class RouteComposer:
             return requests.Route(
                 (), requests.RequestMatch(), target, response, response_headers=responses, cors=cors, fault=fault
             )
-        reached = [(item, self.traffic(item)) for item in rule.services or ()]
+        reached = [(item, self.traffic(item, namespace)) for item in rule.services or ()]
         # The gateway does the routing, so of the services' own routes only the default one applies.
         reachable = [(item, traffic.routes[-1]) for item, traffic in reached if traffic is not None and traffic.routes]
         total = sum(item.weight for item, _ in reachable)
@@ -143,7 +145,9 @@ class RouteComposer:
             prefix_rewrite="" if rewrite.whole else rewrite.path,
             path_rewrite=rewrite.path if rewrite.whole else "",
             host=rewrite.host,
-            copies=tuple(compose_mirrors(self._draft, filters.mirrors or (), self._trust_domain, self._certificate)),
+            copies=tuple(
+                compose_mirrors(self._draft, filters.mirrors or (), namespace, self._trust_domain, self._certificate)
+            ),
             timeout=timeout,
             idle_timeout=timeout_seconds(timeouts.idle_timeout) if timeouts is not None else None,
             retry=(retry_policy(retries.destination) if retries is not None else None) or first.retry,
@@ -156,21 +160,27 @@ class RouteComposer:
         )
 
 
-def _collect_limits(draft: Draft, bound: BoundAPIGatewayConfigEntry) -> dict[str, IngressServiceConfig]:
+def _reference(service: HTTPService | TCPService, route_namespace: str) -> ServiceRef:
+    return ServiceRef(service.name, resolve(service.namespace, route_namespace))
+
+
+def list_targets(route: object) -> Iterator[tuple[ServiceRef, HTTPService | TCPService]]:
+    """Yield each service that an entry routes to, with its settings; none if the entry is not a route."""
+    if isinstance(route, TCPRouteConfigEntry):
+        yield from ((_reference(item, route.namespace), item) for item in route.services or ())
+    elif isinstance(route, HTTPRouteConfigEntry):
+        for rule in route.rules or ():
+            yield from ((_reference(item, route.namespace), item) for item in rule.services or ())
+
+
+def _collect_limits(draft: Draft, bound: BoundAPIGatewayConfigEntry) -> dict[ServiceRef, IngressServiceConfig]:
     """Return the limits of the services of all routes: the lowest, as the routes share their clusters."""
-    result: dict[str, IngressServiceConfig] = {}
+    result: dict[ServiceRef, IngressServiceConfig] = {}
     references = dict.fromkeys(reference for listener in bound.listeners or () for reference in listener.routes or ())
     for reference in references:
-        route = draft.require(Entry(reference.kind, reference.name, draft.datacenter))
-        services: Iterable[HTTPService | TCPService] = ()
-        if isinstance(route, TCPRouteConfigEntry):
-            services = route.services or ()
-        elif isinstance(route, HTTPRouteConfigEntry):
-            services = (service for rule in route.rules or () for service in rule.services or ())
-        for service in services:
+        for target, service in list_targets(draft.entry(reference.kind, reference.name, reference.namespace)):
             if service.limits is not None:
-                known = result.get(service.name, service.limits)
-                result[service.name] = _merge_limits(known, service.limits)
+                result[target] = _merge_limits(result.get(target, service.limits), service.limits)
     return result
 
 

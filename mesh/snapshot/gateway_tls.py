@@ -9,8 +9,8 @@ from cryptography import x509
 from mesh import naming
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
 from mesh.gateways.hosts import ANY, covers
-from mesh.snapshot.dependencies import Entry
 from mesh.snapshot.draft import Draft
+from mesh.snapshot.gateway_routes import list_targets
 from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions
 from mesh.snapshot.traffic import alpn_protocols
 from model.kinds import EntryKind
@@ -20,11 +20,12 @@ from model.structs.config_entries import GatewayTLSConfig
 
 def add_key_pair(draft: Draft, reference: api_gateway.ResourceReference) -> KeyPair | None:
     """Add the certificate of an entry to the draft, and return it; None if there is no such entry."""
-    entry = draft.require(Entry(reference.kind or EntryKind.INLINE_CERTIFICATE, reference.name, draft.datacenter))
+    entry = draft.entry(reference.kind or EntryKind.INLINE_CERTIFICATE, reference.name, reference.namespace)
+    label = naming.service_label(reference.name, draft.resolve(reference.namespace))
     if isinstance(entry, api_gateway.InlineCertificateConfigEntry):
-        pair = KeyPair(entry.name, entry.certificate, entry.private_key)
+        pair = KeyPair(label, entry.certificate, entry.private_key)
     elif isinstance(entry, api_gateway.FileSystemCertificateConfigEntry):  # An inline one may have the same name.
-        pair = KeyPair(f"{entry.kind}/{entry.name}", entry.certificate, entry.private_key, in_files=True)
+        pair = KeyPair(f"{entry.kind}/{label}", entry.certificate, entry.private_key, in_files=True)
     else:
         return None
     draft.certificates[pair.name] = pair
@@ -70,7 +71,8 @@ class PortChains:
         stat_prefix = naming.ingress_stats(listener.port)
         only = handler.clusters[0].cluster if isinstance(handler, TcpProxy) and len(handler.clusters) == 1 else ""
         if only in draft.clusters:  # Metrics take the service name from it.
-            stat_prefix = naming.upstream_stats(draft.clusters[only].service, draft.datacenter)
+            cluster = draft.clusters[only]
+            stat_prefix = naming.upstream_stats(cluster.service, draft.datacenter, cluster.namespace)
         own_hosts = hosts or ((listener.hostname,) if listener.hostname not in ("", ANY) else ())
         if has_own_certificate(self._gateway, listener):
             context = _validating_clients(self._own_tls(listener, bound), listener)
@@ -109,13 +111,14 @@ class PortChains:
         protocols = _offered_protocols(draft.protocol(listener.protocol))
         if common.sds is not None:
             return ServerTls(False, (), common.sds.cert_resource, common.sds.cluster_name, protocols, versions)
-        for domain in draft.registration.domains:
-            draft.dns_names.update(naming.gateway_wildcards("api-gateway", draft.datacenter, domain))
+        namespaces = {draft.namespace}
         draft.dns_names.update(host for host in (listener.hostname,) if host not in ("", ANY))
         for reference in bound.routes or ():
-            route = draft.require(Entry(reference.kind, reference.name, draft.datacenter))
+            route = draft.entry(reference.kind, reference.name, reference.namespace)
             if isinstance(route, api_gateway.HTTPRouteConfigEntry):
                 draft.dns_names.update(hosts_of(route))
+            namespaces.update(target.namespace for target, _ in list_targets(route))
+        draft.add_gateway_names("api-gateway", namespaces)
         return ServerTls(False, alpn=protocols, versions=versions)
 
 

@@ -49,11 +49,11 @@ from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
 from model.kinds import EntryKind, ServiceKind
-from model.structs.catalog import VIRTUAL_TAG, GatewayService
+from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
 from model.structs.config_entries import DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
-_NOT_IN_MESH = frozenset(("consul",))
+_NOT_IN_MESH = frozenset((ServiceRef("consul"),))
 
 
 def bind_addresses(draft: Draft) -> Iterator[tuple[str, str, int]]:
@@ -100,34 +100,14 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for a mesh gateway, which routes connections by their server name and relays the bytes."""
     datacenter_name = draft.datacenter
     timeout = draft.settings.milliseconds("connect_timeout_ms") or 5.0
+    if draft.namespace:
+        draft.add_problem("no proxy uses this gateway: mesh gateways must be in the namespace default")
     chains = _add_servers(draft, timeout) if exposes_servers(draft.service) else []
     for datacenter, gateways in _remote_gateways(draft):
         cluster = naming.datacenter_sni(datacenter, trust_domain)
         draft.add_cluster(Cluster(cluster, connect_timeout=timeout, keepalive=_keepalive(draft.settings)), gateways)
         chains.append(_datacenter_chain(datacenter, cluster))
-    resolvers = {
-        entry.name: entry
-        for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter_name)) or ()
-        if isinstance(entry, ServiceResolverConfigEntry)
-    }
-    exports = draft.require(Entry(*EXPORTS, datacenter_name))
-    for service in draft.require(Services(datacenter_name)) or ():
-        if service in _NOT_IN_MESH:
-            continue
-        resolver = resolvers.get(service)
-        for subset, definition in _subsets(resolver):
-            dependency = Endpoints(
-                service, datacenter_name, filter=definition.filter, only_passing=definition.only_passing
-            )
-            instances = draft.instances(dependency)
-            if instances.endpoints == () and not subset:
-                continue  # It has no instance in the mesh.
-            name = naming.service_sni(service, datacenter_name, trust_domain, subset=subset)
-            own_timeout = resolver.connect_timeout / SECOND if resolver is not None else 0
-            draft.add_cluster(Cluster(name, service, connect_timeout=own_timeout or timeout), instances.endpoints)
-            for peer in sorted(consuming_peers(exports, service)) if not subset else ():
-                name = naming.peered_sni(service, peer, trust_domain)
-                draft.add_cluster(Cluster(name, service, connect_timeout=own_timeout or timeout), instances.endpoints)
+    _add_local_clusters(draft, trust_domain, timeout)
     _add_peer_clusters(draft, timeout)
     if uses_mesh_gateways(draft.mesh):
         ours = naming.peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
@@ -136,6 +116,35 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
     chains.append(FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS))
     for name, address, port in bind_addresses(draft):
         draft.listeners.append(Listener(naming.listener_name(name, address, port), address, port, "", tuple(chains)))
+
+
+def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None:
+    """Add clusters for the services of all namespaces in this datacenter, under each name that callers request."""
+    datacenter = draft.datacenter
+    resolvers = {
+        ServiceRef(entry.name, entry.namespace): entry
+        for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=draft.any_namespace)) or ()
+        if isinstance(entry, ServiceResolverConfigEntry)
+    }
+    exports = draft.require(Entry(*EXPORTS, datacenter))
+    for reference in draft.require(Services(datacenter, namespace=draft.any_namespace)) or ():
+        if reference in _NOT_IN_MESH:
+            continue
+        service, namespace, resolver = reference.name, reference.namespace, resolvers.get(reference)
+        own_timeout = (resolver.connect_timeout / SECOND if resolver is not None else 0) or timeout
+        for subset, definition in _subsets(resolver):
+            dependency = Endpoints(
+                service, datacenter, filter=definition.filter, only_passing=definition.only_passing, namespace=namespace
+            )
+            endpoints = draft.instances(dependency).endpoints
+            if endpoints == () and not subset:
+                continue  # It has no instance in the mesh.
+            peers = sorted(consuming_peers(exports, service)) if not subset and not namespace else ()
+            for name in (
+                naming.service_sni(service, datacenter, trust_domain, namespace, subset),
+                *(naming.peered_sni(service, peer, trust_domain, namespace) for peer in peers),
+            ):
+                draft.add_cluster(Cluster(name, service, connect_timeout=own_timeout, namespace=namespace), endpoints)
 
 
 def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] | None]]:
@@ -186,11 +195,15 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     """
     datacenter = draft.datacenter
     domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots("", datacenter)) or ()}
-    for service, peer in draft.require(ImportedServices(datacenter)) or ():
-        instances = draft.instances(Endpoints(service, datacenter, peer=peer))
+    for service, peer in draft.require(ImportedServices(datacenter, namespace=draft.any_namespace)) or ():
+        instances = draft.instances(Endpoints(service.name, datacenter, peer=peer, namespace=service.namespace))
         if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
             cluster = Cluster(
-                instances.server_name, service, connect_timeout=timeout, keepalive=_keepalive(draft.settings)
+                instances.server_name,
+                service.name,
+                connect_timeout=timeout,
+                keepalive=_keepalive(draft.settings),
+                namespace=service.namespace,
             )
             draft.add_cluster(cluster, instances.endpoints)
 
@@ -203,7 +216,9 @@ def _subsets(resolver: ServiceResolverConfigEntry | None) -> Iterable[tuple[str,
 def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for a terminating gateway, which represents the services behind it in the mesh."""
     chains: list[FilterChain] = []
-    for link in draft.require(GatewayServices(draft.service.service, draft.datacenter)) or ():
+    for link in (
+        draft.require(GatewayServices(draft.service.service, draft.datacenter, namespace=draft.namespace)) or ()
+    ):
         chains += _service_chains(draft, link, trust_domain)
     # Listen even without any service, and close connections. Otherwise the check would be critical, and the first
     # linked service would be unreachable until it passed again.
@@ -230,6 +245,7 @@ class _Egress(NamedTuple):
 def _list_egresses(
     draft: Draft,
     service: str,
+    namespace: str,
     trust_domain: str,
     outside: DestinationConfig | None,
     resolver: ServiceResolverConfigEntry | None,
@@ -239,14 +255,19 @@ def _list_egresses(
     if outside is not None:
         for address in outside.addresses or ():
             host = "" if is_address(address) else address
-            name = naming.destination_sni(service, address, datacenter, trust_domain)
+            name = naming.destination_sni(service, address, datacenter, trust_domain, namespace)
             yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), host)
         return
     for subset, definition in _subsets(resolver):
         dependency = Endpoints(
-            service, datacenter, connect=False, filter=definition.filter, only_passing=definition.only_passing
+            service,
+            datacenter,
+            connect=False,
+            filter=definition.filter,
+            only_passing=definition.only_passing,
+            namespace=namespace,
         )
-        name = naming.service_sni(service, datacenter, trust_domain, subset=subset)
+        name = naming.service_sni(service, datacenter, trust_domain, namespace, subset)
         instances = draft.instances(dependency)
         yield _Egress(name, definition, instances.endpoints)
         for port in dict(instances.ports):
@@ -256,20 +277,21 @@ def _list_egresses(
 
 def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> Iterator[FilterChain]:
     """Yield the filter chains for one service, one for each server name that callers request."""
-    service, datacenter = link.service.name, draft.datacenter
-    leaf = draft.require(Identity(service))
-    defaults = draft.require(Defaults(service, datacenter))
-    resolver = draft.require(Entry(EntryKind.SERVICE_RESOLVER, service, datacenter))
+    service, namespace, datacenter = link.service.name, link.service.namespace, draft.datacenter
+    label = naming.service_label(service, namespace)
+    leaf = draft.require(Identity(service, namespace=namespace))
+    defaults = draft.require(Defaults(service, datacenter, namespace=namespace))
+    resolver = draft.require(Entry(EntryKind.SERVICE_RESOLVER, service, datacenter, namespace=namespace))
     resolver = resolver if isinstance(resolver, ServiceResolverConfigEntry) else None
-    authorization_rules = compose_authorization(draft, service, trust_domain)
+    authorization_rules = compose_authorization(draft, service, namespace, trust_domain)
     if leaf is None:
         return
-    draft.certificates[service] = KeyPair(service, leaf.certificate, leaf.private_key)
-    settings = Settings(defaults.proxy_config if defaults is not None else {}, f"service {service}", draft.add_problem)
+    draft.certificates[label] = KeyPair(label, leaf.certificate, leaf.private_key)
+    settings = Settings(defaults.proxy_config if defaults is not None else {}, f"service {label}", draft.add_problem)
     protocols = settings.section(PORT_PROTOCOLS)
     tls = None
     if link.sni and not link.ca_file:
-        draft.add_problem(f"service {service}: its SNI has no effect without a CAFile, so nothing is encrypted")
+        draft.add_problem(f"service {label}: its SNI has no effect without a CAFile, so nothing is encrypted")
     if link.ca_file:
         tls = ClientTls(link.sni, mesh=False, ca_file=link.ca_file, cert_file=link.cert_file, key_file=link.key_file)
     balancer = resolver.load_balancer if resolver is not None else None
@@ -277,7 +299,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     request_timeout = resolver.request_timeout if resolver is not None else 0
     connect_timeout = own_timeout or draft.settings.milliseconds("connect_timeout_ms") or 5.0
     outside = defaults.destination if defaults is not None and defaults.destination.addresses else None
-    for egress in _list_egresses(draft, service, trust_domain, outside, resolver):
+    for egress in _list_egresses(draft, service, namespace, trust_domain, outside, resolver):
         own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or egress.host) if tls is not None else None
         name = naming.cluster_variant(egress.name, egress.port)
         protocol = draft.protocol((protocols.string(egress.port) if egress.port else "") or settings.string("protocol"))
@@ -289,6 +311,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             connect_timeout=egress.subset.connect_timeout / SECOND or connect_timeout,
             balancing=subset_balancing(egress.subset, balancer),
             keepalive=_keepalive(draft.settings),
+            namespace=namespace,
         )
         draft.add_cluster(cluster, egress.endpoints)
         to_cluster = (WeightedCluster(name),)
@@ -306,10 +329,10 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             )
             draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), authorization_rules)
             normalization = draft.normalization(authorization_rules.matches_paths)
-            handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True, service=service)
-        stat_prefix = naming.upstream_stats(service, datacenter)
+            handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True, service=label)
+        stat_prefix = naming.upstream_stats(service, datacenter, namespace)
         server_tls = ServerTls(
-            certificate=service, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)
+            certificate=label, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)
         )
         alpn_names = (port_protocol(egress.port),) if egress.port else ()
         yield FilterChain(handler, stat_prefix, server_tls, server_names=(egress.name,), protocols=alpn_names)

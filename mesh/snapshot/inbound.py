@@ -50,7 +50,9 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
     port = int(settings.number("bind_port", 0, 65535) or draft.service.port)
     custom_listener = settings.string("envoy_public_listener_json")
     validated = validated_providers(proxy.envoy_extensions)
-    authorization_rules = compose_authorization(draft, proxy.destination_service_name, trust_domain, validated)
+    authorization_rules = compose_authorization(
+        draft, proxy.destination_service_name, draft.namespace, trust_domain, validated
+    )
     protocols = settings.section(PORT_PROTOCOLS)
     # The default port is called without a name, and also by its name if that has a different protocol.
     port_numbers = {
@@ -148,6 +150,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
             protocol=protocol,
             connect_timeout=settings.milliseconds("local_connect_timeout_ms") or 5.0,
             custom="" if port else settings.string("envoy_local_cluster_json"),
+            namespace=draft.namespace,
         )
     )
 
@@ -170,7 +173,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             True,
             max_connections,
             min(settings.count("max_request_headers_kb") or 0, MAX_HEADERS_KB),
-            service=authorization_rules.service,
+            service=naming.service_label(authorization_rules.service, draft.namespace),
         )
         route = Route(
             destination,

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from mesh import naming
 from mesh.snapshot import parts
-from mesh.snapshot.dependencies import Chain, Entry, GatewayServices
+from mesh.snapshot.dependencies import GatewayServices
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateways import listener_addresses
 from mesh.snapshot.requests import RouteTable, VirtualHost
@@ -12,6 +12,7 @@ from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
 from model.go.durations import SECOND
 from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import (
     GatewayTLSConfig,
@@ -26,8 +27,8 @@ from model.structs.config_entries import (
 
 def compose_ingress(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for an ingress gateway."""
-    entry = draft.require(Entry(EntryKind.INGRESS_GATEWAY, draft.service.service, draft.datacenter))
-    links = draft.require(GatewayServices(draft.service.service, draft.datacenter)) or ()
+    entry = draft.entry(EntryKind.INGRESS_GATEWAY, draft.service.service)
+    links = draft.require(GatewayServices(draft.service.service, draft.datacenter, namespace=draft.namespace)) or ()
     if not isinstance(entry, IngressGatewayConfigEntry):
         return
     for listener in entry.listeners or ():
@@ -43,12 +44,13 @@ def _add_listener(
     links: Iterable[GatewayService],
 ) -> None:
     protocol = draft.protocol(listener.protocol)
-    services_by_name = {service.name: service for service in listener.services or ()}
+    listed = {(service.name, draft.resolve(service.namespace)): service for service in listener.services or ()}
     routed: list[tuple[IngressService, GatewayService, Traffic]] = []
     for link in links:
-        name = link.service.name
-        service = services_by_name.get(name) or services_by_name.get("*") or IngressService(name=name)
-        dependency = Chain(name, draft.datacenter, evaluate_in=draft.datacenter, port=service.port.lower())
+        name, namespace = link.service.name, link.service.namespace
+        keys = (name, namespace), ("*", namespace), ("*", ANY_NAMESPACE)
+        service = next((listed[key] for key in keys if key in listed), IngressService(name=name))
+        dependency = draft.local_chain(name, namespace, service.port)
         traffic = chain_traffic(draft, dependency, trust_domain, compose_upstream_options(service, entry.defaults))
         if traffic is not None:
             routed.append((service, link, traffic))
@@ -59,8 +61,8 @@ def _add_listener(
     label = listener.protocol
     if protocol == "tcp":
         _, link, traffic = routed[0]
-        label = link.service.name
-        stat_prefix = naming.upstream_stats(label, draft.datacenter)
+        label = _label(link)
+        stat_prefix = naming.upstream_stats(link.service.name, draft.datacenter, link.service.namespace)
         chains.append(parts.FilterChain(parts.TcpProxy(traffic.clusters), stat_prefix, tls))
     else:
         table = naming.gateway_routes(listener.port)
@@ -68,13 +70,13 @@ def _add_listener(
             table,
             tuple(
                 VirtualHost(
-                    link.service.name,
+                    _label(link),
                     _add_port_variants(_domains(link), listener.port),
                     traffic.routes,
                     header_changes(service.request_headers),
                     header_changes(service.response_headers),
                 )
-                for service, link, traffic in sorted(routed, key=lambda item: item[1].service.name)
+                for service, link, traffic in sorted(routed, key=lambda item: _label(item[1]))
             ),
         )
         handler = with_filters(
@@ -128,9 +130,13 @@ def _positive_or_none(number: int) -> int | None:
     return number if number > 0 else None
 
 
+def _label(link: GatewayService) -> str:
+    return naming.service_label(link.service.name, link.service.namespace)
+
+
 def _domains(link: GatewayService) -> tuple[str, ...]:
     """Return the hosts of a service: its own, or its DNS names behind the gateway."""
-    return tuple(link.hosts or (naming.ingress_host(link.service.name),))
+    return tuple(link.hosts or (naming.ingress_host(link.service.name, link.service.namespace),))
 
 
 def _add_port_variants(domains: tuple[str, ...], port: int) -> tuple[str, ...]:
@@ -167,8 +173,7 @@ def _compose_tls(
     if sds is not None and sds.cert_resource:
         cluster = sds.cluster_name or (gateway_tls.sds.cluster_name if gateway_tls.sds is not None else "")
         return parts.ServerTls(False, (), sds.cert_resource, cluster, protocols, versions)
-    for domain in draft.registration.domains:
-        draft.dns_names.update(naming.gateway_wildcards("ingress", draft.datacenter, domain))
+    draft.add_gateway_names("ingress", {link.service.namespace for _, link, _ in routed})
     for _, link, _ in routed:
         draft.dns_names.update(host for host in link.hosts or () if host != "*")
     return parts.ServerTls(False, alpn=protocols, versions=versions)

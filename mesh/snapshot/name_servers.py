@@ -9,6 +9,7 @@ from typing import Final
 
 from mesh import naming
 from mesh.snapshot.parts import Endpoint, NameServer
+from model.structs.catalog import ServiceRef
 
 DOMAIN: Final = "consul"
 VIRTUAL_PORT: Final = 8653
@@ -17,13 +18,13 @@ _LABEL = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 
 
 def list_name_servers(
-    addresses: Mapping[str, tuple[str, ...]], datacenter: str, recursors: Iterable[Endpoint]
+    addresses: Mapping[ServiceRef, tuple[str, ...]], datacenter: str, recursors: Iterable[Endpoint]
 ) -> Iterator[NameServer]:
     """Yield the DNS servers for services with virtual addresses, and for names outside the mesh."""
     names = {
-        naming.virtual_dns_name(label, datacenter, DOMAIN): addresses[service]
-        for service in sorted(addresses)
-        for label in (service, service.lower())  # Envoy distinguishes upper and lower case.
+        naming.virtual_dns_name(label, datacenter, DOMAIN, service.namespace): addresses[service]
+        for service in sorted(addresses, key=lambda item: (item.namespace, item.name))
+        for label in (service.name, service.name.lower())  # Envoy distinguishes upper and lower case.
         if addresses[service] and _LABEL.fullmatch(label)
     }
     if names:

@@ -12,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from mesh import naming
 from mesh.snapshot.requests import Authorization, HashPolicy, Normalization, Part, RouteTable, WeightedCluster
 
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
@@ -186,6 +187,13 @@ class Cluster(Part, frozen=True):
     """Initial fetch timeout for endpoints, in seconds; 0 waits forever, None is the proxy's default."""
     custom: str = ""
     """A custom Envoy cluster as JSON, which replaces this one (`envoy_cluster_json`)."""
+    namespace: str = ""
+    """That of the service, in stored form."""
+
+    @property
+    def service_label(self) -> str:
+        """Its service, as `mesh.naming.service_label` names it; "" if it has none."""
+        return self.service and naming.service_label(self.service, self.namespace)
 
 
 def port_protocol(port: str) -> str:
@@ -235,7 +243,7 @@ class HttpProxy(Part, frozen=True, tag="http"):
     max_headers_kb: int = 0
     cors: bool = False
     service: str = ""
-    """The service behind it, if callers should be notified of requests that did not reach it."""
+    """The label of the service behind it, if callers should be notified of requests that did not reach it."""
     faults: bool = False
     persistence: bool = False
     tokens: bool = False
@@ -289,7 +297,7 @@ class Listener(Part, frozen=True):
     balance_connections: bool = False
     """Whether connections are balanced over the proxy's threads."""
     upstream: str = ""
-    """The called service, for a listener of one upstream."""
+    """The label of the called service, for a listener of one upstream."""
     initial_fetch_timeout: float | None = msgspec.field(default=None, name="patience")
     """Initial fetch timeout for route tables, in seconds, as for a cluster's endpoints."""
     custom: str = ""
@@ -353,8 +361,9 @@ class Telemetry(Part, frozen=True):
 
 
 class Extension(Part, frozen=True):
-    """An entry of `EnvoyExtensions`, `arguments` as JSON. `upstream`: the called service, or "" for its own.
+    """An entry of `EnvoyExtensions`, `arguments` as JSON.
 
+    `upstream` is the label of the called service, or "" for the proxy's own.
     `envoy_version` has the versions of Envoy that it applies to, as `mesh.extensions.rules.version_matches` reads them.
     `cluster` is the cluster of the service that the extension itself calls.
     """
@@ -365,6 +374,8 @@ class Extension(Part, frozen=True):
     envoy_version: str = ""
     upstream: str = ""
     cluster: str = ""
+    namespace: str | None = None
+    """That of the services that the arguments name without one, in stored form; None while namespaces are off."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -395,3 +406,5 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """Settings that could not be applied, and why; the rest works."""
     has_unprivileged_code: bool = False
     """Whether it must not be served by an Envoy that holds other services' keys; see `mesh.proxy_code`."""
+    namespace: str = ""
+    """That of the proxy and its service, in stored form."""

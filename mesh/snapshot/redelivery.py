@@ -57,7 +57,7 @@ def _retrying_route(route: Route, clusters: Mapping[str, Cluster]) -> Route:
     policy = msgspec.structs.replace(
         policy,
         conditions=tuple(dict.fromkeys((*policy.conditions, *SAFE_CONDITIONS))),
-        undelivered=tuple(sorted({target.service for group in groups for target in group})),
+        undelivered=tuple(sorted({target.service_label for group in groups for target in group})),
     )
     return msgspec.structs.replace(route, retry=policy)
 

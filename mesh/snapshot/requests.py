@@ -110,7 +110,7 @@ class RetryPolicy(Part, frozen=True):
     """The conditions of retries. `conditions` are Envoy's names, `attempts` come after the first.
 
     Each attempt may take `timeout` seconds; None: as long as the whole request. A request is also retried if the
-    proxy of one of the services in `undelivered` reports that it has not reached that service.
+    proxy of one of the services in `undelivered` (their labels) reports that it has not reached that service.
     The first retry comes after up to `backoff` seconds, later ones after longer delays.
     """
 

@@ -49,7 +49,9 @@ from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
 from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
 from model.feature_gates import LOCALIZED_DNS
 from model.go.durations import SECOND
-from model.structs.catalog import Upstream
+from model.namespaces import stored
+from model.structs.catalog import ServiceRef, Upstream
+from model.structs.discovery_chain import DiscoveryTarget
 
 OUTBOUND_PORT = 15001
 MAX_CHAINS = 2000
@@ -64,7 +66,7 @@ def compose_sidecar(draft: Draft, trust_domain: str) -> None:
         draft.add_problem(f"the proxy's configuration: unknown MutualTLSMode {tls!r}, using strict")
     add_public_listener(draft, trust_domain)
     add_exposed_paths(draft)
-    explicit = [item for item in draft.service.proxy.upstreams or () if item.destination_name != "*"]
+    explicit = [item for item in draft.upstreams if item.destination_name != "*"]
     outbound = _Outbound(draft, trust_domain)
     for upstream in explicit:
         outbound.add_upstream(upstream)
@@ -82,7 +84,7 @@ def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:
         return
     upstream = Upstream(
         destination_name=telemetry_socket.COLLECTOR,
-        local_bind_socket_path=telemetry_socket.socket_path(directory, draft.service.id),
+        local_bind_socket_path=telemetry_socket.socket_path(directory, draft.service.id, draft.namespace),
         config={"protocol": "grpc"},
     )
     _Outbound(draft, trust_domain).add_upstream(upstream)
@@ -92,20 +94,21 @@ class _VirtualService(NamedTuple):
     """A service with a virtual address: one of this cluster, or one that a peer exports."""
 
     service: str
+    namespace: str
     peer: str = ""
 
 
 class _Outbound:
-    """The outbound side of the proxy."""
+    """The outbound side of the proxy. Its upstreams have their namespaces in stored form."""
 
     def __init__(self, draft: Draft, trust_domain: str) -> None:
         self._draft = draft
         self._trust_domain = trust_domain
-        upstreams = draft.service.proxy.upstreams or ()
+        upstreams = draft.upstreams
         self._defaults = next((upstream for upstream in upstreams if upstream.destination_name == "*"), Upstream())
 
     def _settings(self, upstream: Upstream) -> Settings:
-        context = f"upstream {upstream.destination_name}"
+        context = f"upstream {_service_label(upstream)}"
         return Settings(upstream.config, context, self._draft.add_problem, UPSTREAM_KEYS)
 
     def add_upstream(self, upstream: Upstream) -> None:
@@ -121,9 +124,7 @@ class _Outbound:
         if address == "localhost":
             address = "127.0.0.1"
         if not is_address(address) and self._draft.registration.reads_http:  # The built-in proxy resolves names.
-            self._draft.add_problem(
-                f"upstream {upstream.destination_name}: {address} is not an IP address to listen on"
-            )
+            self._draft.add_problem(f"upstream {_service_label(upstream)}: {address} is not an IP address to listen on")
             return
         port = 0 if upstream.local_bind_socket_path else upstream.local_bind_port
         self._draft.listeners.append(
@@ -135,7 +136,7 @@ class _Outbound:
                 (chain,),
                 socket_mode=upstream.local_bind_socket_mode,
                 balance_connections=bool(settings.choice("balance_outbound_connections", (EXACT_BALANCE,))),
-                upstream=upstream.destination_name,
+                upstream=_service_label(upstream),
                 custom=self._custom_listener(upstream, settings),
             )
         )
@@ -160,10 +161,10 @@ class _Outbound:
     def _traffic_chain(
         self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
     ) -> FilterChain:
-        name, label = upstream.destination_name, _label(upstream, dialed)
-        stat_prefix = naming.upstream_stats(name, upstream.datacenter or self._draft.datacenter)
+        name, namespace, label = upstream.destination_name, upstream.destination_namespace, _label(upstream, dialed)
+        stat_prefix = naming.upstream_stats(name, upstream.datacenter or self._draft.datacenter, namespace)
         if upstream.destination_peer and upstream.destination_type != PREPARED_QUERY:
-            stat_prefix = naming.peered_upstream_stats(name, upstream.destination_peer)
+            stat_prefix = naming.peered_upstream_stats(name, upstream.destination_peer, namespace)
         if traffic.protocol == "tcp":
             return FilterChain(TcpProxy(traffic.clusters), stat_prefix, addresses=addresses)
         routes = traffic.dialed.get(dialed, traffic.routes)
@@ -174,7 +175,7 @@ class _Outbound:
         """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
         routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
         router = routers.get(dependency.service) if isinstance(routers, dict) else None
-        if not router or not isinstance(router, str):
+        if not router or not isinstance(router, str) or dependency.namespace != self._draft.namespace:
             return dependency
         own = msgspec.structs.replace(dependency, service=router)
         chain = self._draft.require(own)
@@ -189,6 +190,7 @@ class _Outbound:
             connect_timeout=round((settings.milliseconds("connect_timeout_ms") or 0) * SECOND),
             gateway_mode=upstream.mesh_gateway.mode,
             port=upstream.destination_port.lower(),
+            namespace=upstream.destination_namespace,
         )
 
     def _custom_listener(self, upstream: Upstream, settings: Settings) -> str:
@@ -202,7 +204,7 @@ class _Outbound:
             if chain is not None and not chain.default:
                 ignored_keys = " and ".join(key for key, value in custom.items() if value)
                 reason = "the service has a router, splitter or resolver"
-                self._draft.add_problem(f"upstream {upstream.destination_name}: {ignored_keys} ignored, as {reason}")
+                self._draft.add_problem(f"upstream {_service_label(upstream)}: {ignored_keys} ignored, as {reason}")
                 return ""
         return custom["envoy_listener_json"]
 
@@ -214,13 +216,13 @@ class _Outbound:
         options = parse_upstream_options(settings)
         name = naming.service_sni(upstream.destination_name, datacenter, self._trust_domain)
         protocol = draft.protocol(settings.string("protocol"))
-        identity = naming.service_uri(result.service, result.datacenter, self._trust_domain)
+        identity = naming.service_uri(result.service, result.datacenter, self._trust_domain, result.namespace)
         cluster = Cluster(
             name,
             result.service,
             protocol=protocol,
             tls=ClientTls(
-                naming.service_sni(result.service, result.datacenter, self._trust_domain),
+                naming.service_sni(result.service, result.datacenter, self._trust_domain, result.namespace),
                 (identity,),
                 versions=draft.tls_versions(incoming=False),
             ),
@@ -228,6 +230,7 @@ class _Outbound:
             limits=options.limits,
             outliers=options.outliers,
             custom=options.custom,
+            namespace=result.namespace,
         )
         draft.add_cluster(cluster, result.endpoints)
         return single_cluster_traffic(name, protocol)
@@ -237,15 +240,18 @@ class _Outbound:
     def add_transparent(self, explicit: Sequence[Upstream]) -> None:
         """Add the listener for connections to other destinations that were redirected here."""
         draft = self._draft
-        dependency = IntentionUpstreams(draft.service.proxy.destination_service_name, draft.datacenter)
+        dependency = IntentionUpstreams(
+            draft.service.proxy.destination_service_name, draft.datacenter, namespace=draft.namespace
+        )
         permitted = draft.require(dependency) or AllowedUpstreams()
-        imported = [_VirtualService(*item) for item in draft.require(ImportedServices(draft.datacenter)) or ()]
+        imports = draft.require(ImportedServices(draft.datacenter, namespace=draft.any_namespace)) or ()
+        imported = [_VirtualService(service.name, service.namespace, peer) for service, peer in imports]
         local_upstreams = [item for item in explicit if _may_have_virtual_address(item, draft.datacenter)]
         explicit_by_service = {_virtual_service(item): item for item in local_upstreams if not item.destination_port}
         chains: list[FilterChain] = []
         services = sorted(
             {
-                *map(_VirtualService, permitted.services),
+                *(_VirtualService(service.name, service.namespace) for service in permitted.services),
                 *filter(self._allows_calls, imported),
                 *map(_virtual_service, local_upstreams),
             }
@@ -256,12 +262,15 @@ class _Outbound:
             chains.append(FilterChain(TcpProxy(()), UNKNOWN_STATS, addresses=contested))
         for service, instances in instances_by_service.items():
             upstream = explicit_by_service.get(service) or msgspec.structs.replace(
-                self._defaults, destination_name=service.service, destination_peer=service.peer
+                self._defaults,
+                destination_name=service.service,
+                destination_namespace=service.namespace,
+                destination_peer=service.peer,
             )
             if instances.virtual:
                 chains += self._virtual_address_chains(upstream, instances, numbers)
             if instances.direct:
-                chains += self._direct_chains(service.service, instances, numbers)
+                chains += self._direct_chains(service, instances, numbers)
         self._add_name_servers(instances_by_service)
         used_addresses = {address for chain in chains for address in chain.addresses}
         if barred := tuple(item for item in permitted.barred if item not in used_addresses and is_address(item)):
@@ -302,11 +311,14 @@ class _Outbound:
             return
         if LOCALIZED_DNS not in (draft.require(EnabledFeatures(draft.datacenter)) or ()):
             return
-        of_peers = {service.service for service in services if service.peer}
+        of_peers = {service._replace(peer="") for service in services if service.peer}
         addresses = {
-            service.service: tuple(address for address in instances.given if address in instances.virtual)
+            ServiceRef(service.service, service.namespace): tuple(
+                address for address in instances.given if address in instances.virtual
+            )
             for service, instances in services.items()
-            if service.service not in of_peers  # Their DNS names collide; only the servers can resolve them.
+            if not service.peer
+            and service not in of_peers  # Their DNS names collide; only the servers can resolve them.
         }
         draft.name_servers += list_name_servers(addresses, draft.datacenter, draft.registration.recursors)
 
@@ -316,11 +328,11 @@ class _Outbound:
         return callers is None or self._draft.service.proxy.destination_service_name in callers
 
     def _instances(self, service: _VirtualService) -> Instances:
-        dependency = Endpoints(service.service, self._draft.datacenter, peer=service.peer)
+        dependency = Endpoints(service.service, self._draft.datacenter, peer=service.peer, namespace=service.namespace)
         instances = self._draft.instances(dependency)
         if not service.peer:
-            instances = self._with_routed_ports(service.service, instances)
-        if not service.peer and not instances.direct and self._allows_direct_calls(service.service):
+            instances = self._with_routed_ports(service, instances)
+        if not service.peer and not instances.direct and self._allows_direct_calls(service):
             addresses = {endpoint.address for endpoint in instances.endpoints or () if is_ip_address(endpoint.address)}
             instances = msgspec.structs.replace(instances, direct=tuple(sorted(addresses)))
         if not instances.outside:
@@ -328,29 +340,32 @@ class _Outbound:
         registered = self._draft.instances(msgspec.structs.replace(dependency, connect=False))
         return msgspec.structs.replace(instances, ports=tuple(sorted({*instances.ports, *registered.ports})))
 
-    def _with_routed_ports(self, service: str, instances: Instances) -> Instances:
+    def _with_routed_ports(self, service: _VirtualService, instances: Instances) -> Instances:
         """Return instances with the ports that only entries reveal.
 
         Those are the numbers with routes of their own, which get the name "", and for a service without instances
         the ports of the one that it leads to.
         """
         draft, ports = self._draft, instances.ports
-        dependency = Chain(service, draft.datacenter, evaluate_in=draft.datacenter)
+        dependency = draft.local_chain(service.service, service.namespace)
         chain, routed = draft.require(dependency), draft.require(self._with_own_router(dependency))
         if chain is None or routed is None or not routed.nodes:
             return instances
         if not instances.virtual and chain.manual_virtual_ips:
-            local = (item.service for item in (chain.targets or {}).values() if item.datacenter == draft.datacenter)
-            ports = draft.instances(Endpoints(next(local, service), draft.datacenter)).ports
+            local = (item for item in (chain.targets or {}).values() if item.datacenter == draft.datacenter)
+            target = next(map(_target_service, local), service)
+            ports = draft.instances(Endpoints(target.service, draft.datacenter, namespace=target.namespace)).ports
         dialed = sorted(dialed_routes(routed.nodes[routed.start_node]))
         ports = (*ports, *(("", number) for number in dialed))
         return instances if ports == instances.ports else msgspec.structs.replace(instances, ports=ports)
 
-    def _allows_direct_calls(self, service: str) -> bool:
+    def _allows_direct_calls(self, service: _VirtualService) -> bool:
         """Return whether the entries allow calls to single instances; for Pods, no agent registers that."""
-        chain = self._draft.require(Chain(service, self._draft.datacenter, evaluate_in=self._draft.datacenter))
+        chain = self._draft.require(self._draft.local_chain(service.service, service.namespace))
         targets = (chain.targets or {}).values() if chain is not None else ()
-        return any(target.service == service and target.transparent_proxy.dialed_directly for target in targets)
+        return any(
+            _target_service(target) == service and target.transparent_proxy.dialed_directly for target in targets
+        )
 
     def _assign_addresses(
         self, candidates: Iterable[_VirtualService]
@@ -391,7 +406,7 @@ class _Outbound:
         """Return the addresses that an operator assigned to a service, which only this cluster's own may have."""
         if service.peer:
             return ()
-        chain = self._draft.require(Chain(service.service, self._draft.datacenter, evaluate_in=self._draft.datacenter))
+        chain = self._draft.require(self._draft.local_chain(service.service, service.namespace))
         if chain is None or not chain.manual_virtual_ips:
             return ()
         return tuple(sorted({*(chain.auto_virtual_ips or ()), *chain.manual_virtual_ips}))
@@ -429,9 +444,8 @@ class _Outbound:
                 port_upstream, self._settings(port_upstream), instances.virtual, 0 if name else number
             )
             if chain is None:  # No service at all, rather than the default port.
-                chain = FilterChain(
-                    TcpProxy(()), naming.unknown_port_stats(upstream.destination_name), addresses=instances.virtual
-                )
+                stat_prefix = naming.unknown_port_stats(upstream.destination_name, upstream.destination_namespace)
+                chain = FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)
             yield msgspec.structs.replace(chain, port=number)
 
     def _destination_chains(self, passes_through: bool) -> list[FilterChain]:
@@ -442,20 +456,23 @@ class _Outbound:
         draft, datacenter = self._draft, self._draft.datacenter
         chains: list[FilterChain] = []
         hosts: dict[int, list[VirtualHost]] = {}
-        permitted = draft.require(IntentionDestinations(draft.service.proxy.destination_service_name, datacenter))
-        for name in permitted.services if permitted is not None else ():
-            defaults = draft.require(Defaults(name, datacenter))
+        caller = draft.service.proxy.destination_service_name
+        permitted = draft.require(IntentionDestinations(caller, datacenter, namespace=draft.namespace))
+        for service in permitted.services if permitted is not None else ():
+            name, namespace = service.name, service.namespace
+            defaults = draft.require(Defaults(name, datacenter, namespace=namespace))
             if defaults is None:
                 continue
-            settings = Settings(defaults.proxy_config, f"service {name}", draft.add_problem)
+            label = naming.service_label(name, namespace)
+            settings = Settings(defaults.proxy_config, f"service {label}", draft.add_problem)
             protocol, port = draft.protocol(settings.string("protocol")), defaults.destination.port
-            gateways = draft.instances(Endpoints(name, datacenter)).endpoints
-            identity = naming.service_uri(name, datacenter, self._trust_domain)
+            gateways = draft.instances(Endpoints(name, datacenter, namespace=namespace)).endpoints
+            identity = naming.service_uri(name, datacenter, self._trust_domain, namespace)
             for address in defaults.destination.addresses or ():
-                server_name = naming.destination_sni(name, address, datacenter, self._trust_domain)
+                server_name = naming.destination_sni(name, address, datacenter, self._trust_domain, namespace)
                 tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
                 cluster = naming.destination_cluster(server_name)
-                draft.add_cluster(Cluster(cluster, name, protocol=protocol, tls=tls), gateways)
+                draft.add_cluster(Cluster(cluster, name, protocol=protocol, tls=tls, namespace=namespace), gateways)
                 to_cluster = (WeightedCluster(cluster),)
                 if protocol != "tcp":
                     route = Route(to_cluster, RequestMatch(path_prefix="/"))
@@ -464,7 +481,7 @@ class _Outbound:
                     continue
                 addresses = (address,) if is_address(address) else ()
                 names = () if addresses else (address,)
-                stat_prefix = naming.upstream_stats(name, datacenter)
+                stat_prefix = naming.upstream_stats(name, datacenter, namespace)
                 chains.append(FilterChain(TcpProxy(to_cluster), stat_prefix, None, names, addresses, port))
         for port, virtual_hosts in hosts.items():
             if passes_through:
@@ -475,21 +492,23 @@ class _Outbound:
             chains.append(FilterChain(HttpProxy(table, "http"), naming.outbound_stats(table), port=port))
         return chains
 
-    def _direct_chains(self, name: str, instances: Instances, numbers: Set[int]) -> Iterator[FilterChain]:
+    def _direct_chains(
+        self, service: _VirtualService, instances: Instances, numbers: Set[int]
+    ) -> Iterator[FilterChain]:
         """Yield the chains for calls to single instances by their own addresses, as for a replicated database.
 
         There is one for each named port, and one for all others.
         """
-        draft = self._draft
-        server_name = naming.service_sni(name, draft.datacenter, self._trust_domain)
-        identity = naming.service_uri(name, draft.datacenter, self._trust_domain)
-        stat_prefix = naming.upstream_stats(name, draft.datacenter)
+        draft, name, namespace = self._draft, service.service, service.namespace
+        server_name = naming.service_sni(name, draft.datacenter, self._trust_domain, namespace)
+        identity = naming.service_uri(name, draft.datacenter, self._trust_domain, namespace)
+        stat_prefix = naming.upstream_stats(name, draft.datacenter, namespace)
         ports = {number: port for port, number in reversed(instances.direct_ports) if number in numbers}
         for number, port in ((0, ""), *ports.items()):
             cluster = naming.direct_cluster(server_name, port)
             alpn = (port_protocol(port),) if port else ()
             tls = ClientTls(server_name, (identity,), alpn=alpn, versions=draft.tls_versions(incoming=False))
-            draft.add_cluster(Cluster(cluster, name, "original-destination", tls=tls))
+            draft.add_cluster(Cluster(cluster, name, "original-destination", tls=tls, namespace=namespace))
             handler = TcpProxy((WeightedCluster(cluster),))
             yield FilterChain(handler, stat_prefix, addresses=instances.direct, port=number)
 
@@ -512,7 +531,11 @@ def _repeat_for_ports(chains: Sequence[FilterChain], excluded: Set[tuple[str, ..
 
 
 def _virtual_service(upstream: Upstream) -> _VirtualService:
-    return _VirtualService(upstream.destination_name, upstream.destination_peer)
+    return _VirtualService(upstream.destination_name, upstream.destination_namespace, upstream.destination_peer)
+
+
+def _target_service(target: DiscoveryTarget) -> _VirtualService:
+    return _VirtualService(target.service, stored(target.namespace))
 
 
 def _may_have_virtual_address(upstream: Upstream, datacenter: str) -> bool:
@@ -522,9 +545,13 @@ def _may_have_virtual_address(upstream: Upstream, datacenter: str) -> bool:
     )
 
 
+def _service_label(upstream: Upstream) -> str:
+    return naming.service_label(upstream.destination_name, upstream.destination_namespace)
+
+
 def _label(upstream: Upstream, dialed: int = 0) -> str:
     """Return the name of an upstream, unique among all that a proxy may have."""
     is_query, peer = upstream.destination_type == PREPARED_QUERY, upstream.destination_peer
     return naming.upstream_label(
-        upstream.destination_name, is_query, upstream.destination_port, peer, upstream.datacenter, dialed
+        _service_label(upstream), is_query, upstream.destination_port, peer, upstream.datacenter, dialed
     )

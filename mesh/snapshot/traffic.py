@@ -40,6 +40,7 @@ from mesh.snapshot.route_filters import compose_fault, compose_persistence, pin_
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from model.go.durations import SECOND
 from model.kinds import ServiceKind
+from model.namespaces import stored
 from model.structs.api_gateway import HTTPHeaderFilter
 from model.structs.catalog import Upstream
 from model.structs.discovery_chain import (
@@ -157,15 +158,16 @@ def chain_traffic(draft: Draft, dependency: Chain, trust_domain: str, options: U
 
 
 def compose_mirrors(
-    draft: Draft, mirrors: Iterable[HTTPMirror], trust_domain: str, certificate: str = ""
+    draft: Draft, mirrors: Iterable[HTTPMirror], namespace: str, trust_domain: str, certificate: str = ""
 ) -> Iterator[Mirror]:
-    """Yield the clusters that get copies of requests; `certificate` is as for `backend_tls`.
+    """Yield the clusters that get copies of requests; `namespace` is that of the entry with the mirrors.
 
     They are services, so their own conditional routes do not apply; nor are mirrored requests mirrored again.
+    `certificate` is as for `backend_tls`.
     """
     for mirror in mirrors:
         port = mirror.port.lower()
-        chain = draft.require(Chain(mirror.name, draft.datacenter, evaluate_in=draft.datacenter, port=port))
+        chain = draft.require(draft.local_chain(mirror.name, namespace, port))
         if chain is not None and chain.nodes:
             options = UpstreamOptions(outside=mirror.outside, tls=backend_tls(mirror.tls, certificate))
             for share in _ChainTranslator(draft, chain, trust_domain, options, port).default_clusters():
@@ -175,10 +177,12 @@ def compose_mirrors(
 def peer_traffic(draft: Draft, upstream: Upstream, trust_domain: str, settings: Settings) -> Traffic | None:
     """Return the traffic to a service that a peer exports; the peer resolves it further.
 
-    `settings` are those of the upstream.
+    `upstream` has its namespace in stored form, which is that in the peer. `settings` are those of the upstream.
     """
-    service, peer = upstream.destination_name, upstream.destination_peer
-    target = DiscoveryTarget(id=peer, service=service, peer=peer, mesh_gateway=upstream.mesh_gateway)
+    service, namespace, peer = upstream.destination_name, upstream.destination_namespace, upstream.destination_peer
+    target = DiscoveryTarget(
+        id=peer, service=service, namespace=namespace, peer=peer, mesh_gateway=upstream.mesh_gateway
+    )
     port = upstream.destination_port.lower()
     instances = target_instances(draft, target, port)
     timeout = round((settings.milliseconds("connect_timeout_ms") or 5.0) * SECOND)
@@ -248,7 +252,11 @@ class _ChainTranslator:
             prefix_rewrite=destination.prefix_rewrite,
             path_rewrite=destination.path_rewrite,
             host=destination.host_rewrite,
-            copies=tuple(compose_mirrors(self._draft, destination.mirrors or (), self._trust_domain)),
+            copies=tuple(
+                compose_mirrors(
+                    self._draft, destination.mirrors or (), stored(self._chain.namespace), self._trust_domain
+                )
+            ),
             timeout=self._timeout(destination, next_key),
             idle_timeout=timeout_seconds(destination.idle_timeout),
             retry=retry_policy(destination),
@@ -313,6 +321,7 @@ class _ChainTranslator:
                 failover=tuple(members),
                 protocol=self._protocol,
                 connect_timeout=timeout,
+                namespace=stored(first.namespace),
             )
         )
         return name
@@ -334,7 +343,7 @@ class _ChainTranslator:
 
     def _cluster_name(self, target: DiscoveryTarget) -> str:
         if target.peer:
-            name = naming.peer_cluster(target.service, target.peer, self._trust_domain)
+            name = naming.peer_cluster(target.service, target.peer, self._trust_domain, target.namespace)
         else:
             name = target.name or target.sni
         if self._options.tls is not None:  # Routes may require different TLS settings for one service.
@@ -357,7 +366,7 @@ class _ChainTranslator:
             prioritize_endpoints(instances, self._draft.registration.locality) if near_first else instances.endpoints
         )
         if target.peer:
-            bundles = self._draft.require(PeerRoots("", self._draft.datacenter)) or ()
+            bundles = self._draft.require(PeerRoots("", self._draft.datacenter, namespace=self._draft.namespace)) or ()
             self._draft.peers.update((bundle.peer, bundle) for bundle in bundles if bundle.peer == target.peer)
         outliers = self._options.outliers
         if outliers.max_ejection_percent is None and (has_failover or near_first or outliers != OutlierDetection()):
@@ -376,6 +385,7 @@ class _ChainTranslator:
             balancing=subset_balancing(target.subset, balancer),
             last_resort=near_first and not has_failover,
             custom=self._options.custom if self._chain.default else "",
+            namespace=stored(target.namespace),
         )
         self._draft.add_cluster(cluster, endpoints)
 
@@ -383,7 +393,7 @@ class _ChainTranslator:
         port, alpn = self._port_of(target), alpn_protocols(self._protocol)[:1]
         if self._options.outside and not target.peer:
             return self._options.tls and msgspec.structs.replace(self._options.tls, alpn=alpn)
-        identity = naming.service_uri(target.service, target.datacenter, self._trust_domain)
+        identity = naming.service_uri(target.service, target.datacenter, self._trust_domain, target.namespace)
         return ClientTls(
             server_name=instances.server_name or target.sni,
             identities=instances.identities or (identity,),
@@ -398,11 +408,11 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
 
     Without `connect` the endpoints are those of the service itself, not those in the mesh.
     """
-    datacenter = draft.datacenter
+    datacenter, namespace = draft.datacenter, stored(target.namespace)
     subset = target.subset
     is_remote = bool(target.peer) or target.datacenter != datacenter
     if target.peer:
-        dependency = Endpoints(target.service, datacenter, peer=target.peer, port=port)
+        dependency = Endpoints(target.service, datacenter, peer=target.peer, port=port, namespace=namespace)
     else:
         dependency = Endpoints(
             target.service,
@@ -412,13 +422,15 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
             only_passing=subset.only_passing,
             wan=is_remote,
             port=port,
+            namespace=namespace,
         )
     instances = draft.instances(dependency)
     if port and instances.outside and draft.instances(msgspec.structs.replace(dependency, connect=False)).endpoints:
         instances = msgspec.structs.replace(instances, endpoints=(*(instances.endpoints or ()), *instances.outside))
     mode = target.mesh_gateway.mode
     if mode not in ("", "none", "local", "remote"):
-        draft.add_problem(f"{target.service}: unknown MeshGateway.Mode {mode!r}, using none")
+        label = naming.service_label(target.service, namespace)
+        draft.add_problem(f"{label}: unknown MeshGateway.Mode {mode!r}, using none")
     if not is_remote or not connect or mode not in ("local", "remote") or instances.endpoints == ():
         return instances  # Without a remote instance, the gateway would lead nowhere.
     if target.peer and mode == "remote":

@@ -49,6 +49,7 @@ from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener
 from mesh.snapshot.requests import RouteTable
 from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
+from model.namespaces import resolve
 
 log = logging.getLogger("lictor.mesh.envoy")
 
@@ -128,12 +129,12 @@ def _direction(part: Part) -> str:
 
 
 def _called_service(part: Part) -> str:
-    """Return the called service of an outbound part."""
+    """Return the label of the called service of an outbound part."""
     if isinstance(part, Assignment):
         part = part.cluster
     if isinstance(part, Listener):
         return part.upstream
-    return naming.upstream_in_label(part.name) if isinstance(part, RouteTable) else part.service
+    return naming.upstream_in_label(part.name) if isinstance(part, RouteTable) else part.service_label
 
 
 # Lua
@@ -258,7 +259,11 @@ def _apply_override(message: Message, part: Part, arguments: PropertyOverride, e
             type(part)
         ] or resource_filter.traffic_direction != _direction(part):
             continue
-        names = [service.name for service in resource_filter.services or ()]
+        context = extension.namespace
+        names = [
+            naming.service_label(service.name, "" if context is None else resolve(service.namespace, context))
+            for service in resource_filter.services or ()
+        ]
         if not names or (_called_service(part) or None) in names:  # A part without a service matches no name.
             apply_patch(patch, message)
 

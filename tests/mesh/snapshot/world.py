@@ -92,7 +92,9 @@ class World:
         if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
         try:
-            return dependency.extract(await dispatch(self.server, dependency.method, dependency.request()))
+            return dependency.extract(
+                await dispatch(self.server, dependency.method, dependency.args(self.server.store.namespaces.enabled))
+            )
         except RpcError as error:
             return Unavailable(error.text)
 
@@ -108,6 +110,7 @@ class World:
             reads_http=self.reads_http,
             locality=service.locality or UNKNOWN_LOCALITY,
             recursors=self.recursors,
+            has_namespaces=self.server.store.namespaces.enabled,
         )
         self.answers = {}
         for _ in range(10):
