@@ -1,24 +1,26 @@
 """The discovery-chain compiler: from configuration entries to the graph that a service's name stands for.
 
 Routers lead to splitters, splitters to resolvers, resolvers to targets. Compiling is pure: entries come through a
-look-up function, and a chain that cannot be compiled raises RpcError with the reason.
+look-up function, and a chain that cannot be compiled raises RpcError with the reason. A chain may lead
+into other namespaces: arguments have them in stored form, chains and targets spelled.
 
 Source: recorded chains and error texts of Consul 1.16.
 """
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
 
 from mesh import naming
-from mesh.lookup import Lookup
+from mesh.lookup import Lookup, referred_namespace
 from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher
 from model.kinds import EntryKind
-from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
-from model.structs.catalog import MeshGatewayConfig, TransparentProxyConfig
+from model.namespaces import DEFAULT_PARTITION, qualified, spelled
+from model.structs.catalog import MeshGatewayConfig, ServiceRef, TransparentProxyConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.discovery_chain import (
     CompiledDiscoveryChain,
@@ -35,6 +37,7 @@ from model.structs.routing import (
     PrioritizeByLocality,
     ServiceResolverConfigEntry,
     ServiceResolverFailover,
+    ServiceResolverFailoverTarget,
     ServiceResolverSubset,
     ServiceRoute,
     ServiceRouteDestination,
@@ -84,23 +87,25 @@ _HASH_OF_OVERRIDES = struct_hasher(
 )
 
 
-def find_protocol_source(lookup: Lookup, service: str) -> str:
-    """Return the service whose defaults define a service's protocol: itself, or the one that it redirects to."""
-    visited = {service}
-    while lookup(EntryKind.SERVICE_DEFAULTS, service) is None:
-        entry = lookup(EntryKind.SERVICE_RESOLVER, service)
+def find_protocol_defaults(lookup: Lookup, service: str, namespace: str = "") -> ServiceConfigEntry | None:
+    """Return the defaults that define a service's protocol: its own, or those of the service that it redirects to."""
+    visited = set()
+    while (defaults := lookup(EntryKind.SERVICE_DEFAULTS, service, namespace)) is None:
+        visited.add((service, namespace))
+        entry = lookup(EntryKind.SERVICE_RESOLVER, service, namespace)
         redirect = entry.redirect if isinstance(entry, ServiceResolverConfigEntry) else None
-        if redirect is None or redirect.peer or redirect.service in ("", *visited):
+        if redirect is None or redirect.peer or not redirect.service:
             break
-        service = redirect.service
-        visited.add(service)
-    return service
+        service, namespace = redirect.service, referred_namespace(lookup, redirect.namespace, namespace)
+        if (service, namespace) in visited:
+            break
+    return defaults if isinstance(defaults, ServiceConfigEntry) else None
 
 
-def protocol_of(lookup: Lookup, service: str, port: str = "") -> str:
+def protocol_of(lookup: Lookup, service: str, port: str = "", namespace: str = "") -> str:
     """Return the protocol of a service, or of one of its named ports: its own, that of all proxies, or tcp."""
-    defaults = lookup(EntryKind.SERVICE_DEFAULTS, find_protocol_source(lookup, service))
-    if isinstance(defaults, ServiceConfigEntry):
+    defaults = find_protocol_defaults(lookup, service, namespace)
+    if defaults is not None:
         port_protocols = (item.protocol for item in defaults.ports or () if port and item.name.lower() == port.lower())
         if protocol := next(port_protocols, defaults.protocol):
             return protocol
@@ -126,13 +131,14 @@ def compile_chain(
     trust_domain: str = "",
     overrides: Overrides = Overrides(),
     port: str = "",
+    namespace: str = "",
 ) -> CompiledDiscoveryChain:
     """Return the chain of a service as `datacenter` sees it. Raises RpcError for contradictory entries.
 
     For a named `port` it has that port's protocol. Splitters and resolvers choose instances, so they apply to every
     port; routes match the paths of one port, so they apply to the port that they name, or else to the default port.
     """
-    return _Compiler(name, lookup, datacenter, trust_domain, overrides, port).compile()
+    return _Compiler(ServiceRef(name, namespace), lookup, datacenter, trust_domain, overrides, port).compile()
 
 
 def dialed_routes(node: DiscoveryGraphNode) -> dict[int, list[DiscoveryRoute]]:
@@ -151,7 +157,7 @@ def match_of(route: ServiceRoute | None) -> ServiceRouteMatch:
 class _Destination(NamedTuple):
     """The destination of a resolver, before redirects. `port` is as in `DiscoveryTarget`."""
 
-    service: str
+    service: ServiceRef
     subset: str
     datacenter: str
     peer: str = ""
@@ -159,7 +165,12 @@ class _Destination(NamedTuple):
 
     @property
     def id(self) -> str:
-        return naming.target_id(self.service, self.subset, self.datacenter, self.peer, self.port)
+        name, namespace = self.service.name, spelled(self.service.namespace)
+        return naming.target_id(name, self.subset, self.datacenter, self.peer, self.port, namespace)
+
+
+def _label(service: ServiceRef) -> str:
+    return qualified(service.name, service.namespace)
 
 
 MAX_SPLITTER_DEPTH = 100
@@ -172,9 +183,9 @@ class _Compiler:
     """One compilation."""
 
     def __init__(
-        self, name: str, lookup: Lookup, datacenter: str, trust_domain: str, overrides: Overrides, port: str
+        self, service: ServiceRef, lookup: Lookup, datacenter: str, trust_domain: str, overrides: Overrides, port: str
     ) -> None:
-        self.name = name
+        self.service = service
         self.port = port.lower()
         self.lookup = lookup
         self.datacenter = datacenter
@@ -185,7 +196,7 @@ class _Compiler:
         self.protocol = ""
         self.nodes: dict[str, DiscoveryGraphNode] = {}
         self.targets: dict[str, DiscoveryTarget] = {}
-        protocol = overrides.protocol or (protocol_of(lookup, name, port) if port else "")
+        protocol = overrides.protocol or (protocol_of(lookup, service.name, port, service.namespace) if port else "")
         self.uses_routing = not protocol or protocol in L7_PROTOCOLS
         """Whether routers and splitters apply: not for a caller or a port with plain TCP."""
 
@@ -195,12 +206,12 @@ class _Compiler:
         self.drop_unreachable(start)
         first = self.nodes[start]
         target = self.targets[first.resolver.target] if first.resolver is not None else None
-        defaults = self.lookup(EntryKind.SERVICE_DEFAULTS, self.name)
+        defaults = self.entry(EntryKind.SERVICE_DEFAULTS, self.service)
         if self.overrides.protocol and self.overrides.protocol != self.protocol:
             self.effective_overrides = self.effective_overrides._replace(protocol=self.overrides.protocol)
         return CompiledDiscoveryChain(
-            service_name=self.name,
-            namespace=DEFAULT_NAMESPACE,
+            service_name=self.service.name,
+            namespace=spelled(self.service.namespace),
             partition=DEFAULT_PARTITION,
             datacenter=self.datacenter,
             customization_hash=self.effective_overrides.fingerprint,
@@ -208,11 +219,14 @@ class _Compiler:
                 first.resolver
                 and first.resolver.default
                 and target
-                and (target.service, target.peer) == (self.name, "")
+                and (target.service, target.namespace, target.peer)
+                == (self.service.name, spelled(self.service.namespace), "")
             ),
             protocol=self.overrides.protocol or self.protocol,
             envoy_extensions=[
-                extension for entry in reversed(self.defaults(self.name)) for extension in entry.envoy_extensions or ()
+                extension
+                for entry in reversed(self.defaults(self.service))
+                for extension in entry.envoy_extensions or ()
             ]
             or None,
             service_meta=defaults.meta if isinstance(defaults, ServiceConfigEntry) else None,
@@ -221,9 +235,16 @@ class _Compiler:
             targets={key: self.targets[key] for key in sorted(self.targets)},
         )
 
-    def defaults(self, service: str) -> list[ServiceConfigEntry | ProxyConfigEntry]:
+    def entry(self, kind: str, service: ServiceRef) -> object:
+        return self.lookup(kind, service.name, service.namespace)
+
+    def referred(self, source: ServiceRef, name: str, namespace: str) -> ServiceRef:
+        """Return the service that an entry of `source` refers to; what the reference omits is as in `source`."""
+        return ServiceRef(name or source.name, referred_namespace(self.lookup, namespace, source.namespace))
+
+    def defaults(self, service: ServiceRef) -> list[ServiceConfigEntry | ProxyConfigEntry]:
         """Return the defaults for calls to a service: its own entry, and that for all proxies."""
-        entries = (self.lookup(EntryKind.SERVICE_DEFAULTS, service), self.lookup(EntryKind.PROXY_DEFAULTS, "global"))
+        entries = (self.entry(EntryKind.SERVICE_DEFAULTS, service), self.lookup(EntryKind.PROXY_DEFAULTS, "global"))
         return [entry for entry in entries if isinstance(entry, ServiceConfigEntry | ProxyConfigEntry)]
 
     def check_protocol(self) -> None:
@@ -231,24 +252,23 @@ class _Compiler:
         protocol = self.overrides.protocol or self.protocol
         if advanced and protocol not in L7_PROTOCOLS:
             raise RpcError(
-                f'discovery chain "{self.name}" uses a protocol "{protocol}" that does not permit advanced routing or '
-                "splitting behavior"
+                f'discovery chain "{_label(self.service)}" uses a protocol "{protocol}" that does not permit '
+                "advanced routing or splitting behavior"
             )
 
     def other_port(self, port: str) -> str | None:
         """Return the name of a port; None if the chain is for it."""
         return None if port.lower() == self.port else port.lower()
 
-    def check_same_protocol(self, service: str, port: str | None = None) -> None:
+    def check_same_protocol(self, service: ServiceRef, port: str | None = None) -> None:
         """Check that all services of a chain speak one protocol: that of the first one."""
-        protocol = protocol_of(self.lookup, service, self.port if port is None else port)
+        protocol = protocol_of(self.lookup, service.name, self.port if port is None else port, service.namespace)
         if not self.protocol:
             self.protocol = protocol
         elif protocol != self.protocol:
             raise RpcError(
-                f'discovery chain "{self.name}" uses inconsistent protocols; service "{service}" has '
-                f'"{protocol}" which '
-                f'is not "{self.protocol}"'
+                f'discovery chain "{_label(self.service)}" uses inconsistent protocols; '
+                f'service "{_label(service)}" has "{protocol}" which is not "{self.protocol}"'
             )
 
     def drop_unreachable(self, start: str) -> None:
@@ -272,22 +292,23 @@ class _Compiler:
     # Routers
 
     def start_node(self) -> str:
-        router = self.lookup(EntryKind.SERVICE_ROUTER, self.name) if self.uses_routing else None
+        router = self.entry(EntryKind.SERVICE_ROUTER, self.service) if self.uses_routing else None
         all_routes = (router.routes or ()) if isinstance(router, ServiceRouterConfigEntry) else ()
         own_routes = [route for route in all_routes if match_of(route).port.lower() == self.port]
         if router is None or (not own_routes and (self.port or all_routes)):
-            return self.splitter_or_resolver_node(self.name, ())
-        self.check_same_protocol(self.name)
+            return self.splitter_or_resolver_node(self.service, ())
+        self.check_same_protocol(self.service)
+        namespace = spelled(self.service.namespace)
         default_route = ServiceRoute(
             match=ServiceRouteMatch(http=ServiceRouteHTTPMatch(path_prefix="/")),
             destination=ServiceRouteDestination(
-                service=self.name, namespace=DEFAULT_NAMESPACE, partition=DEFAULT_PARTITION, port=self.port
+                service=self.service.name, namespace=namespace, partition=DEFAULT_PARTITION, port=self.port
             ),
         )
         routes, dialed = list[DiscoveryRoute](), list[DiscoveryRoute]()
         for route in (*own_routes, default_route):
             destination = route.destination or ServiceRouteDestination()
-            service = destination.service or self.name
+            service = self.referred(self.service, destination.service, destination.namespace)
             port = self.other_port(destination.port) if destination.service or destination.port else None
             if destination.service_subset:
                 subset = _Destination(service, destination.service_subset, self.datacenter, port=port)
@@ -295,26 +316,30 @@ class _Compiler:
             else:
                 next_key = self.splitter_or_resolver_node(service, (), port)
             (dialed if match_of(route).dialed_port else routes).append(DiscoveryRoute(route, next_key))
-        name = naming.chain_node_name(self.name)
+        name = naming.chain_node_name(self.service.name, None, namespace)
         key = f"router:{name}"
         self.nodes[key] = DiscoveryGraphNode(type="router", name=name, routes=routes, dialed_routes=dialed or None)
         return key
 
     # Splitters
 
-    def splitter_or_resolver_node(self, service: str, ancestors: tuple[str, ...], port: str | None = None) -> str:
+    def splitter_or_resolver_node(
+        self, service: ServiceRef, ancestors: tuple[str, ...], port: str | None = None
+    ) -> str:
         """Return the node for a service without a subset. `ancestors` are the splitters that lead here."""
-        splitter = self.lookup(EntryKind.SERVICE_SPLITTER, service) if self.uses_routing else None
+        splitter = self.entry(EntryKind.SERVICE_SPLITTER, service) if self.uses_routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
             return self.resolver_node(_Destination(service, "", self.datacenter, port=port))
-        name = naming.chain_node_name(service, port)
+        name = naming.chain_node_name(service.name, port, spelled(service.namespace))
         key = f"splitter:{name}"
         if key in ancestors:
             raise RpcError(f"detected circular reference: [{' -> '.join((*ancestors[ancestors.index(key) :], key))}]")
         if key in self.nodes:
             return key
         if len(ancestors) >= MAX_SPLITTER_DEPTH:
-            raise RpcError(f'discovery chain "{self.name}" has splitters nested more than {MAX_SPLITTER_DEPTH} deep')
+            raise RpcError(
+                f'discovery chain "{_label(self.service)}" has splitters nested more than {MAX_SPLITTER_DEPTH} deep'
+            )
         splits: list[DiscoverySplit] = []
         balancer: LoadBalancer | None = None
         for split in splitter.splits or ():
@@ -327,12 +352,16 @@ class _Compiler:
             else:
                 splits.append(DiscoverySplit(definition=split, weight=split.weight, next_node=next_key))
             if len(splits) > MAX_SPLITS:
-                raise RpcError(f'discovery chain "{self.name}" splits traffic into more than {MAX_SPLITS} parts')
+                raise RpcError(
+                    f'discovery chain "{_label(self.service)}" splits traffic into more than {MAX_SPLITS} parts'
+                )
         self.nodes[key] = DiscoveryGraphNode(type="splitter", name=name, splits=splits, load_balancer=balancer)
         return key
 
-    def node_after_split(self, service: str, split: ServiceSplit, ancestors: tuple[str, ...], port: str | None) -> str:
-        target_service = split.service or service
+    def node_after_split(
+        self, service: ServiceRef, split: ServiceSplit, ancestors: tuple[str, ...], port: str | None
+    ) -> str:
+        target_service = self.referred(service, split.service, split.namespace)
         if split.service_subset or target_service == service:
             return self.resolver_node(_Destination(target_service, split.service_subset, self.datacenter, port=port))
         return self.splitter_or_resolver_node(target_service, ancestors, port)
@@ -366,16 +395,16 @@ class _Compiler:
         visited: list[str] = []
         while True:
             if destination.peer:  # The peer resolves it further; only the connection settings are local.
-                entry = self.lookup(EntryKind.SERVICE_RESOLVER, destination.service)
+                entry = self.entry(EntryKind.SERVICE_RESOLVER, destination.service)
                 return destination, entry if isinstance(entry, ServiceResolverConfigEntry) else None
             if (target_id := destination.id) in visited:
                 raise RpcError(f"detected circular resolver redirect: [{' -> '.join((*visited, target_id))}]")
             visited.append(target_id)
-            entry = self.lookup(EntryKind.SERVICE_RESOLVER, destination.service)
+            entry = self.entry(EntryKind.SERVICE_RESOLVER, destination.service)
             self.check_same_protocol(destination.service, destination.port)
             if not isinstance(entry, ServiceResolverConfigEntry):
                 return self.validate_destination(destination, None), None
-            redirected = _apply_redirect(destination, entry)
+            redirected = self.apply_redirect(destination, entry)
             if redirected != destination:
                 destination = redirected
                 continue
@@ -388,15 +417,17 @@ class _Compiler:
             for setting, defined in (("subsets", entry.subsets), ("failover", entry.failover)):
                 if defined:
                     raise RpcError(
-                        f'service "{destination.service}" has an external SNI set; cannot define '
+                        f'service "{_label(destination.service)}" has an external SNI set; cannot define '
                         f"{setting} for external services"
                     )
         if destination.subset and (entry is None or destination.subset not in (entry.subsets or {})):
-            raise RpcError(f'service "{destination.service}" does not have a subset named "{destination.subset}"')
+            raise RpcError(
+                f'service "{_label(destination.service)}" does not have a subset named "{destination.subset}"'
+            )
         return destination
 
-    def external_sni(self, service: str) -> str:
-        defaults = self.lookup(EntryKind.SERVICE_DEFAULTS, service)
+    def external_sni(self, service: ServiceRef) -> str:
+        defaults = self.entry(EntryKind.SERVICE_DEFAULTS, service)
         return defaults.external_sni if isinstance(defaults, ServiceConfigEntry) else ""
 
     def target(self, destination: _Destination, entry: ServiceResolverConfigEntry | None) -> DiscoveryTarget:
@@ -406,11 +437,9 @@ class _Compiler:
         if existing is not None:
             return existing
         external = self.external_sni(destination.service) if not destination.peer else ""
-        name = ""
+        service, namespace, name = destination.service.name, spelled(destination.service.namespace), ""
         if not destination.peer:
-            name = naming.service_sni(
-                destination.service, destination.datacenter, self.trust_domain, subset=destination.subset
-            )
+            name = naming.service_sni(service, destination.datacenter, self.trust_domain, namespace, destination.subset)
         subsets = (entry.subsets if entry is not None else None) or {}
         subset_definition = subsets.get(destination.subset, ServiceResolverSubset())
         target = DiscoveryTarget(
@@ -418,9 +447,9 @@ class _Compiler:
                 subset_definition.connect_timeout or (entry.connect_timeout if entry else 0)
             ),
             id=target_id,
-            service=destination.service,
+            service=service,
             service_subset=destination.subset,
-            namespace=DEFAULT_NAMESPACE,
+            namespace=namespace,
             partition=DEFAULT_PARTITION,
             datacenter="" if destination.peer else destination.datacenter,
             peer=destination.peer,
@@ -477,7 +506,7 @@ class _Compiler:
         if definition is None:
             return None
         targets: list[str] = []
-        for other in _failover_destinations(destination, definition):
+        for other in self.failover_destinations(destination, definition):
             resolved, other_entry = (other, None) if other.peer else self.follow_redirects(other)
             if resolved.id == destination.id or resolved.id in targets:
                 continue
@@ -488,38 +517,33 @@ class _Compiler:
             policy = common.failover_policy
         return DiscoveryFailover(targets=targets, policy=policy) if targets else None
 
-
-def _apply_redirect(destination: _Destination, entry: ServiceResolverConfigEntry) -> _Destination:
-    """Return the destination of a redirect; the same one when there is no redirect."""
-    redirect = entry.redirect
-    if redirect is None:
-        return destination
-    service = redirect.service or destination.service
-    subset = redirect.service_subset or (destination.subset if service == destination.service else "")
-    if redirect.peer:
-        return destination._replace(service=service, subset="", peer=redirect.peer)
-    return destination._replace(
-        service=service, subset=subset, datacenter=redirect.datacenter or destination.datacenter
-    )
-
-
-def _failover_destinations(destination: _Destination, definition: ServiceResolverFailover) -> list[_Destination]:
-    def make_destination(service: str, subset: str, datacenter: str, peer: str = "") -> _Destination:
-        service = service or destination.service
-        inherited_subset = destination.subset if service == destination.service and not peer else ""
-        return _Destination(
-            service, subset or inherited_subset, datacenter or destination.datacenter, peer, destination.port
+    def apply_redirect(self, destination: _Destination, entry: ServiceResolverConfigEntry) -> _Destination:
+        """Return the destination of a redirect; the same one when there is no redirect."""
+        redirect = entry.redirect
+        if redirect is None:
+            return destination
+        service = self.referred(destination.service, redirect.service, redirect.namespace)
+        subset = redirect.service_subset or (destination.subset if service == destination.service else "")
+        if redirect.peer:
+            return destination._replace(service=service, subset="", peer=redirect.peer)
+        return destination._replace(
+            service=service, subset=subset, datacenter=redirect.datacenter or destination.datacenter
         )
 
-    if definition.targets:
-        return [
-            make_destination(target.service, target.service_subset, target.datacenter, target.peer)
-            for target in definition.targets
+    def failover_destinations(
+        self, destination: _Destination, definition: ServiceResolverFailover
+    ) -> Iterator[_Destination]:
+        targets = definition.targets or [
+            ServiceResolverFailoverTarget(
+                datacenter, definition.namespace, service=definition.service, service_subset=definition.service_subset
+            )
+            for datacenter in definition.datacenters or [""]
         ]
-    return [
-        make_destination(definition.service, definition.service_subset, datacenter)
-        for datacenter in definition.datacenters or [""]
-    ]
+        for target in targets:
+            service = self.referred(destination.service, target.service, target.namespace)
+            inherited_subset = destination.subset if service == destination.service and not target.peer else ""
+            subset, datacenter = target.service_subset or inherited_subset, target.datacenter or destination.datacenter
+            yield _Destination(service, subset, datacenter, target.peer, destination.port)
 
 
 def _combine_splits(outer: ServiceSplit, inner: DiscoverySplit) -> DiscoverySplit:

@@ -60,3 +60,8 @@ def partition_problem(partition: object) -> str:
     if partition in (None, "", DEFAULT_PARTITION):
         return ""
     return f'admin partitions are not supported: {go_quote(str(partition)[:80])} must be "{DEFAULT_PARTITION}"'
+
+
+def qualified(name: str, namespace: str) -> str:
+    """Return a name for people: outside `default`, as `NAMESPACE/NAME`."""
+    return f"{namespace}/{name}" if stored(namespace) else name

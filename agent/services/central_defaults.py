@@ -1,12 +1,14 @@
 """Merges the central defaults into the agent's own proxies, and keeps them up to date."""
 
 import asyncio
+from collections.abc import Callable
 
 from agent.services.local_state import LocalState
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from model.kinds import PROXY_KINDS
+from model.namespaces import spelled
 from model.scoped_ids import ScopedID, service_key
-from model.structs.catalog import NodeService, ServiceID
+from model.structs.catalog import NodeService
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller
 from rpc.long_poll import LongPoll, PollSettings
@@ -19,10 +21,13 @@ MAX_HOLD = 3.0
 class CentralDefaults:
     """Follows the defaults of each proxy, from its registration (see `LocalState.on_change`) to its removal."""
 
-    def __init__(self, caller: Caller, local: LocalState, datacenter: str) -> None:
+    def __init__(
+        self, caller: Caller, local: LocalState, datacenter: str, has_namespaces: Callable[[], bool] = lambda: False
+    ) -> None:
         self._caller = caller
         self._local = local
         self._datacenter = datacenter
+        self._has_namespaces = has_namespaces
         self._long_polls: dict[ScopedID, tuple[NodeService, LongPoll[None]]] = {}
         local.on_change.append(self._on_service_change)
 
@@ -42,17 +47,21 @@ class CentralDefaults:
     def _follow(self, registered: NodeService) -> LongPoll[None]:
         service_id = service_key(registered)
 
+        def has_namespaces() -> bool:
+            return bool(registered.namespace) or self._has_namespaces()
+
         def request() -> ServiceConfigRequest:
             return ServiceConfigRequest(
                 name=defaults_name(registered),
-                upstream_ids=[ServiceID(id=name) for name in upstreams_of(registered)] or None,
+                upstream_ids=upstreams_of(registered, has_namespaces()) or None,
                 mode=registered.proxy.mode,
                 datacenter=self._datacenter,
                 token=self._local.service_token(service_id),
+                namespace=spelled(registered.namespace) if has_namespaces() else "",
             )
 
         def apply_defaults(reply: ServiceConfigResponse) -> None:
-            self._local.set_effective_service(with_defaults(registered, reply))
+            self._local.set_effective_service(with_defaults(registered, reply, has_namespaces()))
             self._local.release(service_id, HOLD_REASON)
 
         long_poll = LongPoll(

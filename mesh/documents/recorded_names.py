@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.chains import L7_PROTOCOLS, find_protocol_source, protocol_of
+from mesh.chains import L7_PROTOCOLS, find_protocol_defaults, protocol_of
 from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
 from mesh.lookup import Lookup
 from model.kinds import EntryKind
@@ -203,7 +203,7 @@ def configured_protocol(lookup: Lookup, service: str, port: str = "") -> str:
     TCP as the default protocol does not apply to other ports.
     """
     defaults, proxy_defaults = (
-        lookup(EntryKind.SERVICE_DEFAULTS, find_protocol_source(lookup, service)),
+        find_protocol_defaults(lookup, service),
         lookup(EntryKind.PROXY_DEFAULTS, "global"),
     )
     ports = {item.name: item.protocol for item in getattr(defaults, "ports", None) or ()}

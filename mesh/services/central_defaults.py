@@ -1,6 +1,7 @@
 """Central defaults of a proxy: proxy-defaults and service-defaults, merged into its registration. Pure.
 
 A registration's own settings override its service's defaults, which override the defaults of all proxies.
+An upstream is in its proxy's namespace unless it names another; without `has_namespaces` that name has no effect.
 """
 
 from collections.abc import Sequence
@@ -8,12 +9,12 @@ from typing import Any
 
 import msgspec
 
-from mesh.chains import find_protocol_source
+from mesh.chains import find_protocol_defaults
 from mesh.lookup import Lookup
 from mesh.proxy_code import is_marked, mark_service
 from model.go.json import to_json
 from model.kinds import CONNECT_PROXY, EntryKind
-from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
+from model.namespaces import DEFAULT_PARTITION, resolve, spelled
 from model.structs.catalog import (
     AccessLogsConfig,
     ConnectProxyConfig,
@@ -37,16 +38,21 @@ _PEER_SEPARATOR = "?peer="
 """Separates a service and its peer in the keys of settings. It cannot occur in a service name."""
 TRANSPARENT = "transparent"
 ALL_UPSTREAMS = "*"
-"""The wildcard upstream, for all services that a transparent proxy calls without listing them."""
+"""The wildcard upstream, for all services that a transparent proxy calls without listing them; it has the
+proxy's own namespace, and stands for the services of all.
+"""
 
 
-def _settings_key(upstream: Upstream) -> str:
-    """Return the name by which the settings for an upstream are requested."""
-    peer = upstream.destination_peer
-    return f"{upstream.destination_name}{_PEER_SEPARATOR}{peer}" if peer else upstream.destination_name
+def _settings_key(upstream: Upstream, service: NodeService, has_namespaces: bool) -> ServiceID:
+    """Return the key by which the settings for an upstream of a proxy are requested."""
+    name, peer = upstream.destination_name, upstream.destination_peer
+    namespace = resolve(upstream.destination_namespace, service.namespace) if has_namespaces else ""
+    return ServiceID(f"{name}{_PEER_SEPARATOR}{peer}" if peer else name, namespace)
 
 
-def resolve_defaults(lookup: Lookup, service: str, upstreams: Sequence[str], mode: str = "") -> ServiceConfigResponse:
+def resolve_defaults(
+    lookup: Lookup, service: str, upstreams: Sequence[ServiceID], mode: str = "", namespace: str = ""
+) -> ServiceConfigResponse:
     """Return the central defaults for the proxies of a service and for each of their upstreams.
 
     A transparent proxy (`mode` is that of its registration) calls services that it does not list: it gets all
@@ -54,16 +60,17 @@ def resolve_defaults(lookup: Lookup, service: str, upstreams: Sequence[str], mod
     """
     common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     common = common if isinstance(common, ProxyConfigEntry) else ProxyConfigEntry()
-    service_defaults = lookup(EntryKind.SERVICE_DEFAULTS, service)
+    service_defaults = lookup(EntryKind.SERVICE_DEFAULTS, service, namespace)
     service_defaults = service_defaults if isinstance(service_defaults, ServiceConfigEntry) else ServiceConfigEntry()
     gateway = service_defaults.mesh_gateway if service_defaults.mesh_gateway.mode else common.mesh_gateway
-    names = [*upstreams]
+    keys = [*upstreams]
     if (mode or service_defaults.mode or common.mode) == TRANSPARENT and service_defaults.upstream_config is not None:
-        names += [override.name for override in service_defaults.upstream_config.overrides or () if not override.peer]
-    configs = {name: _upstream_defaults(lookup, common, service_defaults, name) for name in dict.fromkeys(names)}
+        overrides = service_defaults.upstream_config.overrides or ()
+        keys += [ServiceID(item.name, resolve(item.namespace, namespace)) for item in overrides if not item.peer]
+    configs = {key: _upstream_defaults(lookup, common, service_defaults, key) for key in dict.fromkeys(keys)}
     if (mode or service_defaults.mode or common.mode) == TRANSPARENT:
         general = service_defaults.upstream_config.defaults if service_defaults.upstream_config is not None else None
-        configs[ALL_UPSTREAMS] = {
+        configs[ServiceID(ALL_UPSTREAMS, namespace)] = {
             **({MESH_GATEWAY: {"Mode": gateway.mode}} if gateway.mode else {}),
             **(_upstream_settings(general) if general is not None else {}),
         }
@@ -85,9 +92,7 @@ def resolve_defaults(lookup: Lookup, service: str, upstreams: Sequence[str], mod
         destination=service_defaults.destination or ServiceConfigResponse().destination,
         meta=service_defaults.meta,
         upstream_id_configs=[
-            OpaqueUpstreamConfig(upstream=ServiceID(id=name), config=config)
-            for name, config in configs.items()
-            if config
+            OpaqueUpstreamConfig(upstream=key, config=config) for key, config in configs.items() if config
         ]
         or None,
     )
@@ -109,19 +114,19 @@ def _proxy_settings(entry: ServiceConfigEntry) -> dict[str, Any]:
 
 
 def _upstream_defaults(
-    lookup: Lookup, common: ProxyConfigEntry, service_defaults: ServiceConfigEntry, name: str
+    lookup: Lookup, common: ProxyConfigEntry, service_defaults: ServiceConfigEntry, key: ServiceID
 ) -> dict[str, Any]:
-    """Return the settings for calls to `name`.
+    """Return the settings for calls to an upstream.
 
     Those are its protocol, the caller's defaults for all upstreams, and those for this one. The protocol of a peer's
     service comes from the peer.
     """
     settings_found: dict[str, Any] = {}
-    name, _, peer = name.partition(_PEER_SEPARATOR)
+    name, _, peer = key.id.partition(_PEER_SEPARATOR)
     protocol = (common.config or {}).get("protocol") if not peer else ""
-    target = lookup(EntryKind.SERVICE_DEFAULTS, name) if not peer else None
-    protocol_entry = lookup(EntryKind.SERVICE_DEFAULTS, find_protocol_source(lookup, name)) if not peer else None
-    if isinstance(protocol_entry, ServiceConfigEntry) and protocol_entry.protocol:
+    target = lookup(EntryKind.SERVICE_DEFAULTS, name, key.namespace) if not peer else None
+    protocol_entry = find_protocol_defaults(lookup, name, key.namespace) if not peer else None
+    if protocol_entry is not None and protocol_entry.protocol:
         protocol = protocol_entry.protocol
     if protocol:
         settings_found["protocol"] = protocol
@@ -129,7 +134,12 @@ def _upstream_defaults(
         settings_found[ENVOY_EXTENSIONS] = [to_json(item) for item in target.envoy_extensions]
     settings = service_defaults.upstream_config
     if settings is not None:
-        overrides = [item for item in settings.overrides or () if (item.name, item.peer) == (name, peer)]
+        overrides = [
+            item
+            for item in settings.overrides or ()
+            if (item.name, item.peer) == (name, peer)
+            and resolve(item.namespace, service_defaults.namespace) == key.namespace
+        ]
         for item in (settings.defaults, *overrides):
             if item is not None:
                 settings_found.update(_upstream_settings(item))
@@ -150,10 +160,10 @@ def _upstream_settings(config: UpstreamConfig) -> dict[str, Any]:
     return {key: value for key, value in settings.items() if value}
 
 
-def upstreams_of(service: NodeService) -> list[str]:
+def upstreams_of(service: NodeService, has_namespaces: bool = True) -> list[ServiceID]:
     """Return the services whose central settings a proxy needs."""
     return [
-        _settings_key(upstream)
+        _settings_key(upstream, service, has_namespaces)
         for upstream in service.proxy.upstreams or ()
         if upstream.destination_type in ("", "service")
     ]
@@ -164,22 +174,20 @@ def defaults_name(service: NodeService) -> str:
     return service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
 
 
-def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> NodeService:
+def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_namespaces: bool = True) -> NodeService:
     """Return a registration with the central defaults for the settings that it does not have itself."""
     proxy = service.proxy
-    configs = {item.upstream.id: item.config or {} for item in defaults.upstream_id_configs or ()}
+    configs = {item.upstream: item.config or {} for item in defaults.upstream_id_configs or ()}
     common = defaults.mesh_gateway.mode
     upstreams = [
-        _apply_upstream_defaults(item, configs.get(_settings_key(item), {}), proxy, common)
+        _apply_upstream_defaults(item, configs.get(_settings_key(item, service, has_namespaces), {}), proxy, common)
         for item in proxy.upstreams or ()
     ]
     # Consul's agents also do this for gateways, which must not have upstreams, so their registrations are rejected.
     if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == CONNECT_PROXY:
-        listed = {_settings_key(item) for item in upstreams}
+        listed = {_settings_key(item, service, has_namespaces) for item in upstreams}
         upstreams += [
-            _create_central_upstream(name, config, proxy, common)
-            for name, config in configs.items()
-            if name not in listed
+            _create_central_upstream(key, config, proxy, common) for key, config in configs.items() if key not in listed
         ]
     transparent = msgspec.structs.replace(
         proxy.transparent_proxy,
@@ -203,11 +211,13 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> Node
     return mark_service(service) if is_marked(defaults.meta) else service
 
 
-def _create_central_upstream(name: str, config: dict[str, Any], proxy: ConnectProxyConfig, common: str) -> Upstream:
+def _create_central_upstream(
+    key: ServiceID, config: dict[str, Any], proxy: ConnectProxyConfig, common: str
+) -> Upstream:
     """Create an upstream that no registration lists, with all its settings, including those for gateways."""
     upstream = Upstream(
-        destination_name=name,
-        destination_namespace=DEFAULT_NAMESPACE,
+        destination_name=key.id,
+        destination_namespace=spelled(key.namespace),
         destination_partition=DEFAULT_PARTITION,
         centrally_configured=True,
     )

@@ -2,7 +2,17 @@
 
 from typing import Annotated
 
-from model.codec.wire import OMIT, WIRE_OMIT, Duration, Float32, Name, OwnNamespace, ReadableDuration, Wire
+from model.codec.wire import (
+    OMIT,
+    WIRE_OMIT,
+    Duration,
+    Float32,
+    Name,
+    NamespaceReference,
+    OwnNamespace,
+    ReadableDuration,
+    Wire,
+)
 
 
 class HTTPHeaderModifiers(Wire, frozen=True):
@@ -118,6 +128,7 @@ class HTTPMirror(Wire, frozen=True):
     outside: Annotated[bool, OMIT] = False
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
     tls: Annotated[BackendTLS | None, Name("TLS"), OMIT, WIRE_OMIT] = None
+    namespace: NamespaceReference = ""
 
 
 class ServiceRouteDestination(Wire, frozen=True):

@@ -118,10 +118,10 @@ def with_central_defaults(store: Store, service: NodeService, watch: Watch | Non
     """Return a proxy or gateway with the central defaults applied; any other service unchanged."""
     if service.kind not in PROXY_KINDS:
         return service
-    lookup = store.config_entries.lookup(watch)
-    return with_defaults(
-        service, resolve_defaults(lookup, defaults_name(service), upstreams_of(service), service.proxy.mode)
-    )
+    lookup, has_namespaces = store.config_entries.lookup(watch), store.namespaces.enabled
+    upstreams = upstreams_of(service, has_namespaces)
+    defaults = resolve_defaults(lookup, defaults_name(service), upstreams, service.proxy.mode, service.namespace)
+    return with_defaults(service, defaults, has_namespaces)
 
 
 def rows_with_central_defaults(store: Store, rows: list[Instance], watch: Watch | None) -> list[Instance]:

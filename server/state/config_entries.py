@@ -12,7 +12,7 @@ import msgspec
 
 from mesh.intention_changes import apply_change, skip_check
 from mesh.intentions import WILDCARD
-from mesh.lookup import Lookup, bind_lookup
+from mesh.lookup import Lookup, WithoutNamespaces, bind_lookup
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
@@ -156,8 +156,6 @@ class ConfigEntries:
 
         It adds the namespaces in which it looks to `visited`, for `index_in`.
         """
-        if watch is None and visited is None:
-            return bind_lookup(self.rows.get)
 
         def find(key: EntryKey) -> Any:
             if watch is not None:
@@ -166,7 +164,8 @@ class ConfigEntries:
                 visited.add(key.namespace)
             return self.rows.get(key)
 
-        return bind_lookup(find)
+        lookup = bind_lookup(self.rows.get if watch is None and visited is None else find)
+        return lookup if self._namespaces.enabled else WithoutNamespaces(lookup)
 
     @property
     def index(self) -> int:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from mesh.chains import Overrides, compile_chain, protocol_of
+from mesh.lookup import WithoutNamespaces
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -21,13 +22,15 @@ class Entries:
 
     def __init__(self, *raw: dict[str, Any]) -> None:
         made = [decode_weakly(CONFIG_ENTRY_KINDS[one["Kind"]], one) for one in raw]
-        self.rows: dict[tuple[str, str], Wire] = {(kind_of(one), getattr(one, "name", "")): one for one in made}
+        self.rows: dict[tuple[str, str, str], Wire] = {
+            (kind_of(one), getattr(one, "name", ""), one.namespace): one for one in made
+        }
 
-    def __call__(self, kind: str, name: str) -> Any:
-        return self.rows.get((kind, name))
+    def __call__(self, kind: str, name: str, namespace: str = "") -> Any:
+        return self.rows.get((kind, name, namespace))
 
-    def chain(self, name: str, overrides: Overrides = Overrides()) -> CompiledDiscoveryChain:
-        return compile_chain(name, self, "dc1", "td.consul", overrides)
+    def chain(self, name: str, overrides: Overrides = Overrides(), namespace: str = "") -> CompiledDiscoveryChain:
+        return compile_chain(name, self, "dc1", "td.consul", overrides, namespace=namespace)
 
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
@@ -264,9 +267,9 @@ def test_a_redirect_may_lead_to_a_peer() -> None:
 
 def test_service_defaults_override_the_protocol_of_proxy_defaults() -> None:
     proxy = ProxyConfigEntry(config={"protocol": 5.0})
-    assert protocol_of(lambda kind, name: proxy if kind == "proxy-defaults" else None, "web") == "5"
+    assert protocol_of(lambda kind, *_: proxy if kind == "proxy-defaults" else None, "web") == "5"
     own = ServiceConfigEntry(name="web", protocol="grpc")
-    assert protocol_of(lambda kind, name: own if kind == "service-defaults" else proxy, "web") == "grpc"
+    assert protocol_of(lambda kind, *_: own if kind == "service-defaults" else proxy, "web") == "grpc"
 
 
 def test_targets_with_an_external_sni_bypass_gateways() -> None:
@@ -303,3 +306,70 @@ def test_the_chain_has_the_fields_that_consul_agents_need() -> None:
     ).chain("a")
     assert [(one.arguments or {})["Script"] for one in chain.envoy_extensions or ()] == ["all", "a"]
     assert [one.transparent_proxy.dialed_directly for one in (chain.targets or {}).values()] == [True]
+
+
+# Namespaces
+
+
+def targets_of(chain: CompiledDiscoveryChain) -> set[str]:
+    return set(chain.targets or ())
+
+
+def test_a_chain_uses_the_entries_and_the_names_of_its_own_namespace() -> None:
+    entries = Entries(
+        {"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "other"}},
+        {"Kind": "service-defaults", "Name": "web", "Namespace": "shop", "Protocol": "grpc"},
+    )
+    chain = entries.chain("web", namespace="shop")
+    (target,) = (chain.targets or {}).values()
+    assert (chain.namespace, chain.protocol, chain.default) == ("shop", "grpc", True)
+    assert (target.id, target.sni) == ("web.shop.default.dc1", "web.shop.dc1.internal.td.consul")
+    assert target.namespace == "shop"
+
+
+def test_a_reference_without_a_namespace_means_that_of_its_own_entry() -> None:
+    entries = Entries(
+        HTTP,
+        {"Kind": "service-router", "Name": "web", "Routes": [{"Destination": {"Namespace": "shop"}}]},
+        {
+            "Kind": "service-splitter",
+            "Name": "web",
+            "Namespace": "shop",
+            "Splits": [{"Weight": 50, "Service": "a"}, {"Weight": 50, "Service": "a", "Namespace": "default"}],
+        },
+        {
+            "Kind": "service-resolver",
+            "Name": "a",
+            "Namespace": "shop",
+            "Redirect": {"Service": "a", "Namespace": "lab"},
+        },
+        {"Kind": "service-resolver", "Name": "a", "Namespace": "lab", "Failover": {"*": {"Service": "b"}}},
+    )
+    chain = entries.chain("web")
+    assert targets_of(chain) == {f"{name}.default.dc1" for name in ("web.default", "a.default", "a.lab", "b.lab")}
+    assert "splitter:web.shop.default" in (chain.nodes or {})
+
+
+def test_a_failover_to_a_namesake_in_another_namespace_does_not_inherit_the_subset() -> None:
+    failover = {"*": {"Targets": [{"Namespace": "lab"}, {"Datacenter": "dc2"}, {"Peer": "east"}]}}
+    resolver = {"Kind": "service-resolver", "Name": "web", "Namespace": "shop", "Failover": failover}
+    chain = Entries({**resolver, "DefaultSubset": "v1", "Subsets": {"v1": {}}}).chain("web", namespace="shop")
+    assert targets_of(chain) == {
+        *("v1.web.shop.default.dc1", "web.lab.default.dc1"),
+        *("v1.web.shop.default.dc2", "web.shop.default.external.east"),
+    }
+
+
+def test_a_redirect_to_another_namespace_has_the_protocol_of_its_target() -> None:
+    entries = Entries(
+        {"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "web", "Namespace": "shop"}},
+        {"Kind": "service-defaults", "Name": "web", "Namespace": "shop", "Protocol": "grpc"},
+    )
+    assert (entries.chain("web").protocol, entries.chain("web").default) == ("grpc", False)
+
+
+def test_the_namespace_of_a_route_has_no_effect_until_namespaces_are_enabled() -> None:
+    routes = [{"Destination": {"Service": "api", "Namespace": "shop"}}]
+    entries = Entries(HTTP, {"Kind": "service-router", "Name": "web", "Routes": routes})
+    assert "api.default.default.dc1" in targets_of(compile_chain("web", WithoutNamespaces(entries), "dc1"))
+    assert "api.shop.default.dc1" in targets_of(entries.chain("web"))

@@ -11,11 +11,13 @@ from mesh.entries.defaults import check_proxy_defaults_name
 from mesh.entries.validation import normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
+from mesh.lookup import Lookup
 from mesh.services import central_defaults
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
 from model.kinds import EntryKind
 from model.store.watches import Watch
+from model.structs.catalog import ServiceID
 from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import (
     KINDS_TO_READ,
@@ -34,7 +36,7 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import write_entry
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_read, require_write
 from server.endpoints.operator.rate_limits import check_limit
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection
@@ -112,17 +114,29 @@ def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> Config
 @read("ConfigEntry.ResolveServiceConfig")
 def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: Watch | None) -> ServiceConfigResponse:
     """Return the central defaults for the proxies of a service."""
-    entries = context.fsm.store.config_entries
-    authorizer(context, args).require("service", "read", args.name)
-    upstreams = [upstream_config.id for upstream_config in args.upstream_ids or ()] or list(args.upstreams or ())
-    defaults = central_defaults.resolve_defaults(entries.lookup(watch), args.name, upstreams, args.mode)
+    entries, visited = context.fsm.store.config_entries, set[str]()
+    namespace, authz = scope(context, args, args.namespace)
+    authz.require("service", "read", args.name)
+    upstreams = args.upstream_ids or [ServiceID(name, namespace) for name in args.upstreams or ()]
+    lookup = _readable_lookup(entries.lookup(watch, visited), authz, namespace)
+    defaults = central_defaults.resolve_defaults(lookup, args.name, upstreams, args.mode, namespace)
     if args.upstreams and not args.upstream_ids:  # The form that older agents send.
         by_name = {
             upstream_config.upstream.id: upstream_config.config
             for upstream_config in defaults.upstream_id_configs or ()
         }
         defaults = msgspec.structs.replace(defaults, upstream_configs=by_name, upstream_id_configs=None)
-    return msgspec.structs.replace(defaults, index=entries.index)
+    return msgspec.structs.replace(defaults, index=entries.index_in(*visited))
+
+
+def _readable_lookup(lookup: Lookup, authz: Authorizer, own: str) -> Lookup:
+    """Return a lookup that finds the entries of other namespaces than `own` only if the token may read them."""
+
+    def find(kind: str, name: str, namespace: str = "") -> Any:
+        is_readable = namespace == own or can_read(authz.within(namespace), kind, name)
+        return lookup(kind, name, namespace) if is_readable else None
+
+    return lookup if authz.allows_all else find
 
 
 @read("ConfigEntry.List")

@@ -6,7 +6,7 @@ from mesh.chains import Overrides, compile_chain
 from model.errors import ConnectDisabled, RpcError
 from model.store.watches import Watch
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
-from server.query.authorizer import authorizer
+from server.query.authorizer import scope
 from server.query.context import Context
 from server.query.registry import read
 
@@ -15,19 +15,21 @@ from server.query.registry import read
 def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> DiscoveryChainResponse:
     """Return the chain of a service. Raises RpcError when its entries contradict each other."""
     store = context.fsm.store
-    authorizer(context, args).require("service", "read", args.name)
+    named = args.namespace or (args.evaluate_in_namespace if store.namespaces.enabled else "")
+    namespace, authz = scope(context, args, named)
+    authz.require("service", "read", args.name)
     if not args.name:
         raise RpcError("Must provide service name")
     trust_domain = context.ca.trust_domain
     if not trust_domain:
         raise ConnectDisabled()
-    entries = store.config_entries
-    lookup = entries.lookup(watch)
+    entries, visited = store.config_entries, set[str]()
+    lookup = entries.lookup(watch, visited)
     overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)
     datacenter = args.evaluate_in_datacenter or context.datacenter
-    chain = compile_chain(args.name, lookup, datacenter, trust_domain, overrides, args.port)
-    address = store.virtual_ips.address(args.name, watch)
+    chain = compile_chain(args.name, lookup, datacenter, trust_domain, overrides, args.port, namespace)
+    address = store.virtual_ips.address(args.name, watch) if not namespace else ""
     if address:
         by_hand = store.virtual_ips.manual_ips(args.name)
         chain = msgspec.structs.replace(chain, auto_virtual_ips=[address], manual_virtual_ips=by_hand)
-    return DiscoveryChainResponse(chain=chain, index=max(entries.index, store.virtual_ips.index))
+    return DiscoveryChainResponse(chain=chain, index=max(entries.index_in(*visited), store.virtual_ips.index))

@@ -29,7 +29,7 @@ class Entries:
 
     def bind(self, now: GoTime = NOW) -> int:
         """Returns how many entries changed."""
-        changes = bind(self.rows.values(), lambda kind, name: self.rows.get((kind, name)), now)
+        changes = bind(self.rows.values(), lambda kind, name, namespace="": self.rows.get((kind, name)), now)
         for entry in changes.written:
             self.rows[entry.kind, entry.name] = entry
         for name in changes.removed:

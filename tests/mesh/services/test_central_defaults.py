@@ -39,10 +39,19 @@ def proxy(**fields: Any) -> NodeService:
 
 def merged(service: NodeService, *entries: Any) -> ConnectProxyConfig:
     known = {
-        ("proxy-defaults" if isinstance(entry, ProxyConfigEntry) else "service-defaults", entry.name): entry
+        (
+            "proxy-defaults" if isinstance(entry, ProxyConfigEntry) else "service-defaults",
+            entry.name,
+            entry.namespace,
+        ): entry
         for entry in entries
     }
-    defaults = resolve_defaults(lambda kind, name: known.get((kind, name)), "web", upstreams_of(service))
+    defaults = resolve_defaults(
+        lambda kind, name, namespace="": known.get((kind, name, namespace)),
+        "web",
+        upstreams_of(service),
+        namespace=service.namespace,
+    )
     return with_defaults(service, defaults).proxy
 
 
@@ -122,3 +131,29 @@ def test_central_upstreams_show_the_gateway_mode_that_applies() -> None:
     common = msgspec.structs.replace(COMMON, mesh_gateway=MeshGatewayConfig(mode="remote"))
     (others,) = merged(proxy(mesh_gateway=MeshGatewayConfig(mode="local")), common).upstreams or ()
     assert (others.mesh_gateway.mode, others.config) == ("local", {"mesh_gateway": {"Mode": "local"}})
+
+
+def test_upstreams_and_overrides_without_a_namespace_are_in_that_of_the_proxy() -> None:
+    upstreams = [Upstream(destination_name="db", destination_namespace=named) for named in ("", "default", "lab")]
+    overrides = [
+        UpstreamConfig(name="db", connect_timeout_ms=1),
+        UpstreamConfig(name="db", connect_timeout_ms=2, namespace="lab"),
+    ]
+    result = merged(
+        msgspec.structs.replace(proxy(upstreams=upstreams), namespace="shop"),
+        ServiceConfigEntry(name="web", protocol="http"),
+        ServiceConfigEntry(name="web", namespace="shop", upstream_config=UpstreamConfiguration(overrides=overrides)),
+        ServiceConfigEntry(name="db", protocol="grpc"),
+        ServiceConfigEntry(name="db", namespace="shop", protocol="http2"),
+    )
+    assert result.config is None
+    assert [upstream.config for upstream in result.upstreams or ()] == [
+        {"protocol": "http2", "connect_timeout_ms": 1},
+        {"protocol": "grpc"},
+        {"connect_timeout_ms": 2},
+    ]
+
+
+def test_the_namespace_of_an_upstream_has_no_effect_until_namespaces_are_enabled() -> None:
+    service = proxy(upstreams=[Upstream(destination_name="db", destination_namespace="lab")])
+    assert [key.namespace for key in upstreams_of(service, has_namespaces=False)] == [""]

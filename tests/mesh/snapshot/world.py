@@ -13,7 +13,7 @@ from mesh.snapshot.requests import RouteTable
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
 from model.store.watches import Watch
-from model.structs.catalog import Node, NodeService, ServiceID
+from model.structs.catalog import Node, NodeService
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.leader.gateway_controller import GatewayController
@@ -103,7 +103,7 @@ class World:
         config = await self.server.call(
             "ConfigEntry.ResolveServiceConfig",
             name=defaults_name(service),
-            upstream_ids=[ServiceID(id=name) for name in upstreams_of(service)],
+            upstream_ids=upstreams_of(service),
         )
         registration = Registration(with_defaults(service, config), "10.0.0.9", "dc1", self.default_allow)._replace(
             has_ipv6=self.has_ipv6,
