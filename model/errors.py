@@ -221,6 +221,12 @@ class InvalidReapingSetting(KnownError):
     TEXT = "Invalid Dead"
 
 
+class LockOut(KnownError):
+    """A rate limit would leave the operator who sets it unable to work."""
+
+    TEXT = "this limit would lock "
+
+
 class PeeringDisabled(KnownError):
     TEXT = "peering must be enabled to use this endpoint"
 

@@ -1,8 +1,8 @@
 """Tracks the load on an agent: which caller makes which calls, and the CPU time and bytes that they take.
 
-Each request is added to one row, keyed by caller, method and target. There are at most `MAX_ROWS` rows: small ones are
-merged into the row of their caller or of their target, whichever is heavier. A caller that reads a million keys thus
-stays visible, as does a key that a million callers read, and the totals stay correct.
+Each request is added to one row, keyed by caller, method, target and namespace. There are at most `MAX_ROWS` rows:
+small ones are merged into the row of their caller or of their target, whichever is heavier. A caller that reads a
+million keys thus stays visible, as does a key that a million callers read, and the totals stay correct.
 """
 
 import heapq
@@ -20,13 +20,13 @@ MAX_ROWS = 2048
 KEPT_ROWS = 256
 """Rows kept unmerged when there are too many; also the number of caller and target rows that the rest merge into."""
 ANY = "*"
-"""Stands for many callers or targets in a merged row."""
+"""Stands for many callers, targets or namespaces in a merged row."""
 LOCAL = "local"
 """The address of callers on a Unix socket."""
 
 
-Key = tuple[str, str, str]
-"""Groups requests by caller (the token's secret, or the address), method and target."""
+Key = tuple[str, str, str, str]
+"""Groups requests by caller (the token's secret, or the address), method, target and namespace (in stored form)."""
 
 
 class Row:
@@ -66,13 +66,17 @@ class Report(NamedTuple):
 class Usage:
     """A request in progress: where it came from, its first call to the cluster, its CPU time and bytes."""
 
-    __slots__ = ("address", "is_forwarded", "is_settled", "method", "seconds", "size", "target", "token", "weight")
+    __slots__ = (
+        *("address", "is_forwarded", "is_settled", "method", "namespace", "seconds", "size", "target", "token"),
+        "weight",
+    )
 
     def __init__(self, address: str, is_forwarded: bool = False) -> None:
         self.address = address
         self.is_forwarded = is_forwarded
         self.method = ""
         self.target = ""
+        self.namespace = ""
         self.token = ""
         self.is_settled = False
         """Whether its call is counted, or its response sent: later calls of its tasks are the agent's own work."""
@@ -81,9 +85,9 @@ class Usage:
         self.seconds = 0.0
         self.size = 0
 
-    def name(self, method: str, target: str, token: str) -> None:
-        """Set the request's method and target, and the secret of its token."""
-        self.method, self.target, self.token = method, target, token
+    def name(self, method: str, target: str, token: str, namespace: str = "") -> None:
+        """Set the request's method, target and namespace, and the secret of its token."""
+        self.method, self.target, self.token, self.namespace = method, target, token, namespace
         self.is_settled = True
 
 
@@ -115,7 +119,7 @@ class Load:
 
     def add_usage(self, usage: Usage) -> None:
         """Add a request that a task has handled."""
-        row = self.find(usage.token, usage.address, usage.method, usage.target)
+        row = self.find(usage.token, usage.address, usage.method, usage.target, usage.namespace)
         row.requests += 1
         row.forwarded += usage.is_forwarded
         row.seconds += usage.seconds * usage.weight
@@ -128,7 +132,7 @@ class Load:
 
     def add_sample(self, address: str, method: str, seconds: float, size: int, count: int) -> None:
         """Add a request that represents `count` requests."""
-        row = self.find("", address or LOCAL, method, "")
+        row = self.find("", address or LOCAL, method, "", "")
         row.requests += count
         row.seconds += seconds * count
         row.size += size * count
@@ -136,13 +140,13 @@ class Load:
     def add_offloaded(self, usage: Usage, seconds: float) -> None:
         """Add the CPU time of a child process that worked for a request."""
         self._offloaded += seconds
-        self.find(usage.token, usage.address, usage.method, usage.target).seconds += seconds
+        self.find(usage.token, usage.address, usage.method, usage.target, usage.namespace).seconds += seconds
 
-    def find(self, token: str, address: str, method: str, target: str) -> Row:
+    def find(self, token: str, address: str, method: str, target: str, namespace: str) -> Row:
         """Return the row that a request is added to."""
         if self._clock() >= self.ends:
             self._rotate()
-        key = (token if token and self.uses_tokens else address, method, target)
+        key = (token if token and self.uses_tokens else address, method, target, namespace)
         row = self.rows.get(key)
         if row is None:
             if len(self.rows) >= MAX_ROWS:
@@ -173,29 +177,51 @@ class Load:
 
 
 def merge_small(rows: Rows) -> Rows:
-    """Return the heaviest rows, and the sums of the others by caller or by target."""
+    """Return the heaviest rows, and the sums of the others: by caller or target, or else by caller or namespace."""
     ordered = sorted(rows.items(), key=lambda item: item[1].seconds, reverse=True)
     merged = dict(ordered[:KEPT_ROWS])
-    small = ordered[KEPT_ROWS:]
-    sums: Counter[Key] = Counter()
-    for key, row in small:
-        for group in _groups(key):
-            sums[group] += row.seconds  # type: ignore[assignment]  # Counters add up whatever numbers.
-    heavy = set(heapq.nlargest(KEPT_ROWS, sums, key=sums.__getitem__))
-    for key, row in small:
-        group = max(_groups(key), key=sums.__getitem__)
-        if group not in heavy:
-            group = (ANY, key[1], ANY)
-        target = merged.get(group)
-        if target is None:
-            target = merged[group] = Row(row.address if group[0] != ANY else "")
-        target.add(row)
+    small = _merge_heavy_groups(merged, ordered[KEPT_ROWS:], _groups_in_namespace)
+    in_default = [item for item in small if not item[0][3]]
+    small = _merge_heavy_groups(merged, [item for item in small if item[0][3]], _groups_across_namespaces)
+    for (_, method, _, namespace), row in (*in_default, *small):
+        _add_to_group(merged, (ANY, method, ANY, namespace and ANY), row)
     return merged
 
 
-def _groups(key: Key) -> tuple[Key, Key]:
-    caller, method, target = key
-    return (caller, method, ANY), (ANY, method, target)
+def _merge_heavy_groups(
+    merged: Rows, small: list[tuple[Key, Row]], find_groups: Callable[[Key], tuple[Key, Key]]
+) -> list[tuple[Key, Row]]:
+    """Add each row to the heavier of its groups, if that is among the heaviest of all; return the other rows."""
+    sums: Counter[Key] = Counter()
+    for key, row in small:
+        for group in find_groups(key):
+            sums[group] += row.seconds  # type: ignore[assignment]  # Counters add up whatever numbers.
+    heavy = set(heapq.nlargest(KEPT_ROWS, sums, key=sums.__getitem__))
+    others = []
+    for key, row in small:
+        group = max(find_groups(key), key=sums.__getitem__)
+        if group in heavy:
+            _add_to_group(merged, group, row)
+        else:
+            others.append((key, row))
+    return others
+
+
+def _add_to_group(merged: Rows, group: Key, row: Row) -> None:
+    total = merged.get(group)
+    if total is None:
+        total = merged[group] = Row(row.address if group[0] != ANY else "")
+    total.add(row)
+
+
+def _groups_in_namespace(key: Key) -> tuple[Key, Key]:
+    caller, method, target, namespace = key
+    return (caller, method, ANY, namespace), (ANY, method, target, namespace)
+
+
+def _groups_across_namespaces(key: Key) -> tuple[Key, Key]:
+    caller, method, _, namespace = key
+    return (ANY, method, ANY, namespace), (caller, method, ANY, namespace if caller == ANY else ANY)
 
 
 LOAD = Load()
@@ -205,10 +231,11 @@ LOAD = Load()
 class Source:
     """Records requests that all make the same call. Caches the last row, as the lookup is the most expensive step."""
 
-    __slots__ = ("_address", "_method", "_row", "_rows", "_target", "_token")
+    __slots__ = ("_address", "_method", "_namespace", "_row", "_rows", "_target", "_token")
 
-    def __init__(self, token: str, method: str, target: str) -> None:
+    def __init__(self, token: str, method: str, target: str, namespace: str) -> None:
         self._token = token
+        self._namespace = namespace
         self._method = method
         self._target = target
         self._address = ""
@@ -218,13 +245,13 @@ class Source:
     def usage(self, address: str) -> Usage:
         """Return the `Usage` for a request that a task handles."""
         usage = Usage(address)
-        usage.name(self._method, self._target, self._token)
+        usage.name(self._method, self._target, self._token, self._namespace)
         return usage
 
     def add(self, address: str, began: float, seconds: float, size: int) -> None:
         """Add a request that started at `began` (by `time.perf_counter`) and took `seconds` of CPU time."""
         if address != self._address or self._rows is not LOAD.rows or began >= LOAD.ends:
-            self._row = LOAD.find(self._token, address or LOCAL, self._method, self._target)
+            self._row = LOAD.find(self._token, address or LOCAL, self._method, self._target, self._namespace)
             self._address, self._rows = address, LOAD.rows
         row = self._row
         row.requests += 1

@@ -84,6 +84,10 @@ class CachedQuery(Protocol):
     method: str
 
     @property
+    def home(self) -> str:
+        """The namespace of its token, in stored form."""
+
+    @property
     def is_cacheable(self) -> bool:
         """Whether it may be answered without a call at this moment."""
 

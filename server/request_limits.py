@@ -2,7 +2,7 @@
 
 `limits.request_limits` of the server's own configuration counts all calls, including those between servers. The
 `rate-limit` entries, which all servers share, count the requests of clients where they enter the cluster: those for all
-calls (`global`), and those that match a caller, a method, a prefix of keys or a service.
+calls (`global`), and those that match a caller, a method, a namespace, a prefix of keys or a service.
 """
 
 import logging
@@ -17,9 +17,10 @@ from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.metrics import METRICS
 from model.names import ServiceName
+from model.namespaces import ANY_NAMESPACE, resolve, stored
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest
-from model.targets import find_keys, find_prefixes, find_service
+from model.targets import find_keys, find_prefixes, find_service, split_call
 from model.token_bucket import TokenBucket
 
 log = logging.getLogger("lictor.server")
@@ -55,16 +56,33 @@ class EntryLimit:
         end = self.entry.expiration_time
         return end is not None and (end.seconds, end.nanoseconds) <= divmod(time_of_day, SECOND)
 
-    def concerns(self, method: str, args: Any, is_read: bool) -> bool:
-        """Return whether the limit applies to such calls, regardless of the caller."""
+    def concerns(self, method: str, args: Any, is_read: bool, home: str) -> bool:
+        """Return whether the limit applies to such calls with a token of the namespace `home`, whatever the caller."""
         match, method = self.match, method.removesuffix("Expiring")  # A write of a key, with or without a TTL.
         return (
             (self._reads if is_read else self._writes) is not None
             and method not in self._excluded
             and match.method in ("", method, method.partition(".")[0])
-            and (not match.key or self._concerns_keys(method, args))
-            and (not match.service or ServiceName(match.service) == ServiceName(find_service(args)))
+            and (
+                not (match.namespace or match.key or match.service)
+                or any(self._concerns_part(method, part, named, home) for part, named in split_call(args))
+            )
         )
+
+    def _concerns_part(self, method: str, part: Any, named: str, home: str) -> bool:
+        match = self.match
+        return (
+            self._concerns_namespace(named, home)
+            and (not match.key or self._concerns_keys(method, part))
+            and (not match.service or ServiceName(match.service) == ServiceName(find_service(part)))
+        )
+
+    def _concerns_namespace(self, named: str, home: str) -> bool:
+        limited = stored(self.match.namespace)
+        if named == ANY_NAMESPACE:
+            # It reads the limited keys or service, too. But a limit on one team must not stop the lists of operators.
+            return bool(self.match.key or self.match.service) or limited == home
+        return limited in (ANY_NAMESPACE, resolve(named, home))
 
     def _concerns_keys(self, method: str, args: Any) -> bool:
         limited = self.match.key
@@ -118,12 +136,12 @@ class RequestLimits:
         self.slow_addresses.clear()
         self.slow_addresses.update(limit.match.caller for limit in self.entries if limit.is_by_address)
 
-    def must_count_read(self, method: str, args: Any) -> bool:
+    def must_count_read(self, method: str, args: Any, home: str = "") -> bool:
         """Return whether a read has to be counted, and so may not be answered before `count_call`."""
         if self.mode != DISABLED and self._reads is not None:
             return True
         return bool(self.entries) and any(
-            not limit.is_by_address and limit.concerns(method, args, True) for limit in self.entries
+            not limit.is_by_address and limit.concerns(method, args, True, home) for limit in self.entries
         )
 
     def count_call(self, method: str, is_read: bool, is_leader: bool) -> None:
@@ -142,13 +160,18 @@ class RequestLimits:
         if self.mode == ENFORCING:
             raise TooManyWrites() if is_leader and not is_read else TooManyReads()
 
-    def count_request(self, method: str, args: Any, is_read: bool, accessor: Callable[[], str], address: str) -> None:
-        """Count a client's request against each entry that applies. Raises RpcError if there were too many."""
+    def count_request(
+        self, method: str, args: Any, is_read: bool, accessor: Callable[[], str], address: str, home: str = ""
+    ) -> None:
+        """Count a client's request against each entry that applies. Raises RpcError if there were too many.
+
+        `home` is the namespace of its token, in stored form.
+        """
         if is_exempt(method, args):
             return
         for limit in self.entries:
             if (
-                limit.concerns(method, args, is_read)
+                limit.concerns(method, args, is_read, home)
                 and limit.concerns_caller(accessor(), address)
                 and not limit.has_expired(self._time_of_day())
                 and (seconds := limit.acquire(is_read))

@@ -5,8 +5,9 @@ import math
 
 import msgspec
 
-from model.errors import RpcError
+from model.errors import InvalidNamespace, RpcError
 from model.methods import METHODS
+from model.namespaces import ANY_NAMESPACE, check_name
 from model.structs.config_entries import GlobalRateLimitConfigEntry, RateLimitMatch
 from model.uuids import UUID
 
@@ -43,6 +44,7 @@ def normalize_rate_limit(entry: GlobalRateLimitConfigEntry) -> GlobalRateLimitCo
             raise RpcError("config.readRate or config.writeRate is required")
         match = msgspec.structs.replace(match, caller=_normalize_caller(match.caller))
         _check_method(match.method)
+        _check_namespace(match)
     end = entry.expiration_time
     return msgspec.structs.replace(entry, match=match, expiration_time=None if end is None or end.is_zero else end)
 
@@ -54,6 +56,15 @@ def _normalize_caller(caller: str) -> str:
         return str(ipaddress.ip_address(caller))
     except ValueError:
         raise RpcError("Match.Caller must be the accessor ID of a token, or an IP address") from None
+
+
+def _check_namespace(match: RateLimitMatch) -> None:
+    if match.namespace == ANY_NAMESPACE and not (match.key or match.service):
+        raise InvalidNamespace('Match.Namespace can be "*" only with a Key or a Service; other limits need none')
+    try:
+        check_name(match.namespace, may_be_any=True)
+    except InvalidNamespace as error:
+        raise error.prefixed("Match.Namespace: ") from None
 
 
 def _check_method(method: str) -> None:

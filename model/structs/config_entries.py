@@ -358,13 +358,14 @@ class RateLimitMatch(Wire, frozen=True):
     """The calls that a limit is for: those that match all fields that are set.
 
     `caller` is a token's accessor ID or an address; `key` a prefix of keys; `method` an RPC method, or the part before
-    its dot.
+    its dot. Without a `namespace`, `key` and `service` are those of `default`; with "*", those of every namespace.
     """
 
     caller: Annotated[str, OMIT] = ""
     key: Annotated[str, OMIT] = ""
     method: Annotated[str, OMIT] = ""
     service: Annotated[str, OMIT] = ""
+    namespace: NamespaceReference = ""
 
 
 class GlobalRateLimitConfigEntry(Wire, frozen=True):

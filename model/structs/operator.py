@@ -100,9 +100,10 @@ class LoadRequest(Wire, frozen=True):
 
 
 class LoadRow(Wire, frozen=True):
-    """The load of requests with the same caller, method and target; see `model.load`.
+    """The load of requests with the same caller, method, target and namespace; see `model.load`.
 
     `caller` is the accessor ID of their token, or their address. `cpu_seconds` and `size` (bytes) are sums.
+    `namespace` is spelled, and empty until namespaces are enabled.
     """
 
     address: str = ""
@@ -113,6 +114,7 @@ class LoadRow(Wire, frozen=True):
     requests: int = 0
     size: int = 0
     target: str = ""
+    namespace: Annotated[str, OMIT, WIRE_OMIT] = ""
 
 
 class LoadReport(Wire, frozen=True):

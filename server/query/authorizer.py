@@ -3,11 +3,11 @@
 from typing import NamedTuple, Protocol
 
 from model.acl.authorizer import ALLOW_ALL, Authorizer
-from model.errors import NamespacesDisabled
+from model.errors import NamespacesDisabled, RpcError
 from model.namespaces import check_name, stored
 from server.query.context import Context
 
-__all__ = ["Authorizer", "CallArgs", "Scope", "authorizer", "scope"]
+__all__ = ["Authorizer", "CallArgs", "Scope", "authorizer", "find_home", "scope"]
 
 
 class CallArgs(Protocol):
@@ -25,6 +25,20 @@ def authorizer(context: Context, args: CallArgs) -> Authorizer:
     """
     resolver = context.acl
     return resolver.authorizer(args.token) if resolver.settings.enabled else ALLOW_ALL
+
+
+def find_home(context: Context, secret: str) -> str:
+    """Return the stored form of a token's namespace, for accounting: an unknown token counts for `default`."""
+    store = context.fsm.store
+    if not secret or not store.namespaces.enabled or not context.acl.enabled:
+        return ""
+    token = store.acl.token_by_secret(secret)
+    if token is not None:
+        return token.namespace  # Without parsing its rules, which may be long.
+    try:
+        return context.acl.authorizer(secret).home
+    except RpcError:
+        return ""
 
 
 class Scope(NamedTuple):

@@ -15,10 +15,11 @@ from model.load import USAGE
 from model.metrics import METRICS
 from model.structs.acl import ACLTokenDeleteRequest, ACLTokenSetRequest
 from model.structs.base import Query
-from model.targets import describe_target
+from model.targets import describe_namespace, describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from rpc.replies import AT_FOLLOWER, FORWARD, ReadRoute
+from server.query.authorizer import find_home
 from server.query.context import Context
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
@@ -97,10 +98,11 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
     usage = USAGE.get()
     if usage is not None and not usage.is_settled:
         token = getattr(args, "token", "")
-        usage.name(method, describe_target(args), token)
+        home = find_home(context, token)
+        usage.name(method, describe_target(args), token, describe_namespace(args, home))
         if context.request_limits.entries and passed == NOT_FORWARDED:
             context.request_limits.count_request(
-                method, args, method not in WRITES, lambda: context.acl.find_accessor(token), usage.address
+                method, args, method not in WRITES, lambda: context.acl.find_accessor(token), usage.address, home
             )
     context.request_limits.count_call(method, method not in WRITES, context.raft.is_leader)
     datacenter = getattr(args, "datacenter", "")

@@ -35,6 +35,7 @@ from model.store.watches import ChangesDuringRead, Watch
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
+from server.query.authorizer import find_home
 from server.query.context import Context
 from server.query.deadlines import Deadlines
 from server.query.reads import (
@@ -197,7 +198,14 @@ class StateQuery:
     def is_cacheable(self) -> bool:
         """Whether it can skip the call, which is needed to count it or to resolve its token in another datacenter."""
         context, args = self.cache.context, self.args
-        return not context.request_limits.must_count_read(self.method, args) and context.acl.is_local(args.token)
+        limits = context.request_limits
+        home = self.home if limits.entries else ""
+        return not limits.must_count_read(self.method, args, home) and context.acl.is_local(args.token)
+
+    @property
+    def home(self) -> str:
+        """The namespace of its token, in stored form."""
+        return find_home(self.cache.context, self.args.token)
 
     @property
     def is_deferred(self) -> bool:

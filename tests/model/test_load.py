@@ -17,9 +17,11 @@ def make_load() -> tuple[Load, Clock]:
     return Load(clock, lambda: clock.now / 2), clock
 
 
-def add(account: Load, caller: str, target: str = "", seconds: float = 1.0, method: str = "KVS.Get") -> None:
+def add(
+    account: Load, caller: str, target: str = "", seconds: float = 1.0, method: str = "KVS.Get", namespace: str = ""
+) -> None:
     usage = Usage(caller)
-    usage.name(method, target, "")
+    usage.name(method, target, "", namespace)
     usage.seconds, usage.size = seconds, 10
     account.add_usage(usage)
 
@@ -68,13 +70,27 @@ def test_heavy_callers_stay_visible_among_any_number_of_others() -> None:
             add(account, "heavy", "key=heavy/", 100.0)
         assert len(account.rows) <= MAX_ROWS
     rows = account.report().rows
-    sums = {key: row.seconds for key, row in rows.items()}
+    sums = {key[:3]: row.seconds for key, row in rows.items()}
     assert sums["heavy", "KVS.Get", "key=heavy/"] == 10 * count
     assert sums["reads everything", "KVS.Get", ANY] > 0.8 * count
     assert sums[ANY, "KVS.Get", "key=popular/"] > 0.8 * count
     assert round(sum(sums.values())) == round(12.1 * count)
     assert sum(row.requests for row in rows.values()) == 3 * count + count // 10
     assert len(merge_small(rows)) <= 2 * load.KEPT_ROWS + 2
+
+
+def test_a_heavy_namespace_stays_visible_among_any_number_of_others() -> None:
+    account, _ = make_load()
+    count = 2 * MAX_ROWS
+    for number in range(count):
+        add(account, f"pod-{number}", f"key={number}/", namespace="shop")
+        add(account, "reads everywhere", "key=a/", namespace=f"team-{number}")
+        add(account, f"rare-{number}", "key=a/", 0.1, namespace=f"rare-{number}")
+    rows = merge_small(account.report().rows)
+    assert len(rows) <= 3 * load.KEPT_ROWS + 2
+    assert sum(row.seconds for key, row in rows.items() if key[3] == "shop") > 0.8 * count
+    assert sum(row.seconds for key, row in rows.items() if key[0] == "reads everywhere") > 0.8 * count
+    assert sum(row.requests for row in rows.values()) == 3 * count
 
 
 def test_a_child_process_is_charged_to_its_request() -> None:

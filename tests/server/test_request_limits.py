@@ -11,6 +11,7 @@ from model.structs.catalog_rpc import RegisterRequest, ServiceSpecificRequest
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest
 from model.structs.kv import DirEntry, KeyRequest, KVSRequest
+from model.structs.txn import TxnKVOp, TxnOp, TxnRequest
 from server.request_limits import RequestLimits
 
 
@@ -57,12 +58,14 @@ def limit(rate: float | None = 1.0, name: str = "slow", index: int = 1, **fields
     )
 
 
-def is_refused(taken: RequestLimits, method: str, args: Any, accessor: str = "id-a", address: str = "10.0.0.1") -> bool:
+def is_refused(
+    taken: RequestLimits, method: str, args: Any, accessor: str = "id-a", address: str = "10.0.0.1", home: str = ""
+) -> bool:
     """Whether the second of two such requests is refused."""
     answers = []
     for _ in range(2):
         try:
-            taken.count_request(method, args, "Get" in method or "Nodes" in method, lambda: accessor, address)
+            taken.count_request(method, args, "Get" in method or "Nodes" in method, lambda: accessor, address, home)
         except RpcError as error:
             answers.append(error.text)
     assert all(RateLimited.TEXT in text and text.endswith("retry in 1s") for text in answers)
@@ -105,6 +108,42 @@ def test_an_entry_limits_what_it_matches(fields: dict[str, Any], method: str, ar
     taken, _ = limits("disabled")
     taken.apply_entries([limit(**fields)])
     assert is_refused(taken, method, args) is expected
+
+
+def _txn(*places: tuple[str, str]) -> TxnRequest:
+    return TxnRequest(ops=[TxnOp(kv=TxnKVOp(DirEntry(key=key, namespace=name), "set")) for name, key in places])
+
+
+@pytest.mark.parametrize(
+    ("fields", "args", "home", "expected"),
+    [
+        ({"namespace": "shop"}, KeyRequest(namespace="shop"), "", True),
+        ({"namespace": "shop"}, KEY, "shop", True),
+        ({"namespace": "shop"}, KEY, "", False),
+        ({"namespace": "shop"}, KeyRequest(namespace="default"), "shop", False),
+        ({"namespace": "shop"}, KVSRequest(dir_ent=DirEntry(namespace="shop")), "", True),
+        ({"namespace": "shop"}, KeyRequest(namespace="*"), "", False),
+        ({"namespace": "shop"}, KeyRequest(namespace="*"), "shop", True),
+        ({"namespace": "default"}, KEY, "", True),
+        ({"namespace": "default"}, KEY, "shop", False),
+        ({"key": "app/"}, KEY, "shop", False),
+        ({"key": "app/"}, KeyRequest(key="app/a", namespace="default"), "shop", True),
+        ({"key": "app/", "namespace": "shop"}, KeyRequest(key="app/", namespace="*"), "", True),
+        ({"key": "app/", "namespace": "*"}, KEY, "shop", True),
+        ({"key": "app/", "namespace": "shop"}, _txn(("", "x"), ("shop", "app/a")), "", True),
+        ({"key": "app/", "namespace": "shop"}, _txn(("", "app/a"), ("shop", "x")), "", False),
+        ({"service": "web"}, WEB, "shop", False),
+        ({"service": "web", "namespace": "shop"}, WEB, "shop", True),
+        ({"caller": "id-a"}, KEY, "shop", True),
+    ],
+)
+def test_a_call_counts_for_the_namespace_that_it_means(
+    fields: dict[str, Any], args: Any, home: str, expected: bool
+) -> None:
+    taken, _ = limits("disabled")
+    taken.apply_entries([limit(**fields)])
+    assert is_refused(taken, "KVS.Get", args, home=home) is expected
+    assert taken.must_count_read("KVS.Get", args, home) is expected
 
 
 def test_an_entry_expires_and_keeps_its_count_when_others_change() -> None:

@@ -35,7 +35,7 @@ from model.errors import RpcError
 from model.load import Source
 from model.store.clock_cache import Admission
 from model.structs.base import Query
-from model.targets import describe_target
+from model.targets import describe_namespace, describe_target
 from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, DirectReads, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
@@ -98,7 +98,8 @@ class ResponseEncoder:
     ) -> None:
         self.query = query
         self.measured = measured
-        self.source = Source(plan.args.token, plan.method, describe_target(plan.args))
+        args = plan.args
+        self.source = Source(args.token, plan.method, describe_target(args), describe_namespace(args, query.home))
         self._read = plan
         self._incoming = incoming
         self._responder = responder

@@ -1,8 +1,9 @@
 """Operator.Load: the sources of this server's load; works even without a leader."""
 
 from model.load import ANY, KEPT_ROWS, LOAD, Key, Row, merge_small
+from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.operator import LoadReport, LoadRequest, LoadRow
-from model.targets import ELLIPSIS
+from model.targets import ELLIPSIS, INVALID_NAMESPACE
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import local
@@ -36,7 +37,7 @@ def _hide_target(authz: Authorizer, target: str) -> str:
 
 
 def _describe(context: Context, authz: Authorizer, key: Key, row: Row) -> LoadRow:
-    caller, method, target = key
+    caller, method, target, namespace = key
     if caller not in (row.address, ANY):  # It is a secret.
         caller = context.acl.find_accessor(caller) or UNKNOWN_TOKEN
     return LoadRow(
@@ -47,5 +48,6 @@ def _describe(context: Context, authz: Authorizer, key: Key, row: Row) -> LoadRo
         method=method,
         requests=row.requests,
         size=row.size,
-        target=_hide_target(authz, target),
+        target=_hide_target(authz.within(ANY_NAMESPACE if namespace == INVALID_NAMESPACE else namespace), target),
+        namespace=spelled(namespace) if context.fsm.store.namespaces.enabled else "",
     )

@@ -3,16 +3,18 @@
 import asyncio
 import logging
 
-from model.errors import RpcError
+from model.errors import LockOut, NamespacesDisabled, RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.load import USAGE
+from model.namespaces import ANY_NAMESPACE, stored
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.config_entries import GlobalRateLimitConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from server.endpoints.mesh.entry_changes import copy_entry
 from server.fsm import Fsm
+from server.query.authorizer import find_home
 from server.query.context import Context
 from server.request_limits import RequestLimits
 
@@ -51,12 +53,18 @@ def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry)
     assert config is not None
     if end is not None and end.seconds <= context.now_nanoseconds() // SECOND:
         raise RpcError("the ExpirationTime of the limit has already passed")
+    is_strict = any(rate is not None and rate < MIN_GLOBAL_RATE for rate in (config.read_rate, config.write_rate))
     if match is None:
-        if any(rate is not None and rate < MIN_GLOBAL_RATE for rate in (config.read_rate, config.write_rate)):
-            raise RpcError(
+        if is_strict:
+            raise LockOut.with_text(
                 "this limit would lock out all callers, including you: allow all callers at least 1 call per second"
             )
         return
+    namespaces = context.fsm.store.namespaces
+    if match.namespace and not namespaces.enabled:
+        raise NamespacesDisabled("a limit cannot have Match.Namespace")
+    if match.namespace != ANY_NAMESPACE:
+        namespaces.require_writable(stored(match.namespace))
     names = {row.name for row in context.fsm.store.config_entries.list_kind(EntryKind.RATE_LIMIT)[0]}
     if entry.name not in names and len(names) >= MAX_LIMITS:
         raise RpcError(f"there are already {MAX_LIMITS} limits: remove some first")
@@ -64,8 +72,16 @@ def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry)
         raise RpcError("Match.Caller is the secret of a token: use its accessor ID, which `lictor top` shows")
     usage = USAGE.get()
     own_names = (context.acl.find_accessor(token), usage.address if usage is not None else "")
-    if match.caller in ("", *own_names) and not (match.key or match.method or match.service):
-        raise RpcError(
+    if match.key or match.method or match.service:
+        return
+    if match.namespace and stored(match.namespace) != find_home(context, token):
+        return
+    if not match.caller and is_strict:
+        raise LockOut.with_text(
+            f"this limit would lock you out: {match.namespace} is your namespace. Allow it at least 1 call per second"
+        )
+    if match.caller and match.caller in own_names:
+        raise LockOut.with_text(
             f"this limit would lock you out: {match.caller} is your own token or address. Limit only a method, a key "
             "or a service of it, or use another token, from another host"
         )

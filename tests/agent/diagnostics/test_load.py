@@ -1,5 +1,7 @@
 """How `lictor top` summarizes the servers' reports."""
 
+import msgspec
+
 from agent.diagnostics.load import summarize
 from model.structs.operator import LoadReport, LoadRow
 
@@ -36,3 +38,15 @@ def test_columns_can_be_left_out() -> None:
 
 def test_no_reports_give_no_callers() -> None:
     assert summarize({"n1": "has failed"})["Callers"] == []
+
+
+def test_the_load_is_grouped_and_filtered_by_namespace() -> None:
+    places = (("a", "shop"), ("b", "shop"), ("b", "default"))
+    rows = [msgspec.structs.replace(row(caller, "key=x/", 10, 1.0), namespace=name) for caller, name in places]
+    reports = {"n1": LoadReport(4.0, rows, 10.0)}
+    for by in (["namespace"], ["target"]):
+        shares = {item["Namespace"]: item["CPUShare"] for item in summarize(reports, by)["Callers"]}
+        assert shares == {"shop": 0.5, "default": 0.25}
+    (only,) = summarize(reports, namespace="default")["Callers"]
+    assert (only["Caller"], only["CPUShare"]) == ("b", 0.25)
+    assert all("Namespace" not in item for item in summarize(REPORTS, ["caller"])["Callers"])

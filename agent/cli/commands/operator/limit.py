@@ -1,4 +1,4 @@
-"""`limit`: rate-limits a caller, a method, keys or a service on all servers, with `rate-limit` entries."""
+"""`limit`: rate-limits a caller, a method, a namespace, keys or a service on all servers, with `rate-limit` entries."""
 
 import json
 import math
@@ -11,12 +11,13 @@ from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import format_columns
+from http_client.api.blocking import ApiClient
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
 from model.kinds import EntryKind
 
 PATH = "/v1/config/rate-limit"
-_MATCHES = {"caller": "Caller", "method": "Method", "key": "Key", "service": "Service"}
+_MATCHES = {"caller": "Caller", "method": "Method", "namespace": "Namespace", "key": "Key", "service": "Service"}
 """Maps flags to the fields of a match."""
 
 
@@ -25,14 +26,18 @@ def limit(flags: Flags) -> int:
     limit_arguments(flags)
     check_format(flags)
     match = {field: flags[flag] for flag, field in _MATCHES.items() if flags[flag]}
+    api = create_client(flags)
+    if api.namespace and (flags["key"] or flags["service"]):  # CONSUL_NAMESPACE says whose they are.
+        match = {"Namespace": api.namespace, **match}
+    api = api.within("")
     if flags["end"]:
         if match:
             raise CommandError("-end takes the name of a limit, and no other flags")
-        return _end(flags)
-    return _set(flags, match) if match else _list(flags)
+        return _end(api, flags)
+    return _set(api, flags, match) if match else _list(api, flags)
 
 
-def _set(flags: Flags, match: dict[str, str]) -> int:
+def _set(api: ApiClient, flags: Flags, match: dict[str, str]) -> int:
     try:
         rate = float(flags["rate"])
     except ValueError:
@@ -48,16 +53,15 @@ def _set(flags: Flags, match: dict[str, str]) -> int:
     }
     if flags["for"] > 0:
         entry["ExpirationTime"] = GoTime.from_unix_nanoseconds(time.time_ns() + flags["for"]).rfc3339()
-    create_client(flags).put("/v1/config", entry)
+    api.put("/v1/config", entry)
     end = f"ends in {format_duration(flags['for'])}" if flags["for"] > 0 else "stays until you end it"
     print(f"{_describe_match(match)}: {rate:g} call{'s' * (rate != 1)} per second on each server.")
     print(f"The limit {end}. To end it now: lictor limit -end={name}")
     return 0
 
 
-def _end(flags: Flags) -> int:
+def _end(api: ApiClient, flags: Flags) -> int:
     name = flags["end"]
-    api = create_client(flags)
     if name not in {entry["Name"] for entry in api.get(PATH)}:
         raise CommandError(f'There is no limit "{name}": `lictor limit` lists them')
     api.call("DELETE", f"{PATH}/{quote(name, safe='')}")
@@ -65,8 +69,8 @@ def _end(flags: Flags) -> int:
     return 0
 
 
-def _list(flags: Flags) -> int:
-    entries = create_client(flags).get(PATH)
+def _list(api: ApiClient, flags: Flags) -> int:
+    entries = api.get(PATH)
     if flags["format"] == "json":
         print(json.dumps(entries, indent=4))
         return 0

@@ -79,18 +79,25 @@ COMMANDS: dict[str, Command] = {
             Flag("key", "Prefix of the keys."),
             Flag("method", "RPC method, such as KVS.List, or the part before the dot."),
             Flag("name", "Name of the limit; by default, it is derived from what the limit matches."),
+            Flag(
+                "namespace",
+                "Namespace of the calls; a call that names none counts for that of its token. -key and -service are"
+                " those of this namespace, or else of CONSUL_NAMESPACE or default; * stands for every namespace.",
+                names="namespace",
+            ),
             Flag("rate", "Calls per second that each server accepts.", default="1"),
             Flag("service", "Name of the service that is queried."),
         ),
         """
-Limits the calls that match all of -caller, -method, -key and -service that you set, on all servers at once. Further
-calls get status 429, with the time to wait in Retry-After. Without these flags, it lists the limits.
+Limits the calls that match all of -caller, -method, -namespace, -key and -service that you set, on all servers at once.
+Further calls get status 429, with the time to wait in Retry-After. Without these flags, it lists the limits.
 
 Health updates, session renewals, certificates, and this command itself are never limited. The limits are
 configuration entries of the kind rate-limit.
 
     $ lictor limit -caller=10.0.0.7
     $ lictor limit -key=config/ -rate=20 -for=10m
+    $ lictor limit -namespace=staging -rate=200 -for=0
     $ lictor limit -end=10.0.0.7
 """,
         "",
@@ -327,8 +334,14 @@ will happen before it acts.
         "top",
         "Shows which clients load the servers most",
         (
-            Flag("by", "Group only by caller, method or target.", "list"),
+            Flag(
+                "by",
+                "Group only by caller, method, namespace or target.",
+                "list",
+                names="|caller|method|namespace|target|",
+            ),
             FORMAT,
+            Flag("namespace", "List only the calls of this namespace. By default, all.", names="namespace"),
             Flag("once", "Print the load once, instead of refreshing it.", "bool", False),
             Flag("server", "Query only the server with this name. By default, all."),
         ),
@@ -336,10 +349,12 @@ will happen before it acts.
 Shows the callers of the last few seconds, by their share of the servers' CPU time: the accessor ID of their token or
 their address, the method, the key prefix or the service, and the share of bytes. It works without a leader, too.
 
-An asterisk stands for many small callers or targets together. A server's internal work is not listed.
+A call that names no namespace counts for that of its token. An asterisk stands for many small callers, targets or
+namespaces together. A server's internal work is not listed.
 
     $ lictor top
     $ lictor top -once -by=caller -server=server-1
+    $ lictor top -by=namespace
 """,
         "",
         (CLIENT,),

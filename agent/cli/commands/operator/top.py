@@ -25,7 +25,7 @@ def top(flags: Flags) -> int:
     """Print the load; on a terminal, keep refreshing it."""
     limit_arguments(flags)
     check_format(flags)
-    api = create_client(flags)
+    api = create_client(flags).within(flags["namespace"])  # CONSUL_NAMESPACE must not hide the cause of a load.
     params = {"server": flags["server"], "by": flags["by"]}
     if flags["format"] == "json":
         print(json.dumps(api.get("/v1/internal/ui/load", **params), indent=4))
@@ -69,6 +69,11 @@ def format_load(load: dict[str, Any], max_rows: int) -> list[str]:
         ]
         for row in load["Callers"][: max(1, max_rows)]
     ]
+    if any("Namespace" in row for row in load["Callers"]):
+        for row, namespace in zip(
+            rows, ["NAMESPACE", *(row.get("Namespace", "") for row in load["Callers"])], strict=False
+        ):
+            row.insert(-1, namespace)
     rows = [[shorten(printable(cell), MAX_CELL) for cell in row] for row in rows]
     return [summary, *missing, "", *format_columns(rows), "", _HINT]
 
