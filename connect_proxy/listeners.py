@@ -18,11 +18,13 @@ from connect_proxy.inbound_tls import InboundTls
 from connect_proxy.relay import Side
 from connect_proxy.session import MuxStream, Session, negotiated_alpn
 from eventloop.tasks import Tasks
-from mesh.intentions import decide
+from mesh.intentions import caller_of, decide, format_side
 from mesh.naming import ServiceIdentity
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
 from mesh.snapshot.requests import Authorization
 from model.go.errors import accept_text, format_address, system_text
+from model.namespaces import stored
+from model.structs.catalog import ServiceRef
 
 log = logging.getLogger("lictor.connect.proxy")
 
@@ -55,7 +57,8 @@ class CallerIdentity(NamedTuple):
     peer: str
 
     def __str__(self) -> str:
-        return f"{self.identity.service} (peer {self.peer})" if self.peer else self.identity.service
+        name = format_side(ServiceRef(self.identity.service, stored(self.identity.namespace)))
+        return f"{name} (peer {self.peer})" if self.peer else name
 
 
 class ProxyListener:
@@ -315,8 +318,9 @@ def _is_allowed(source: CallerIdentity, authorization: Authorization) -> bool:
     """
     if source.peer and dict(authorization.peers).get(source.peer, "").lower() != source.identity.trust_domain:
         return False
-    service, default_allow = authorization.service, authorization.default_allow
-    allowed, rule = decide(authorization.rules, source.identity.service, service, default_allow, source.peer)
+    service, default_allow = ServiceRef(authorization.service, authorization.namespace), authorization.default_allow
+    caller = caller_of(source.identity, authorization.has_namespaces, default_allow)
+    allowed, rule = decide(authorization.rules, caller, service, default_allow, source.peer)
     return allowed and not (rule is not None and rule.jwt)
 
 

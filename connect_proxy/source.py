@@ -13,7 +13,7 @@ import msgspec
 from eventloop.backoff import Backoff
 from http_client.api.client import AsyncApiClient, UnreachableError
 from http_client.api.protocol import ApiConfig, ApiError, ApiResponse, join_path
-from mesh.snapshot.compat import parse_snapshot
+from mesh.snapshot.compat import CHECKS_NAMESPACES, parse_snapshot
 from mesh.snapshot.parts import Snapshot
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -33,7 +33,8 @@ class AgentSource:
     """The snapshots of one proxy: `proxy` is its ID, or the definition of an unregistered one (an object for JSON)."""
 
     def __init__(self, config: ApiConfig, proxy: str | dict[str, Any]) -> None:
-        local_config = config._replace(params={})  # The snapshot is the agent's own: no datacenter or consistency mode.
+        # The snapshot is the agent's own: no datacenter or consistency mode.
+        local_config = config._replace(params={key: value for key, value in config.params.items() if key == "ns"})
         self._api = AsyncApiClient(local_config, WAIT_SECONDS * 2, MAX_RESPONSE_BYTES, keep_alive=False)
         self._proxy = proxy
 
@@ -74,7 +75,7 @@ class AgentSource:
                 yield snapshot
 
     async def _fetch(self, version: str) -> ApiResponse:
-        params = {"hash": version, "wait": f"{WAIT_SECONDS}s"}
+        params = {"hash": version, "wait": f"{WAIT_SECONDS}s", CHECKS_NAMESPACES: "true"}
         if isinstance(self._proxy, dict):
             return await self._api.request("POST", PATH, params, self._proxy)
         return await self._api.request("GET", join_path(PATH, self._proxy), params)

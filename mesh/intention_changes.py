@@ -11,9 +11,11 @@ import msgspec
 
 from mesh.entries.jwt_providers import check_requirements
 from mesh.entries.permissions import check_permissions
-from mesh.intentions import normalize_intentions, with_source
-from model.errors import MalformedId, RpcError
+from mesh.intentions import WILDCARD, destination_of, format_side, normalize_intentions, source_of, with_source
+from model.errors import InvalidNamespace, MalformedId, RpcError
 from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE, check_name
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionMutation, SourceIntention
 
@@ -29,7 +31,7 @@ def apply_change(entries: Iterable[Entry], op: str, change: IntentionMutation, c
     delete. Raises RpcError when the change does not fit the current entries.
     """
     if op == "create":
-        entry = _find_entry(entries, change.destination.name)
+        entry = _find_entry(entries, change.destination)
         entry = msgspec.structs.replace(entry, sources=[*(entry.sources or ()), _require_value(change)])
     elif op == "update":
         entry = _apply_update(entries, change)
@@ -69,8 +71,9 @@ def find(entries: Iterable[Entry], identifier: str, verb: str) -> tuple[Entry, S
     raise RpcError(f"Cannot {verb} non-existent intention: '{identifier}'")
 
 
-def _find_entry(entries: Iterable[Entry], name: str) -> Entry:
-    return next((entry for entry in entries if entry.name == name), Entry(kind=EntryKind.SERVICE_INTENTIONS, name=name))
+def _find_entry(entries: Iterable[Entry], destination: ServiceRef) -> Entry:
+    empty = Entry(kind=EntryKind.SERVICE_INTENTIONS, name=destination.name, namespace=destination.namespace)
+    return next((entry for entry in entries if destination_of(entry) == destination), empty)
 
 
 def _require_value(change: IntentionMutation) -> SourceIntention:
@@ -92,23 +95,24 @@ def _apply_upsert(entries: Iterable[Entry], change: IntentionMutation) -> Entry:
     value = msgspec.structs.replace(
         _require_value(change), legacy_id="", legacy_create_time=None, legacy_update_time=None
     )
-    return with_source(_without_ids(_find_entry(entries, change.destination.name), value.name), value)
+    entry = _find_entry(entries, change.destination)
+    return with_source(_without_ids(entry, source_of(entry, value)), value)
 
 
 def _apply_delete(entries: Iterable[Entry], change: IntentionMutation) -> Entry | None:
     if change.id:
         entry, removed = find(entries, change.id, "delete")
     else:
-        name, peer = change.source.name, change.value.peer if change.value is not None else ""
-        entry = _without_ids(_find_entry(entries, change.destination.name), name)
-        match = next((source for source in entry.sources or () if (source.name, source.peer) == (name, peer)), None)
+        wanted = change.source, change.value.peer if change.value is not None else ""
+        entry = _without_ids(_find_entry(entries, change.destination), change.source)
+        match = next((item for item in entry.sources or () if (source_of(entry, item), item.peer) == wanted), None)
         if match is None:
             return None
         removed = match
     return msgspec.structs.replace(entry, sources=[source for source in entry.sources or () if source is not removed])
 
 
-def _without_ids(entry: Entry, written: str) -> Entry:
+def _without_ids(entry: Entry, written: ServiceRef) -> Entry:
     """Return the entry as if it were written by name.
 
     IDs and their times are dropped, as is the metadata of the source that is written.
@@ -119,7 +123,7 @@ def _without_ids(entry: Entry, written: str) -> Entry:
             legacy_id="",
             legacy_create_time=None,
             legacy_update_time=None,
-            legacy_meta=None if source.name == written else source.legacy_meta,
+            legacy_meta=None if source_of(entry, source) == written else source.legacy_meta,
         )
         for source in entry.sources or ()
     ]
@@ -132,6 +136,7 @@ def check_entry(entry: Entry) -> None:
         raise RpcError("Name: wildcard character '*' cannot be used with partial values")
     if not entry.name:
         raise RpcError("Name is required")
+    check_namespace("Name", entry.name, "Namespace", entry.namespace)
     names = set()
     for number, source in enumerate(entry.sources or ()):
         field = f"Sources[{number}]"
@@ -139,6 +144,7 @@ def check_entry(entry: Entry) -> None:
             raise RpcError(f"{field}.Name is required")
         if "*" in source.name and source.name != "*":
             raise RpcError(f"{field}.Name: wildcard character '*' cannot be used with partial values")
+        check_namespace(f"{field}.Name", source.name, f"{field}.Namespace", source.namespace)
         if source.sameness_group:
             raise RpcError(f"{field}.SamenessGroup: Sameness groups are a Consul Enterprise feature. ")
         if source.permissions:
@@ -151,7 +157,18 @@ def check_entry(entry: Entry) -> None:
             raise RpcError(f"{field}.Type must be set to 'consul'")
         if len(source.description) > 512:
             raise RpcError(f"{field}.Description exceeds maximum length 512")
-        if (source.name, source.peer) in names:
-            raise RpcError(f'{field} defines "{source.name}" more than once')
-        names.add((source.name, source.peer))
+        callers = source_of(entry, source)
+        if (callers, source.peer) in names:
+            raise RpcError(f'{field} defines "{format_side(callers)}" more than once')
+        names.add((callers, source.peer))
     check_requirements(entry)
+
+
+def check_namespace(name_field: str, name: str, field: str, namespace: str) -> None:
+    """Raise RpcError unless one side of an intention can have this namespace; the fields are for the message."""
+    try:
+        check_name(namespace, may_be_any=True)
+    except InvalidNamespace as error:
+        raise error.prefixed(f"{field}: ") from None
+    if namespace == ANY_NAMESPACE and name != WILDCARD:
+        raise RpcError(f"{name_field}: exact value cannot follow wildcard namespace")

@@ -1,7 +1,9 @@
 """Intentions: their precedence, and the decision for a source and a destination.
 
-An exact name beats `*`, and the destination's side weighs more than the source's. The first intention that matches
-decides; without one the default does.
+Each side is `namespace/name`, `namespace/*` or `*/*`. The more exact one wins, and the destination's side weighs more
+than the source's. The first intention that matches decides; without one the default does.
+
+A `ServiceRef` has its namespace in stored form, an `Intention` and a `Rule` have theirs spelled.
 """
 
 import hashlib
@@ -10,41 +12,72 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from mesh.naming import ServiceIdentity
 from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
 from model.kinds import EntryKind
 from model.names import ServiceName
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission, SourceIntention
 
 WILDCARD = "*"
 PLAIN_CALLERS = "plain.callers"
 """The source name that matches only callers without TLS."""
+EVERY_SERVICE = ServiceRef(WILDCARD, ANY_NAMESPACE)
 
 
-def precedence(source: str, destination: str) -> int:
-    """Return the precedence of an intention: from 9 for two exact names down to 5 for two wildcards."""
-    if destination != WILDCARD:
-        return 9 if source != WILDCARD else 8
-    return 6 if source != WILDCARD else 5
+def precedence(source: ServiceRef, destination: ServiceRef) -> int:
+    """Return the precedence of an intention: from 9 for two exact names down to 1 for `*/*` on both sides."""
+    return 9 - 3 * _count_wildcards(destination) - _count_wildcards(source)
+
+
+def _count_wildcards(side: ServiceRef) -> int:
+    return (side.name == WILDCARD) + (side.namespace == ANY_NAMESPACE)
+
+
+def covers(side: ServiceRef, service: ServiceRef) -> bool:
+    """Return whether one side of an intention applies to a service, or to all that a wildcard stands for."""
+    return side.name in (service.name, WILDCARD) and side.namespace in (service.namespace, ANY_NAMESPACE)
+
+
+def format_side(side: ServiceRef) -> str:
+    """Return a service or a wildcard as messages have it: `shop/web`, but `web` in `default`."""
+    return f"{side.namespace}/{side.name}" if side.namespace else side.name
+
+
+def destination_of(entry: ServiceIntentionsConfigEntry) -> ServiceRef:
+    """Return the destination of an entry's intentions."""
+    return ServiceRef(entry.name, entry.namespace)
+
+
+def implied_namespace(destination: str) -> str:
+    """Return the namespace of a source that names none: its destination's, but `default` for `*/*`."""
+    return "" if destination == ANY_NAMESPACE else destination
+
+
+def source_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> ServiceRef:
+    """Return the callers that a source of an entry stands for."""
+    return ServiceRef(source.name, resolve(source.namespace, implied_namespace(entry.namespace)))
 
 
 def as_intention(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:
     """Return one source of an entry as an intention of its own."""
+    caller = source_of(entry, source)
     intention = Intention(
         id=source.legacy_id,
         description=source.description,
-        source_ns=DEFAULT_NAMESPACE,
+        source_ns=spelled(caller.namespace),
         source_name=source.name,
         source_peer=source.peer,
-        destination_ns=DEFAULT_NAMESPACE,
+        destination_ns=spelled(entry.namespace),
         destination_name=entry.name,
         source_type=source.type or "consul",
         action=source.action,
         permissions=source.permissions,
         jwt=entry.jwt,
         meta=(source.legacy_meta if source.legacy_id else entry.meta) or None,
-        precedence=precedence(source.name, entry.name),
+        precedence=precedence(caller, destination_of(entry)),
         created_at=source.legacy_create_time or Intention().created_at,
         updated_at=source.legacy_update_time or Intention().updated_at,
         create_index=entry.create_index,
@@ -69,23 +102,25 @@ def intentions_of(entries: Iterable[ServiceIntentionsConfigEntry]) -> list[Inten
     return sorted(intentions, key=sort_key)
 
 
-def sort_key(intention: Intention) -> tuple[int, str, str, str]:
+def sort_key(intention: Intention) -> tuple[int, str, str, str, str, str]:
     """Return a key that sorts intentions: higher precedence first, then by names, those about peers last."""
-    return -intention.precedence, intention.source_peer, intention.source_name, intention.destination_name
+    source = intention.source_peer, intention.source_ns, intention.source_name
+    return -intention.precedence, *source, intention.destination_ns, intention.destination_name
 
 
-def for_destination(intentions: Iterable[Intention], name: str) -> list[Intention]:
-    """Return the intentions that apply to calls to `name`, in order.
+def for_destination(intentions: Iterable[Intention], destination: ServiceRef) -> list[Intention]:
+    """Return the intentions that apply to calls to a service, in order.
 
     Service names are case-insensitive: an intention for `web` also applies to a service that is registered as `Web`,
     unless there is one for that exact name. It is returned under that name, which is what proxies of every version look
     for.
     """
-    destination = ServiceName(name)
+    name, folded = destination.name, ServiceName(destination.name)
     matches = [
         intention
         for intention in intentions
-        if intention.destination_name == WILDCARD or ServiceName(intention.destination_name) == destination
+        if stored(intention.destination_ns) in (destination.namespace, ANY_NAMESPACE)
+        and (intention.destination_name == WILDCARD or ServiceName(intention.destination_name) == folded)
     ]
     if any(intention.destination_name == name for intention in matches):
         return [intention for intention in matches if intention.destination_name in (name, WILDCARD)]
@@ -97,20 +132,39 @@ def for_destination(intentions: Iterable[Intention], name: str) -> list[Intentio
     ]
 
 
-def for_source(intentions: Iterable[Intention], name: str) -> list[Intention]:
-    """Return the intentions that apply to calls from `name`, in order."""
-    return [intention for intention in intentions if intention.source_name in (name, WILDCARD)]
+def for_source(intentions: Iterable[Intention], source: ServiceRef) -> list[Intention]:
+    """Return the intentions that apply to calls from a service, in order."""
+    return [intention for intention in intentions if covers(source_side(intention), source)]
 
 
-class IntentionLike(Protocol):
-    """An `Intention`, or a `Rule` of a proxy's snapshot."""
+class Sides(Protocol):
+    """The two sides of an intention, or of a query about one."""
 
     @property
     def source_name(self) -> str: ...
     @property
-    def source_peer(self) -> str: ...
+    def source_ns(self) -> str: ...
     @property
     def destination_name(self) -> str: ...
+    @property
+    def destination_ns(self) -> str: ...
+
+
+def source_side(intention: Sides) -> ServiceRef:
+    """Return the source of an intention."""
+    return ServiceRef(intention.source_name, stored(intention.source_ns))
+
+
+def destination_side(intention: Sides) -> ServiceRef:
+    """Return the destination of an intention."""
+    return ServiceRef(intention.destination_name, stored(intention.destination_ns))
+
+
+class IntentionLike(Sides, Protocol):
+    """An `Intention`, or a `Rule` of a proxy's snapshot."""
+
+    @property
+    def source_peer(self) -> str: ...
     @property
     def action(self) -> str: ...
     @property
@@ -127,25 +181,49 @@ class Decision(NamedTuple, Generic[J]):
     by: J | None
 
 
-def decide(ordered: Iterable[J], source: str, destination: str, default_allow: bool, peer: str = "") -> Decision[J]:
+def decide(
+    ordered: Iterable[J], source: ServiceRef, destination: ServiceRef, default_allow: bool, peer: str = ""
+) -> Decision[J]:
     """Decide whether `source`, a service of this cluster or of a peer, may open a connection to `destination`.
 
     The first of the `ordered` intentions that matches both decides. One with permissions applies to HTTP requests, so
     it does not allow a connection as such.
     """
+    sources, destinations = (source.name, WILDCARD), (destination.name, WILDCARD)
     for intention in ordered:
         if (
-            intention.source_peer == peer
-            and intention.source_name in (source, WILDCARD)
-            and intention.destination_name in (destination, WILDCARD)
+            intention.source_name in sources
+            and intention.destination_name in destinations
+            and intention.source_peer == peer
+            and stored(intention.source_ns) in (source.namespace, ANY_NAMESPACE)
+            and stored(intention.destination_ns) in (destination.namespace, ANY_NAMESPACE)
         ):
             return Decision(intention.action == "allow" and not intention.permissions, intention)
     return Decision(default_allow, None)
 
 
-def plain_intention(ordered: Iterable[J], destination: str) -> J | None:
-    """Return the intention that applies to callers without TLS; without one they are allowed."""
-    return decide(ordered, PLAIN_CALLERS, destination, default_allow=True).by
+def caller_of(identity: ServiceIdentity, has_namespaces: bool, default_allow: bool) -> ServiceRef:
+    """Return the source that the holder of a certificate is for intentions.
+
+    A peer may have namespaces while this cluster has none, so that no intention can name them. A denial of `*` then
+    covers their services too, but an allowance does not.
+    """
+    namespace = stored(identity.namespace)
+    if namespace and default_allow and not has_namespaces:
+        return ServiceRef(WILDCARD)
+    return ServiceRef(identity.service, namespace)
+
+
+def plain_intention(ordered: Iterable[J], destination: ServiceRef) -> J | None:
+    """Return the intention that applies to callers without TLS; without one they are allowed.
+
+    They are in no namespace: their name matches in any, and so does the wildcard of the destination's namespace.
+    """
+    for intention in ordered:
+        namespace = stored(intention.source_ns) if intention.source_name == PLAIN_CALLERS else destination.namespace
+        if decide((intention,), ServiceRef(PLAIN_CALLERS, namespace), destination, default_allow=True).by is not None:
+            return intention
+    return None
 
 
 def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
@@ -155,6 +233,8 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
             source_name=intention.source_name,
             destination_name=intention.destination_name,
             source_peer=intention.source_peer,
+            source_ns=spelled(intention.source_ns),
+            destination_ns=spelled(intention.destination_ns),
             action=intention.action,
             permissions=tuple(_permission(permission) for permission in intention.permissions or ()),
             jwt=jwt_requirements(intention.jwt),
@@ -196,9 +276,9 @@ def _permission(permission: IntentionPermission) -> Permission:
 
 def with_source(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> ServiceIntentionsConfigEntry:
     """Return the entry with a source added, or replaced under its name."""
-    sources = list(entry.sources or ())
+    sources, written = list(entry.sources or ()), (source_of(entry, source), source.peer)
     for position, other in enumerate(sources):
-        if (other.name, other.peer) == (source.name, source.peer):
+        if (source_of(entry, other), other.peer) == written:
             sources[position] = source
             break
     else:
@@ -208,8 +288,11 @@ def with_source(entry: ServiceIntentionsConfigEntry, source: SourceIntention) ->
 
 def normalize_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
     """Return the entry with types and precedences filled in, and its sources sorted by precedence."""
+    destination = destination_of(entry)
     sources = [
-        msgspec.structs.replace(source, type=source.type or "consul", precedence=precedence(source.name, entry.name))
+        msgspec.structs.replace(
+            source, type=source.type or "consul", precedence=precedence(source_of(entry, source), destination)
+        )
         for source in entry.sources or ()
     ]
     sources.sort(key=lambda source: -source.precedence)

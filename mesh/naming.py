@@ -129,8 +129,10 @@ class CaIdentity(NamedTuple):
 
 Identity = ServiceIdentity | AgentIdentity | GatewayIdentity | ServerIdentity | CaIdentity
 
-_SERVICE = re.compile(r"(?:/ap/[^/]+)?/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
-_AGENT = re.compile(r"(?:/ap/[^/]+)?/agent/client/dc/([^/]+)/id/([^/]+)")
+_PARTITION = rf"(?:/ap/{DEFAULT_PARTITION})?"
+"""Every cluster has only this partition: an identity in another is none of ours."""
+_SERVICE = re.compile(rf"{_PARTITION}/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
+_AGENT = re.compile(rf"{_PARTITION}/agent/client/dc/([^/]+)/id/([^/]+)")
 _GATEWAY = re.compile(r"/gateway/mesh/dc/([^/]+)")
 _SERVER = re.compile(r"/agent/server/dc/([^/]+)")
 
@@ -182,9 +184,9 @@ def name_pattern(service: str) -> str:
     return re.escape(quote_name(service))
 
 
-def service_pattern(trust_domain: str, names: str, namespace: str = DEFAULT_NAMESPACE) -> str:
-    """Return a regular expression for the SPIFFE IDs, in any datacenter, of the services that `names` matches."""
-    return f"spiffe://{re.escape(trust_domain)}/ns/{name_pattern(spelled(namespace))}/dc/{ANY_SEGMENT}/svc/{names}"
+def service_pattern(trust_domain: str, names: str, namespaces: str = DEFAULT_NAMESPACE) -> str:
+    """Return a regular expression for the SPIFFE IDs of services in any datacenter, given those for their parts."""
+    return f"spiffe://{re.escape(trust_domain)}/ns/{namespaces}/dc/{ANY_SEGMENT}/svc/{names}"
 
 
 def namesake_pattern(service: str) -> str:

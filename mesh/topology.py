@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from mesh.intentions import WILDCARD, decide, for_destination
+from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import IntentionDecisionSummary
 from model.structs.intentions import Intention
 
@@ -40,7 +41,7 @@ class Edges(NamedTuple):
 
 def summarize_decision(mesh: CallGraph, source: str, destination: str) -> IntentionDecisionSummary:
     """Summarize the decision of intentions about calls from `source` to `destination`."""
-    allowed, intention = decide(mesh.intentions, source, destination, mesh.default_allow)
+    allowed, intention = decide(mesh.intentions, ServiceRef(source), ServiceRef(destination), mesh.default_allow)
     if intention is None:
         return IntentionDecisionSummary(allowed=allowed, default_allow=mesh.default_allow)
     return IntentionDecisionSummary(
@@ -75,7 +76,9 @@ def registered_calls(mesh: CallGraph) -> Iterator[tuple[str, str, IntentionDecis
     for source, targets in sorted(mesh.calls.items()):
         for destination in sorted(targets - {source}):
             if destination not in relevant:
-                relevant[destination] = mesh._replace(intentions=for_destination(mesh.intentions, destination))
+                relevant[destination] = mesh._replace(
+                    intentions=for_destination(mesh.intentions, ServiceRef(destination))
+                )
             yield source, destination, summarize_decision(relevant[destination], source, destination)
 
 
@@ -100,5 +103,5 @@ def _edges(mesh: CallGraph, pairs: Iterable[tuple[str, str]], end: int) -> Edges
 def _edge_reason(mesh: CallGraph, source: str, destination: str, decision: IntentionDecisionSummary) -> str:
     if decision.has_exact:
         return SPECIFIC_INTENTION
-    intention = decide(mesh.intentions, source, destination, mesh.default_allow).by
+    intention = decide(mesh.intentions, ServiceRef(source), ServiceRef(destination), mesh.default_allow).by
     return DEFAULT_ALLOW if intention is None else WILDCARD_INTENTION

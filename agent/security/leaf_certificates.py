@@ -6,17 +6,20 @@ import heapq
 import logging
 import time
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
+from mesh.intentions import format_side
 from mesh.naming import ServiceIdentity
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
 from model.metrics import METRICS, Metrics
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import spelled, stored
+from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, LeafRequest, LeafResponse
 from rpc.caller import Caller
@@ -37,12 +40,17 @@ _RENEWED = METRICS.counter("leaf_certs.renewal_success")
 _FAILED = METRICS.counter("leaf_certs.renewal_failed")
 _RATE_LIMITED = METRICS.counter("leaf_certs.renewal_failed_rate_limited")
 
-_Key = tuple[str, tuple[str, ...]]
-"""A service, and the DNS names that its certificate is valid for."""
+
+class _Key(NamedTuple):
+    """A service, its namespace in stored form, and the DNS names that its certificate is valid for."""
+
+    service: str
+    namespace: str
+    dns_names: tuple[str, ...] = ()
 
 
 class LeafCertificates:
-    """Certificates of services. Keys are stored in memory only."""
+    """Certificates of services, whose namespaces are given in stored form. Keys are stored in memory only."""
 
     def __init__(self, caller: Caller, datacenter: str, clock: Callable[[], float] = time.time) -> None:
         self._caller = caller
@@ -87,14 +95,16 @@ class LeafCertificates:
             return None
         return certificate
 
-    async def get(self, service: str, token: str = "", dns_names: Iterable[str] = ()) -> IssuedCert:
+    async def get(
+        self, service: str, token: str = "", dns_names: Iterable[str] = (), namespace: str = ""
+    ) -> IssuedCert:
         """Return a certificate with its key, renewing it if it is due or the root has changed.
 
         Raises RpcError if there is no valid one. The servers check the permissions of `token` only when a new
         certificate is issued.
         """
         roots = await self.roots()
-        key = service, tuple(dns_names)
+        key = _Key(service, namespace, tuple(dns_names))
         lock = self._locks.setdefault(key, asyncio.Lock())
         if key in self._retry_times and lock.locked() and (current := self._find_valid(key, roots)) is not None:
             return current  # Another task is retrying, which may take long if Vault does not respond.
@@ -128,42 +138,52 @@ class LeafCertificates:
             self._failures[key] = "rate_limited" if is_limited else "error"
             if key not in self._retry_times:
                 log.warning(
-                    "cannot renew a certificate, the current one is still valid: service=%s error=%s", key[0], error
+                    "cannot renew a certificate, the current one is still valid: service=%s error=%s",
+                    format_side(ServiceRef(key.service, key.namespace)),
+                    error,
                 )
             self._retry_times[key] = loop.time() + RETRY_INTERVAL
             return current
 
     async def wait_for_change(
-        self, service: str, index: int, seconds: float, token: str = "", dns_names: Iterable[str] = ()
+        self,
+        service: str,
+        index: int,
+        seconds: float,
+        token: str = "",
+        dns_names: Iterable[str] = (),
+        namespace: str = "",
     ) -> IssuedCert:
         """Return a certificate with a new `modify_index`, or the current one after the timeout. Raises RpcError."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while True:
-            certificate = await self.get(service, token, dns_names)
+            certificate = await self.get(service, token, dns_names, namespace)
             remaining = deadline - loop.time()
             if certificate.modify_index != index or remaining <= 0:
                 return certificate
-            is_retrying = (service, tuple(dns_names)) in self._retry_times
+            is_retrying = _Key(service, namespace, tuple(dns_names)) in self._retry_times
             pause = RETRY_INTERVAL if is_retrying else self._clock.seconds_until_renewal(certificate) + 0.05
             await self._roots.wait(self._roots.version, min(remaining, pause, POLL_INTERVAL))
 
     async def call(self, method: str, args: Wire) -> LeafResponse:
-        """Handle a `LeafRequest` as a server would, so that a `LongPoll` can keep a certificate fresh."""
+        """Handle a `LeafRequest` as a server would, so that a `LongPoll` can keep a certificate fresh.
+
+        A request without a namespace is for `default`, whatever its token.
+        """
         assert isinstance(args, LeafRequest)
         wait = args.max_query_time / SECOND if args.min_query_index else 0.0
         certificate = await self.wait_for_change(
-            args.service, args.min_query_index, wait, args.token, args.dns_names or ()
+            args.service, args.min_query_index, wait, args.token, args.dns_names or (), stored(args.namespace)
         )
         return LeafResponse(index=certificate.modify_index, certificate=certificate)
 
     async def _issue(self, key: _Key, roots: IndexedCARoots, token: str) -> IssuedCert:
         if not roots.trust_domain:
             raise RpcError("cluster has no CA bootstrapped yet")
-        service, dns_names = key
-        identity = ServiceIdentity(roots.trust_domain, DEFAULT_NAMESPACE, self._datacenter, service)
+        identity = ServiceIdentity(roots.trust_domain, spelled(key.namespace), self._datacenter, key.service)
         # When the root changes, all proxies request a new one.
-        private, request = await asyncio.to_thread(_make_request, identity, dns_names)
+        private, request = await asyncio.to_thread(_make_request, identity, key.dns_names)
         args = CASignRequest(csr=request, datacenter=self._datacenter, token=token)
         issued = await self._caller.call("ConnectCA.Sign", args)
         assert isinstance(issued, IssuedCert)
@@ -184,14 +204,16 @@ class LeafCertificates:
         """Set the gauges about the certificates: the seconds until they expire, and which cannot be renewed."""
         expiry = {key: issued.valid_before.unix for key, (issued, _) in self._certificates.items()}
         for key in heapq.nsmallest(MAX_GAUGES, expiry, key=expiry.__getitem__):
-            labels = {"datacenter": self._datacenter, "service": key[0], "kind": ""}
+            labels = {"datacenter": self._datacenter, "service": key.service, "kind": ""}
+            if key.namespace:
+                labels["namespace"] = key.namespace
             metrics.set_gauge("leaf_certs.cert_expiry", float(round(expiry[key] - self._clock())), **labels)
             if key in self._failures:
                 metrics.set_gauge("leaf_certs.cert_renewal_failure", 1.0, reason=self._failures[key], **labels)
 
-    def find_cached(self, service: str) -> IssuedCert | None:
+    def find_cached(self, service: str, namespace: str = "") -> IssuedCert | None:
         """Return the cached certificate, whether or not it is still valid."""
-        return self._certificates.get((service, ()), (None, ""))[0]
+        return self._certificates.get(_Key(service, namespace), (None, ""))[0]
 
 
 def _make_request(identity: ServiceIdentity, dns_names: tuple[str, ...]) -> tuple[certificates.PrivateKey, str]:

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.intentions import decide, intentions_of
+from mesh.intentions import decide, destination_of, intentions_of, source_of
 from model.codec.wire import Wire
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
@@ -51,7 +51,7 @@ def find_revoked(
         was_there = all(key in form for form in rows)
         if not was_there or key in remaining or key in earlier or (item.action == "deny" and not item.permissions):
             continue
-        decision = decide(ordered, item.name, present.name, default_allow, item.peer)
+        decision = decide(ordered, source_of(present, item), destination_of(present), default_allow, item.peer)
         if not decision.allowed and not (decision.by is not None and decision.by.permissions):
             denials.append(SourceIntention(name=item.name, peer=item.peer, action="deny"))
     return denials

@@ -15,9 +15,11 @@ from mesh.computed_headers import Claim, parse_header
 from mesh.envoy.http.jwt import match_claim_patterns, require_any_token
 from mesh.envoy.http.matchers import header_matcher, method_matcher
 from mesh.envoy.messages import Message
-from mesh.intentions import WILDCARD, decide
+from mesh.intentions import EVERY_SERVICE, WILDCARD, covers, decide, source_side
 from mesh.naming import ANY_SEGMENT
 from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled, stored
+from model.structs.catalog import ServiceRef
 
 _ANY = {"any": True}
 
@@ -37,35 +39,41 @@ def rbac_rules(authorization: Authorization, http: bool) -> Message:
     return rbac_pb2.RBAC(action="DENY" if default else "ALLOW", policies=policies)
 
 
-def _effective_rules(rules: tuple[Rule, ...]) -> Iterator[tuple[Rule, list[str]]]:
-    """Yield the rules that can match, each with the names that earlier rules match."""
-    matched_names: dict[str, list[str]] = {}
+def _effective_rules(rules: tuple[Rule, ...]) -> Iterator[tuple[Rule, list[ServiceRef]]]:
+    """Yield the rules that can match, each with those of its callers that earlier rules match."""
+    matched: dict[str, dict[ServiceRef, None]] = {}
     for rule in rules:
-        names = matched_names.setdefault(rule.source_peer, [])
-        if rule.source_name in names or WILDCARD in names:
+        source, earlier = source_side(rule), matched.setdefault(rule.source_peer, {})
+        if source in earlier or ServiceRef(WILDCARD, source.namespace) in earlier or EVERY_SERVICE in earlier:
             continue
-        yield rule, list(names) if rule.source_name == WILDCARD else []
-        names.append(rule.source_name)
+        yield rule, [other for other in earlier if covers(source, other)] if source.name == WILDCARD else []
+        earlier[source] = None
 
 
-def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) -> dict[str, Any]:
+def _principal(authorization: Authorization, rule: Rule, shadowed: list[ServiceRef]) -> dict[str, Any]:
     if authorization.plain:
         return _ANY
     domain = dict(authorization.peers).get(rule.source_peer, "") if rule.source_peer else authorization.trust_domain
-    if rule.source_name == WILDCARD and authorization.default_allow:
+    source = source_side(rule)
+    excluded = [_service_pattern(domain, other) for other in shadowed]
+    if authorization.default_allow and source in (ServiceRef(WILDCARD), EVERY_SERVICE):
         # These policies deny. The CA also signs for agents and gateways, which must not get past them.
-        source = _match_identity(naming.trust_domain_pattern(domain))
+        callers = naming.trust_domain_pattern(domain)
+        if authorization.has_namespaces and source != EVERY_SERVICE:
+            excluded.append(naming.service_pattern(domain, ANY_SEGMENT, exclude_names((DEFAULT_NAMESPACE,))))
     else:
-        source = _match_service(domain, rule.source_name)
-    if not shadowed:
-        return source
-    others = [{"not_id": _match_service(domain, name)} for name in shadowed]
-    return {"and_ids": {"ids": [source, *others]}}
+        callers = _service_pattern(domain, source)
+    if not excluded:
+        return _match_identity(callers)
+    return {"and_ids": {"ids": [_match_identity(callers), *({"not_id": _match_identity(item)} for item in excluded)]}}
 
 
-def _match_service(trust_domain: str, name: str) -> dict[str, Any]:
-    pattern = ANY_SEGMENT if name == WILDCARD else naming.name_pattern(name)
-    return _match_identity(naming.service_pattern(trust_domain, pattern))
+def _service_pattern(trust_domain: str, source: ServiceRef) -> str:
+    names, namespaces = (
+        ANY_SEGMENT if part == WILDCARD else naming.name_pattern(part)
+        for part in (source.name, spelled(source.namespace))
+    )
+    return naming.service_pattern(trust_domain, names, namespaces)
 
 
 def _match_identity(expression: str) -> dict[str, Any]:
@@ -78,27 +86,39 @@ def allowed_identities(authorization: Authorization) -> tuple[str, ...]:
     Envoy's access control waits for the caller's first byte, which is too late for protocols in which the server speaks
     first. Failing the TLS handshake takes effect earlier.
     """
-    service, default = authorization.service, authorization.default_allow
     expressions: list[str] = []
     limited = False
     domains = {"": authorization.trust_domain, **dict(authorization.peers)}
     for peer, domain in domains.items():
         rules = [rule for rule in authorization.rules if rule.source_peer == peer]
-        names = sorted({rule.source_name for rule in rules} - {WILDCARD})
-        allowed = {name: decide(rules, name, service, default, peer).allowed for name in names}
-        others = decide(rules, WILDCARD, service, default, peer).allowed
-        limited = limited or not (others and all(allowed.values()))
-        if others:
-            expressions.append(
-                naming.service_pattern(
-                    domain, exclude_names(naming.quote_name(name) for name in names if not allowed[name])
-                )
-            )
-        else:
-            expressions += [
-                naming.service_pattern(domain, naming.name_pattern(name)) for name in names if allowed[name]
-            ]
+        named = sorted({DEFAULT_NAMESPACE, *(rule.source_ns for rule in rules)} - {ANY_NAMESPACE})
+        namespaces = {stored(namespace): naming.name_pattern(namespace) for namespace in named}
+        if authorization.has_namespaces:
+            namespaces[ANY_NAMESPACE] = exclude_names(named)
+        for namespace, pattern in namespaces.items():
+            names, allows_all = _allowed_names(authorization, rules, namespace, peer)
+            limited = limited or not allows_all
+            expressions += [naming.service_pattern(domain, name, pattern) for name in names]
     return tuple(expressions or ("nobody",)) if limited else ()
+
+
+def _allowed_names(
+    authorization: Authorization, rules: list[Rule], namespace: str, peer: str
+) -> tuple[list[str], bool]:
+    """Return expressions for the services of a namespace that may connect, and whether these are all of them.
+
+    The namespace "*" stands for those that no rule names.
+    """
+    destination = ServiceRef(authorization.service, authorization.namespace)
+
+    def is_allowed(name: str) -> bool:
+        return decide(rules, ServiceRef(name, namespace), destination, authorization.default_allow, peer).allowed
+
+    names = sorted({rule.source_name for rule in rules if stored(rule.source_ns) == namespace} - {WILDCARD})
+    if not is_allowed(WILDCARD):
+        return [naming.name_pattern(name) for name in names if is_allowed(name)], False
+    denied = [naming.quote_name(name) for name in names if not is_allowed(name)]
+    return [exclude_names(denied)], not denied
 
 
 def exclude_names(names: Iterable[str]) -> str:

@@ -9,6 +9,7 @@ from mesh.intentions import PLAIN_CALLERS, decide, rules_of
 from mesh.snapshot.draft import request_normalization
 from mesh.snapshot.requests import JwtRequirement, Permission, Rule
 from model.kinds import EntryKind
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.jwt import JWTProviderConfigEntry
 
@@ -21,7 +22,9 @@ def check_intentions(call: Call, service: str, cluster: Cluster, findings: Findi
             text = f"The intentions for {service} are not visible: {intentions.reason}"
             findings.hidden("not-visible", text)
         return False
-    intention = decide(intentions, call.source, service, default_allow=False, peer=call.source_peer).by
+    intention = decide(
+        intentions, ServiceRef(call.source), ServiceRef(service), default_allow=False, peer=call.source_peer
+    ).by
     if intention is None and call.source == PLAIN_CALLERS:
         findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
         return False

@@ -9,7 +9,7 @@ from mesh.intentions import for_destination, intentions_of
 from mesh.lookup import bind_lookup
 from model.errors import RpcError
 from model.names import EntryKey
-from model.structs.catalog import CheckServiceNode
+from model.structs.catalog import CheckServiceNode, ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import Intention
@@ -38,7 +38,7 @@ class EntriesOnly:
     def intentions(self, service: str) -> Sequence[Intention] | Unknown:
         entries: Iterable[Any] = self.entries.values()
         written = [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
-        return for_destination(intentions_of(written), service)
+        return for_destination(intentions_of(written), ServiceRef(service))
 
     def default_allow(self, undecided: tuple[str, str] | None = None) -> bool | None:
         return None

@@ -9,12 +9,19 @@ peers use.
 
 import ipaddress
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from typing import NamedTuple
 
 from cryptography import x509
 
 from mesh import naming
+from mesh.entries.api_gateways import hosts_of
+from mesh.lookup import Lookup
 from mesh.naming import TOP_LEVEL_DOMAIN, AgentIdentity, Identity, ServerIdentity, ServiceIdentity
+from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE, resolve, stored
+from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry, TCPRouteConfigEntry
+from model.structs.config_entries import IngressGatewayConfigEntry
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
@@ -48,12 +55,45 @@ def _is_agent_name(identity: AgentIdentity, name: str, domain: str) -> bool:
     return not name.rpartition(".")[2].isdigit()  # Some clients read "10.0.0.1" as an address.
 
 
-def _is_gateway_name(datacenter: str, name: str, domain: str, hosts: Iterable[str]) -> bool:
+class Gateway(NamedTuple):
+    """What the entries of an ingress or API gateway name: hosts, and the namespaces of services in stored form."""
+
+    hosts: Collection[str] = ()
+    namespaces: Collection[str] = ("",)
+
+
+def find_gateway(lookup: Lookup, identity: ServiceIdentity) -> Gateway | None:
+    """Return what the entries of an ingress or API gateway name; None for other services."""
+    name, own = identity.service, stored(identity.namespace)
+    hosts: list[str] = []
+    namespaces = {own}
+    if isinstance(entry := lookup(EntryKind.API_GATEWAY, name, own), APIGatewayConfigEntry):
+        hosts += [listener.hostname for listener in entry.listeners or ()]
+        bound = lookup(EntryKind.BOUND_API_GATEWAY, name, own)
+        for item in {route for listener in (bound and bound.listeners) or () for route in listener.routes or ()}:
+            route = lookup(item.kind, item.name, resolve(item.namespace, own))
+            if isinstance(route, HTTPRouteConfigEntry):
+                hosts += hosts_of(route)
+                services = [service for rule in route.rules or () for service in rule.services or ()]
+                namespaces.update(resolve(service.namespace, route.namespace) for service in services)
+            elif isinstance(route, TCPRouteConfigEntry):
+                namespaces.update(resolve(service.namespace, route.namespace) for service in route.services or ())
+    elif isinstance(entry := lookup(EntryKind.INGRESS_GATEWAY, name, own), IngressGatewayConfigEntry):
+        for served in (service for listener in entry.listeners or () for service in listener.services or ()):
+            hosts += served.hosts or ()
+            namespaces.add(resolve(served.namespace, own))
+    else:
+        return None
+    return Gateway(hosts, namespaces)
+
+
+def _is_gateway_name(datacenter: str, name: str, domain: str, gateway: Gateway) -> bool:
     """Return whether a gateway may have a name: the DNS wildcard of its services, or one of its hosts."""
+    namespaces = ["", *name.split(".")[2:3]] if ANY_NAMESPACE in gateway.namespaces else gateway.namespaces
     for kind in ("ingress", "api-gateway"):
-        if name in naming.gateway_wildcards(kind, datacenter.lower(), domain):
+        if any(name in naming.gateway_wildcards(kind, datacenter.lower(), domain, item) for item in namespaces):
             return True
-    return not _in_cluster(name, domain) and name in {host.lower() for host in hosts}
+    return not _in_cluster(name, domain) and name in {host.lower() for host in gateway.hosts}
 
 
 def allowed_names(
@@ -62,12 +102,12 @@ def allowed_names(
     addresses: Iterable[Address],
     domain: str,
     belongs_to_other_node: Callable[[str], bool] = lambda address: False,
-    hosts: Iterable[str] | None = None,
+    gateway: Gateway | None = None,
 ) -> list[x509.GeneralName]:
     """Return the requested names that a certificate's owner may have; `domain` is that of the agents' DNS.
 
-    `belongs_to_other_node` returns whether an IP address belongs to another node. `hosts` are those of a service that
-    is an ingress or API gateway, None for any other.
+    `belongs_to_other_node` returns whether an IP address belongs to another node. `gateway` is None unless the owner
+    is an ingress or API gateway.
     """
     domain = domain.strip(".").lower()
     allowed_list: list[x509.GeneralName] = []
@@ -77,7 +117,7 @@ def allowed_names(
         if isinstance(identity, AgentIdentity):
             allowed = "*" not in name and _is_agent_name(identity, name, domain)
         elif isinstance(identity, ServiceIdentity):
-            allowed = hosts is not None and _is_gateway_name(identity.datacenter, name, domain, hosts)
+            allowed = gateway is not None and _is_gateway_name(identity.datacenter, name, domain, gateway)
         else:
             allowed = isinstance(identity, ServerIdentity) and name == naming.peering_server_name(
                 identity.datacenter.lower(), identity.trust_domain.lower()

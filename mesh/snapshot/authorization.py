@@ -8,11 +8,12 @@ import msgspec
 from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import provider_problem
 from mesh.intentions import plain_intention
-from mesh.snapshot.dependencies import Entry, Intentions, PeerRoots
+from mesh.snapshot.dependencies import Entry, Intentions, PeerRoots, Rules
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.requests import Authorization, JwtProvider, Permission, Rule
 from model.go.json import to_json
 from model.kinds import EntryKind
+from model.structs.catalog import ServiceRef
 from model.structs.jwt import JWTProviderConfigEntry
 
 
@@ -21,21 +22,32 @@ def compose_authorization(
 ) -> Authorization:
     """Return the intentions to a service, with the cluster's default for callers that none matches.
 
-    With `validated` providers, invalid tokens are rejected regardless of the intentions.
+    With `validated` providers, invalid tokens are rejected regardless of the intentions. `namespace` is the service's,
+    in stored form.
     """
-    rules = draft.require(Intentions(service, draft.datacenter, namespace=namespace)) or ()
+    rules, has_namespaces = draft.require(Intentions(service, draft.datacenter, namespace=namespace)) or Rules()
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
     peers = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
     draft.peers.update((peer.peer, peer) for peer in peers)
     domains = tuple((peer.peer, peer.trust_domain) for peer in peers)
     default_allow = draft.registration.default_allow
-    return Authorization(service, trust_domain, rules, default_allow, domains, providers, validates=bool(validated))
+    return Authorization(
+        service,
+        trust_domain,
+        rules,
+        default_allow,
+        domains,
+        providers,
+        validates=bool(validated),
+        namespace=namespace,
+        has_namespaces=has_namespaces,
+    )
 
 
 def for_plain_callers(authorization: Authorization) -> Authorization:
     """Return the rules for callers without TLS."""
-    rule = plain_intention(authorization.rules, authorization.service)
+    rule = plain_intention(authorization.rules, ServiceRef(authorization.service, authorization.namespace))
     if rule is None:
         return msgspec.structs.replace(authorization, rules=(), default_allow=True, plain=True)
     return msgspec.structs.replace(authorization, rules=(rule,), plain=True)

@@ -3,6 +3,9 @@
 A proxy keeps running while its agent is upgraded, and a new proxy may start next to an old agent. So fields are only
 added, and never change their meaning. The first release had different fields: those for its proxies are included next
 to the snapshot, and its agents' documents are converted to snapshots.
+
+Proxies up to 0.6 compare only the names of their callers, and would take `staging/web` for `web`. Once namespaces are
+enabled they get no snapshot that admits a caller.
 """
 
 from typing import Any
@@ -24,6 +27,9 @@ from mesh.snapshot.parts import (
 )
 from mesh.snapshot.requests import Authorization, Part, Rule, WeightedCluster
 from model.kinds import CONNECT_PROXY
+
+CHECKS_NAMESPACES = "checks-namespaces"
+"""The query parameter by which a proxy states that it checks the namespaces of its callers."""
 
 
 class PublicListener(Part, frozen=True, omit_defaults=False):
@@ -114,6 +120,30 @@ def _snapshot_fields(snapshot: Snapshot) -> dict[str, Any]:
     if not snapshot.namespace:
         del fields["namespace"]
     return fields
+
+
+def needs_namespace_checks(snapshot: Snapshot) -> bool:
+    """Return whether a snapshot admits callers that may be in several namespaces."""
+    return any(
+        isinstance(chain.proxy, TcpProxy)
+        and chain.proxy.authorization is not None
+        and chain.proxy.authorization.has_namespaces
+        for listener in snapshot.listeners
+        for chain in listener.chains
+    )
+
+
+def deny_all_callers(snapshot: Snapshot) -> Snapshot:
+    """Return a snapshot whose intentions deny every caller, which also ends the open connections."""
+
+    def deny(chain: FilterChain) -> FilterChain:
+        if not isinstance(chain.proxy, TcpProxy) or chain.proxy.authorization is None:
+            return chain
+        authorization = msgspec.structs.replace(chain.proxy.authorization, rules=(), default_allow=False)
+        return msgspec.structs.replace(chain, proxy=msgspec.structs.replace(chain.proxy, authorization=authorization))
+
+    listeners = (msgspec.structs.replace(item, chains=tuple(map(deny, item.chains))) for item in snapshot.listeners)
+    return msgspec.structs.replace(snapshot, listeners=tuple(listeners))
 
 
 def _is_tcp(listener: Listener) -> bool:

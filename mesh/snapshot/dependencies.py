@@ -6,7 +6,7 @@ of its RPC method, and `extract(reply)` the part of the reply that snapshots use
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -180,8 +180,15 @@ class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
         )
 
 
-class Intentions(Dependency[tuple[Rule, ...]], frozen=True):
-    """The intentions for calls to a service, by precedence."""
+class Rules(NamedTuple):
+    """The intentions for calls to a service by precedence, and whether the cluster has namespaces enabled."""
+
+    ordered: tuple[Rule, ...] = ()
+    has_namespaces: bool = False
+
+
+class Intentions(Dependency[Rules], frozen=True):
+    """The intentions for calls to a service."""
 
     method = "Intention.Match"
     service: str
@@ -192,8 +199,8 @@ class Intentions(Dependency[tuple[Rule, ...]], frozen=True):
         match_query = IntentionQueryMatch(type="destination", entries=[entry])
         return IntentionQueryRequest(match=match_query, datacenter=self.datacenter)
 
-    def extract(self, reply: IndexedIntentionMatches) -> tuple[Rule, ...]:
-        return rules_of(reply.matches[0] if reply.matches else ())
+    def extract(self, reply: IndexedIntentionMatches) -> Rules:
+        return Rules(rules_of(reply.matches[0] if reply.matches else ()), reply.has_namespaces)
 
 
 class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):

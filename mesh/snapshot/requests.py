@@ -8,6 +8,8 @@ from typing import Protocol
 
 import msgspec
 
+from model.namespaces import DEFAULT_NAMESPACE
+
 
 class Part(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True):
     """Base of all parts: a value, equal to others with the same fields. Collections in it are tuples."""
@@ -259,6 +261,8 @@ class Rule(Part, frozen=True):
     action: str = ""
     permissions: tuple[Permission, ...] = ()
     jwt: tuple[JwtRequirement, ...] = ()
+    source_ns: str = DEFAULT_NAMESPACE
+    destination_ns: str = DEFAULT_NAMESPACE
 
 
 class JwtProvider(Part, frozen=True):
@@ -273,7 +277,8 @@ class Authorization(Part, frozen=True):
 
     Callers are identified by the names in their certificates: those of `trust_domain`, and of the domain that each of
     the `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
-    request with a token that none of the `providers` accepts gets 401.
+    request with a token that none of the `providers` accepts gets 401. `namespace` is the service's, in stored form;
+    `has_namespaces` is whether the cluster has them enabled (see `mesh.intentions.caller_of`).
     """
 
     service: str
@@ -284,6 +289,8 @@ class Authorization(Part, frozen=True):
     providers: tuple[JwtProvider, ...] = ()
     plain: bool = False
     validates: bool = False
+    namespace: str = ""
+    has_namespaces: bool = False
 
     @property
     def matches_paths(self) -> bool:

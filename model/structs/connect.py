@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, Name, Wire
+from model.codec.wire import HIDDEN, OMIT, Name, OwnNamespace, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 
@@ -105,6 +105,7 @@ class IssuedCert(Wire, frozen=True):
     valid_before: GoTime = ZERO_TIME
     create_index: int = 0
     modify_index: int = 0
+    namespace: OwnNamespace = ""
 
 
 class SignedResponse(Wire, frozen=True):

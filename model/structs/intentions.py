@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, NamespaceReference, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, NamespaceReference, RequestNamespace, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 from model.structs.catalog import ServiceRef
@@ -124,6 +124,7 @@ class IntentionRequest(Wire, frozen=True):
     mutation: IntentionMutation | None = None
     op: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class IntentionMatchEntry(Wire, frozen=True):
@@ -196,6 +197,7 @@ class IndexedIntentions(Meta, frozen=True):
 
 
 class IndexedIntentionMatches(Meta, frozen=True):
-    """Reply of `Intention.Match`."""
+    """Reply of `Intention.Match`; `has_namespaces` is whether they are enabled."""
 
     matches: list[list[Intention]] | None = None
+    has_namespaces: Annotated[bool, WIRE_OMIT] = False

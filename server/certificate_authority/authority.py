@@ -15,20 +15,17 @@ import msgspec
 from cryptography import x509
 
 from mesh import naming
-from mesh.entries.api_gateways import hosts_of
 from mesh.identity import certificates
-from mesh.identity.allowed_names import allowed_names, requested_names
+from mesh.identity.allowed_names import allowed_names, find_gateway, requested_names
 from mesh.identity.certificates import CertificateError, IssuedCertificate
 from mesh.naming import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
-from model.kinds import EntryKind, ServiceKind
+from model.kinds import ServiceKind
 from model.names import NodeName
-from model.namespaces import DEFAULT_NAMESPACE
-from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry
-from model.structs.config_entries import IngressGatewayConfigEntry
+from model.namespaces import is_valid_name, stored
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert
 from server.certificate_authority import roots
 from server.certificate_authority.builtin import NOT_INITIALIZED, ApplyCommand
@@ -362,11 +359,13 @@ class CertificateAuthority:
             raise RpcError(
                 f'SPIFFE ID in CSR from a different datacenter: "{identity.datacenter}", we are "{self._datacenter}"'
             )
-        if isinstance(identity, ServiceIdentity) and identity.namespace != DEFAULT_NAMESPACE:
-            raise RpcError(f'SPIFFE ID in CSR from an unknown namespace: "{identity.namespace}"')
+        namespace = stored(identity.namespace) if isinstance(identity, ServiceIdentity) else ""
+        if namespace and not (self._store().namespaces.enabled and is_valid_name(namespace)):
+            raise RpcError(f'SPIFFE ID in CSR from an unknown namespace: "{namespace}"')
         if isinstance(identity, ServiceIdentity) and "/" in identity.service:
             raise RpcError(f"SPIFFE ID is not in the expected format: {unquote(identity.uri)}")
         check(identity)
+        self._store().namespaces.require_writable(namespace)
         self._limits.acquire_rate(settings.csr_per_second)  # Only now: unauthorized callers must not use up the limit.
         names = self._certificate_names(request, identity)
         async with self._limits.slot(settings.csr_at_once):
@@ -382,7 +381,9 @@ class CertificateAuthority:
             modify_index=modified,
         )
         if isinstance(identity, ServiceIdentity):
-            return msgspec.structs.replace(certificate, service=identity.service, service_uri=identity.uri)
+            return msgspec.structs.replace(
+                certificate, service=identity.service, service_uri=identity.uri, namespace=namespace
+            )
         if isinstance(identity, GatewayIdentity):
             return msgspec.structs.replace(certificate, kind=ServiceKind.MESH_GATEWAY, kind_uri=identity.uri)
         if isinstance(identity, ServerIdentity):
@@ -433,8 +434,10 @@ class CertificateAuthority:
             other_addresses = {node.address for node in nodes if node.address not in own_addresses}
             names = allowed_names(identity, dns_names, addresses, self._domain, other_addresses.__contains__)
         else:
-            hosts = _gateway_hosts(store, identity.service) if isinstance(identity, ServiceIdentity) else None
-            names = allowed_names(identity, dns_names, addresses, self._domain, hosts=hosts)
+            gateway = (
+                find_gateway(store.config_entries.lookup(), identity) if isinstance(identity, ServiceIdentity) else None
+            )
+            names = allowed_names(identity, dns_names, addresses, self._domain, gateway=gateway)
         dropped = len(set(dns_names)) + len(set(addresses)) - len(names)
         if dropped > 0:
             log.warning(
@@ -459,23 +462,3 @@ async def _primary_unreachable(csr: str) -> str:
 
 def _pem(certificate: x509.Certificate | None) -> str:
     return "" if certificate is None else certificates.to_pem(certificate)
-
-
-def _gateway_hosts(store: Store, service: str) -> list[str] | None:
-    """Return the host names in the entries of an ingress or API gateway; None for other services."""
-    gateway, _ = store.config_entries.get(EntryKind.API_GATEWAY, service)
-    if isinstance(gateway, APIGatewayConfigEntry):
-        bound, _ = store.config_entries.get(EntryKind.BOUND_API_GATEWAY, service)
-        references = {route for listener in (bound and bound.listeners) or () for route in listener.routes or ()}
-        routes = [store.config_entries.get(reference.kind, reference.name)[0] for reference in references]
-        route_hosts = [host for route in routes if isinstance(route, HTTPRouteConfigEntry) for host in hosts_of(route)]
-        return [*(listener.hostname for listener in gateway.listeners or ()), *route_hosts]
-    entry, _ = store.config_entries.get(EntryKind.INGRESS_GATEWAY, service)
-    if not isinstance(entry, IngressGatewayConfigEntry):
-        return None
-    return [
-        host
-        for listener in entry.listeners or ()
-        for service_entry in listener.services or ()
-        for host in service_entry.hosts or ()
-    ]

@@ -27,6 +27,7 @@ from model.structs.catalog import (
     PeeredPort,
     PeeringServiceMeta,
     ServiceConnect,
+    ServiceRef,
 )
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from server.endpoints.operator.feature_gates import is_enabled
@@ -78,7 +79,7 @@ def _decide_callers(store: Store, name: str, peer: str, default_allow: bool, wat
     intentions = intentions_of(item for item in entries if isinstance(item, ServiceIntentionsConfigEntry))
     decisions = PeeredDecisions(allowed=[], by_request=[], denied=[])
     for source in sorted({WILDCARD, *(item.source_name for item in intentions if item.source_peer == peer)}):
-        allowed, intention = decide(intentions, source, name, default_allow, peer)
+        allowed, intention = decide(intentions, ServiceRef(source), ServiceRef(name), default_allow, peer)
         by_request = intention is not None and bool(intention.permissions)
         callers = decisions.by_request if by_request else decisions.allowed if allowed else decisions.denied
         assert callers is not None

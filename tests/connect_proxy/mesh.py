@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from typing import Any
 
 import msgspec
 
@@ -39,9 +40,9 @@ class Authority:
     def pem(self) -> str:
         return certificates.to_pem(self.root)
 
-    def leaf(self, service: str) -> Leaf:
+    def leaf(self, service: str, namespace: str = "default") -> Leaf:
         key = certificates.generate_key()
-        who = ServiceIdentity(self.domain, "default", "dc1", service)
+        who = ServiceIdentity(self.domain, namespace, "dc1", service)
         request, identity_ = certificates.load_request(certificates.create_request(key, who))
         self.serial += 1
         issued = certificates.sign_leaf(request, identity_, self.root, self.key, self.serial, time.time(), 3600)
@@ -70,9 +71,9 @@ def snapshot_of(authority: Authority, service: str, *listeners: Listener, **chan
     return msgspec.structs.replace(base, **changes)
 
 
-def public(*rules: Rule) -> Listener:
+def public(*rules: Rule, **settings: Any) -> Listener:
     """Accepts calls from the mesh according to the rules."""
-    handler = TcpProxy((WeightedCluster("local_app"),), authorization=Authorization("web", DOMAIN, rules))
+    handler = TcpProxy((WeightedCluster("local_app"),), authorization=Authorization("web", DOMAIN, rules, **settings))
     return Listener("public", "127.0.0.1", 0, "inbound", (FilterChain(handler, "public", ServerTls()),))
 
 

@@ -250,3 +250,35 @@ def test_endpoints_get_their_share(weights: list[int]) -> None:
 def test_identities_round_trip_through_their_uri(service: str) -> None:
     who = ServiceIdentity(DOMAIN, "default", "dc1", service)
     assert parse_identity(who.uri) == who
+
+
+@pytest.mark.parametrize(
+    ("namespace", "rule", "has_namespaces", "default_allow", "is_admitted"),
+    [
+        ("prod", Rule("api", action="allow", source_ns="prod"), True, False, True),
+        ("staging", Rule("api", action="allow", source_ns="prod"), True, False, False),
+        ("staging", Rule("api", action="allow"), False, False, False),
+        ("staging", Rule("*", action="deny"), True, True, True),
+        ("staging", Rule("*", action="deny"), False, True, False),
+        ("staging", Rule("*", action="deny", source_ns="*"), True, True, False),
+    ],
+)
+async def test_a_caller_is_identified_by_its_namespace_and_its_name(
+    mesh: Mesh, namespace: str, rule: Rule, has_namespaces: bool, default_allow: bool, is_admitted: bool
+) -> None:
+    await mesh.change_web(listeners=(public(rule, default_allow=default_allow, has_namespaces=has_namespaces),))
+    await mesh.api.apply(msgspec.structs.replace(mesh.api.state.snapshot, leaf=mesh.authority.leaf("api", namespace)))
+    assert await mesh.call() == (b"hello" if is_admitted else b"")
+    assert mesh.web.state.counters["denied"] == (not is_admitted)
+
+
+async def test_a_namesake_of_the_upstream_in_another_namespace_is_not_called(mesh: Mesh) -> None:
+    await mesh.change_web(leaf=mesh.authority.leaf("web", "staging"))
+    assert await mesh.call() == b""
+    assert mesh.api.state.counters["wrong_identity"] == 1
+
+
+@pytest.mark.parametrize(("partition", "is_ours"), [("default", True), ("other", False)])
+def test_an_identity_in_another_partition_is_no_service_of_the_mesh(partition: str, is_ours: bool) -> None:
+    uri = f"spiffe://{DOMAIN}/ap/{partition}/ns/default/dc/dc1/svc/api"
+    assert (identity.peer_service([uri], DOMAIN) is not None) == is_ours

@@ -1,7 +1,15 @@
 """The single function that decides which service may call which."""
 
-from mesh.intentions import decide, for_destination, rules_of
-from model.structs.intentions import Intention, IntentionPermission
+import itertools
+
+import pytest
+
+from mesh.intention_changes import check_entry
+from mesh.intentions import PLAIN_CALLERS, decide, for_destination, intentions_of, plain_intention, rules_of
+from model.errors import RpcError
+from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.intentions import Intention, IntentionPermission, SourceIntention
 
 
 def intention(source: str, destination: str, action: str = "allow", **fields: object) -> Intention:
@@ -19,29 +27,90 @@ ORDERED = (
 
 def test_the_first_intention_matching_both_sides_decides() -> None:
     for ordered in (ORDERED, rules_of(ORDERED)):  # Intentions and the proxy's rules alike.
-        assert not decide(ordered, "api", "web", default_allow=True).allowed
-        assert decide(ordered, "db", "web", default_allow=False).allowed
-        assert decide(ordered, "db", "api", default_allow=True).by == ordered[-1]
-        assert decide(ordered[:-1], "db", "api", default_allow=True) == (True, None)
+        assert not decide(ordered, ServiceRef("api"), ServiceRef("web"), default_allow=True).allowed
+        assert decide(ordered, ServiceRef("db"), ServiceRef("web"), default_allow=False).allowed
+        assert decide(ordered, ServiceRef("db"), ServiceRef("api"), default_allow=True).by == ordered[-1]
+        assert decide(ordered[:-1], ServiceRef("db"), ServiceRef("api"), default_allow=True) == (True, None)
 
 
 def test_permissions_do_not_allow_a_connection() -> None:
-    decision = decide(ORDERED, "shop", "web", default_allow=True)
+    decision = decide(ORDERED, ServiceRef("shop"), ServiceRef("web"), default_allow=True)
     assert not decision.allowed
     assert decision.by is ORDERED[1]
 
 
 def test_a_peer_has_services_of_its_own() -> None:
-    assert decide(ORDERED, "api", "web", default_allow=False, peer="other").allowed
-    assert decide(ORDERED, "db", "web", default_allow=True, peer="other").by is None, "* means this cluster's services"
+    assert decide(ORDERED, ServiceRef("api"), ServiceRef("web"), default_allow=False, peer="other").allowed
+    assert decide(ORDERED, ServiceRef("db"), ServiceRef("web"), default_allow=True, peer="other").by is None
 
 
 def test_intentions_match_service_names_case_insensitively() -> None:
     for name in ("Web", "WEB", "web"):
-        concerning = for_destination(ORDERED, name)
+        concerning = for_destination(ORDERED, ServiceRef(name))
         for ordered in (concerning, rules_of(concerning)):
-            assert not decide(ordered, "api", name, default_allow=True).allowed
-            assert decide(ordered, "db", name, default_allow=False).allowed
+            assert not decide(ordered, ServiceRef("api"), ServiceRef(name), default_allow=True).allowed
+            assert decide(ordered, ServiceRef("db"), ServiceRef(name), default_allow=False).allowed
     own = (intention("api", "Web"), *ORDERED)
-    assert decide(for_destination(own, "Web"), "api", "Web", default_allow=False).by == own[0]
-    assert not decide(for_destination(own, "web"), "api", "web", default_allow=True).allowed
+    assert (
+        decide(for_destination(own, ServiceRef("Web")), ServiceRef("api"), ServiceRef("Web"), default_allow=False).by
+        == own[0]
+    )
+    assert not decide(
+        for_destination(own, ServiceRef("web")), ServiceRef("api"), ServiceRef("web"), default_allow=True
+    ).allowed
+
+
+def entry(destination: str, *sources: str) -> ServiceIntentionsConfigEntry:
+    """An entry that denies its sources; all are `name` or `namespace/name`."""
+    rows = [
+        SourceIntention(name=text.rpartition("/")[2], namespace=text.rpartition("/")[0], action="deny")
+        for text in sources
+    ]
+    namespace, _, name = destination.rpartition("/")
+    return ServiceIntentionsConfigEntry(name=name, namespace=namespace, sources=rows)
+
+
+def test_the_nine_precedences_decide_in_their_order() -> None:
+    sources, destinations = ("prod/web", "prod/*", "*/*"), ("shop/db", "shop/*", "*/*")
+    ordered = intentions_of(entry(destination, *reversed(sources)) for destination in reversed(destinations))
+    assert [
+        (f"{row.destination_ns}/{row.destination_name}", f"{row.source_ns}/{row.source_name}") for row in ordered
+    ] == list(itertools.product(destinations, sources))
+    assert [row.precedence for row in ordered] == list(range(9, 0, -1))
+    callers = ServiceRef("web", "prod"), ServiceRef("api", "prod"), ServiceRef("web", "staging")
+    services = ServiceRef("db", "shop"), ServiceRef("cache", "shop"), ServiceRef("db")
+    for rows in (ordered, rules_of(ordered)):
+        decisive = [decide(rows, caller, service, True).by for service in services for caller in callers]
+        assert decisive == list(rows)
+
+
+def test_a_source_without_a_namespace_is_in_that_of_its_destination() -> None:
+    rows = intentions_of([entry("shop/db", "web", "default/web"), entry("db", "*"), entry("*/*", "api")])
+    sources = [(row.source_ns, row.source_name, row.precedence) for row in rows]
+    assert sources == [("default", "web", 9), ("shop", "web", 9), ("default", "*", 8), ("default", "api", 3)]
+    assert decide(rows, ServiceRef("web", "shop"), ServiceRef("db"), default_allow=True).by is None
+
+
+@pytest.mark.parametrize(
+    ("destination", "source", "applies"),
+    [("shop/db", "*", True), ("shop/db", "*/*", True), ("shop/db", "default/*", False), ("*/*", PLAIN_CALLERS, True)],
+)
+def test_callers_without_tls_count_as_neighbours_of_the_destination(
+    destination: str, source: str, applies: bool
+) -> None:
+    rows = intentions_of([entry(destination, source)])
+    assert (plain_intention(rows, ServiceRef("db", "shop")) is not None) == applies
+
+
+@pytest.mark.parametrize(
+    ("written", "error"),
+    [
+        (entry("*/db", "web"), r"^Name: exact value cannot follow wildcard namespace"),
+        (entry("db", "*/web"), r"^Sources\[0\].Name: exact value cannot follow wildcard namespace"),
+        (entry("db", "sh*/web"), r'^Sources\[0\].Namespace: .*"sh\*" must have'),
+        (entry("shop/db", "web", "default/web", "shop/web"), r'^Sources\[2\] defines "shop/web" more than once'),
+    ],
+)
+def test_invalid_namespaces_are_rejected(written: ServiceIntentionsConfigEntry, error: str) -> None:
+    with pytest.raises(RpcError, match=error):
+        check_entry(written)

@@ -4,6 +4,7 @@ import msgspec
 
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from model.errors import ConnectDisabled, RpcError
+from model.namespaces import stored
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
@@ -57,7 +58,7 @@ async def sign(context: Context, args: CASignRequest) -> IssuedCert:
 
     def check(identity: LeafIdentity) -> None:
         if isinstance(identity, ServiceIdentity):
-            authz.require("service", "write", identity.service)
+            authz.within(stored(identity.namespace)).require("service", "write", identity.service)
         elif isinstance(identity, AgentIdentity):
             authz.require("node", "write", identity.node)
         elif isinstance(identity, GatewayIdentity):

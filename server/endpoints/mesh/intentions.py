@@ -3,11 +3,14 @@
 from collections.abc import Iterable
 from typing import Any
 
+import msgspec
+
 from mesh import intentions as logic
 from mesh.intention_changes import find
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE, spelled, stored
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
@@ -18,7 +21,6 @@ from model.structs.intentions import (
     IntentionListRequest,
     IntentionMutation,
     IntentionQueryCheckResponse,
-    IntentionQueryExact,
     IntentionQueryRequest,
     IntentionRequest,
     SourceIntention,
@@ -26,29 +28,47 @@ from model.structs.intentions import (
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, Scope, authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection
 from server.state.store import Store
 
 
-def all_intentions(store: Store, watch: Watch | None = None) -> tuple[list[Intention], int]:
-    """Return all intentions in order, and the index to wait from."""
-    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch)
+def all_intentions(
+    store: Store, watch: Watch | None = None, namespace: str = ANY_NAMESPACE
+) -> tuple[list[Intention], int]:
+    """Return the intentions of all destinations, or of those in one namespace, in order, and the index to wait from."""
+    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch, namespace)
     return logic.intentions_of(entries), index
 
 
-def _intentions_to(store: Store, names: Iterable[str], watch: Watch | None) -> tuple[list[Intention], int]:
-    """Like `all_intentions`, but only return those that can apply to calls to these services."""
-    return logic.intentions_of(store.config_entries.intentions_to(names, watch)), store.config_entries.index
+def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
+    """Return the intentions that can apply to calls to a service, in order, and the index to wait from."""
+    entries = store.config_entries.intentions_to((destination.name,), watch, destination.namespace)
+    return logic.intentions_of(entries), store.config_entries.index_in(destination.namespace)
+
+
+def _scope_of(context: Context, args: IntentionQueryRequest | IntentionRequest, named: str) -> Scope:
+    """Return the scope of one side of an intention; without a namespace it is in that of the call. Raises RpcError.
+
+    Until namespaces are enabled, Consul's API takes `shop/web` for `web`. Only the servers know for sure when that is.
+    """
+    return scope(context, args, (context.fsm.store.namespaces.enabled and named) or args.namespace, may_be_any=True)
+
+
+def _resolve_sides(
+    context: Context, args: IntentionQueryRequest | IntentionRequest, named: logic.Sides
+) -> tuple[ServiceRef, ServiceRef]:
+    source, destination = (_scope_of(context, args, side).namespace for side in (named.source_ns, named.destination_ns))
+    return ServiceRef(named.source_name, source), ServiceRef(named.destination_name, destination)
 
 
 @read("Intention.List")
 def list_intentions(context: Context, args: IntentionListRequest, watch: Watch | None) -> Selection:
-    """Return all intentions."""
-    authz = authorizer(context, args)
-    intentions, index = all_intentions(context.fsm.store, watch)
+    """Return the intentions whose destination is in a namespace, or all."""
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
+    intentions, index = all_intentions(context.fsm.store, watch, namespace)
     return Selection(
         authz,
         intentions,
@@ -61,40 +81,48 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
     )
 
 
-def _can_read(authz: Authorizer, intention: Intention | IntentionQueryExact) -> bool:
-    """Return whether a token may read an intention: permission for its source or its destination is enough."""
-    return authz.allowed("intention", "read", intention.source_name) or authz.allowed(
-        "intention", "read", intention.destination_name
+def _can_read(authz: Authorizer, intention: Intention) -> bool:
+    return _can_read_sides(
+        authz, logic.source_side(intention), logic.destination_side(intention), intention.source_peer
     )
 
 
-def _require_write(context: Context, args: IntentionRequest, destination: str) -> None:
+def _can_read_sides(authz: Authorizer, source: ServiceRef, destination: ServiceRef, peer: str) -> bool:
+    """Return whether a token may read an intention: permission for its source or its destination is enough.
+
+    A peer's namespace is not ours of the same name, so it opens nothing in another one.
+    """
+    sides = (destination,) if peer and source.namespace != destination.namespace else (source, destination)
+    return any(authz.within(side.namespace).allowed("intention", "read", side.name) for side in sides)
+
+
+def _require_write(authz: Authorizer, destination: ServiceRef) -> None:
     """Raise RpcError unless a token may write the intentions to a service."""
-    if not authorizer(context, args).allowed("intention", "write", destination):
+    if not authz.within(destination.namespace).allowed("intention", "write", destination.name):
         raise PermissionDenied()
 
 
 @read("Intention.Get")
 def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IndexedIntentions:
     """Return one intention, by ID or by its two names. Raises RpcError when there is none."""
-    authz = authorizer(context, args)
+    store, authz = context.fsm.store, authorizer(context, args)
     if args.exact is not None:
-        exact = args.exact
-        intentions, index = _intentions_to(context.fsm.store, (exact.destination_name,), watch)
-        if not _can_read(authz, exact):
+        wanted = *_resolve_sides(context, args, args.exact), args.exact.source_peer
+        intentions, index = intentions_to(store, wanted[1], watch)
+        if not _can_read_sides(authz, *wanted):
             raise PermissionDenied()
         matches = [
             intention
             for intention in intentions
-            if (intention.source_name, intention.destination_name, intention.source_peer)
-            == (exact.source_name, exact.destination_name, exact.source_peer)
+            if (logic.source_side(intention), logic.destination_side(intention), intention.source_peer) == wanted
         ]
     else:
         _check_id(args.intention_id)
-        entries = context.fsm.store.config_entries
+        entries = store.config_entries.intentions_with_id(args.intention_id)
+        namespace = entries[0].namespace if entries else ANY_NAMESPACE
         if watch is not None:
-            watch.track(topics.entries_of_kind(EntryKind.SERVICE_INTENTIONS))
-        intentions, index = logic.intentions_of(entries.intentions_with_id(args.intention_id)), entries.index
+            watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(EntryKind.SERVICE_INTENTIONS)))
+        intentions, index = logic.intentions_of(entries), store.config_entries.index_in(namespace)
         matches = [intention for intention in intentions if intention.id == args.intention_id]
     if not matches:
         raise IntentionNotFound()
@@ -113,48 +141,73 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     """Return, for each name, the intentions with it as source or as destination."""
     if args.match is None:
         raise RpcError("Match must be specified")
-    authz = authorizer(context, args)
+    store, authz, services = context.fsm.store, authorizer(context, args), []
     for entry in args.match.entries or ():
-        authz.require("intention", "read", entry.name)
-    store, names = context.fsm.store, [entry.name for entry in args.match.entries or ()]
-    by_source = args.match.type == "source"
-    intentions, index = all_intentions(store, watch) if by_source else _intentions_to(store, names, watch)
-    select = logic.for_source if by_source else logic.for_destination
-    return IndexedIntentionMatches(matches=[select(intentions, name) for name in names], index=index)
+        namespace, rights = _scope_of(context, args, entry.namespace)
+        rights.require("intention", "read", entry.name)
+        services.append(ServiceRef(entry.name, namespace))
+    if args.match.type == "source":
+        intentions, index = all_intentions(store, watch)
+        matches = [_from_source(intentions, service, authz) for service in services]
+    else:
+        matches, index = [], store.config_entries.index_in()
+        for service in services:
+            intentions, changed = intentions_to(store, service, watch)
+            matches.append(logic.for_destination(intentions, service))
+            index = max(index, changed)
+    default, _ = store.namespaces.get("", None if store.namespaces.enabled else watch)
+    enabled_at = default.create_index if default is not None else 0
+    return IndexedIntentionMatches(
+        matches=matches, index=max(index, enabled_at), has_namespaces=store.namespaces.enabled
+    )
+
+
+def _from_source(intentions: Iterable[Intention], source: ServiceRef, authz: Authorizer) -> list[Intention]:
+    """Return the intentions for calls from a service. Those for `*/*` do not reveal other namespaces' services."""
+    return [
+        intention
+        for intention in logic.for_source(intentions, source)
+        if intention.source_ns != ANY_NAMESPACE
+        or stored(intention.destination_ns) in (source.namespace, ANY_NAMESPACE)
+        or _can_read(authz, intention)
+    ]
 
 
 @read("Intention.Check")
 def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IntentionQueryCheckResponse:
     """Return whether a source may call a destination."""
-    query = args.check
-    if query is None:
+    if args.check is None:
         raise RpcError("Check must be specified on args")
-    authz = authorizer(context, args)
-    authz.require("service", "read", query.destination_name)
-    intentions, _ = _intentions_to(context.fsm.store, (query.destination_name,), watch)
-    relevant = logic.for_destination(intentions, query.destination_name)
-    decision = logic.decide(
-        relevant, query.source_name, query.destination_name, context.acl.settings.allows_connections
-    )
+    source, destination = _resolve_sides(context, args, args.check)
+    authorizer(context, args).within(destination.namespace).require("service", "read", destination.name)
+    intentions, _ = intentions_to(context.fsm.store, destination, watch)
+    relevant = logic.for_destination(intentions, destination)
+    decision = logic.decide(relevant, source, destination, context.acl.settings.allows_connections)
     return IntentionQueryCheckResponse(allowed=decision.allowed)
 
 
 @write("Intention.Apply")
 async def apply(context: Context, args: IntentionRequest) -> str:
     """Create, update, upsert or delete an intention; the reply to a create or an update is its ID."""
-    intention = args.intention
-    if intention is None:
+    if args.intention is None:
         raise RpcError("missing intention")
+    store, authz = context.fsm.store, authorizer(context, args)
+    source, destination = _resolve_sides(context, args, args.intention)
+    intention = msgspec.structs.replace(
+        args.intention, source_ns=spelled(source.namespace), destination_ns=spelled(destination.namespace)
+    )
     is_by_id = args.op in ("update", "delete") and bool(intention.id)
     if intention.destination_name or not is_by_id:
-        _require_write(context, args, intention.destination_name)
+        _require_write(authz, destination)
     if args.op in ("create", "upsert"):
-        require_destination(context.fsm.store, authorizer(context, args), intention.destination_name)
+        require_destination(store, authz.within(destination.namespace), destination.name)
+        if destination.namespace != ANY_NAMESPACE:
+            store.namespaces.require_writable(destination.namespace)
     if is_by_id:  # The ID identifies it, whatever name the request has.
-        entries = context.fsm.store.config_entries.intentions_with_id(intention.id)
+        entries = store.config_entries.intentions_with_id(intention.id)
         entry, _ = find(entries, intention.id, "modify" if args.op == "update" else "delete")
-        _require_write(context, args, entry.name)
-        if args.op == "update" and intention.destination_name != entry.name:
+        _require_write(authz, logic.destination_of(entry))
+        if args.op == "update" and destination != logic.destination_of(entry):
             raise RpcError("Cannot modify Destination partition/namespace/name for an intention once it exists.")
     create_mutation = _MUTATIONS.get(args.op)
     if create_mutation is None:
@@ -178,7 +231,7 @@ def _create(context: Context, intention: Intention) -> IntentionMutation:
     _check_legacy(intention)
     now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
     source = _to_source(intention, legacy_id=context.uuid(), legacy_create_time=now, legacy_update_time=now)
-    return IntentionMutation(destination=ServiceRef(name=intention.destination_name), value=source)
+    return IntentionMutation(destination=logic.destination_side(intention), value=source)
 
 
 def _update(context: Context, intention: Intention) -> IntentionMutation:
@@ -190,12 +243,15 @@ def _update(context: Context, intention: Intention) -> IntentionMutation:
 
 
 def _upsert(context: Context, intention: Intention) -> IntentionMutation:
-    old, _ = context.fsm.store.config_entries.get(EntryKind.SERVICE_INTENTIONS, intention.destination_name)
+    namespace = stored(intention.destination_ns)
+    old, _ = context.fsm.store.config_entries.get(
+        EntryKind.SERVICE_INTENTIONS, intention.destination_name, None, namespace
+    )
     if intention.meta and (old is None or intention.meta != old.meta):
         raise RpcError("Meta must not be specified, or should be unchanged during an update.")
     return IntentionMutation(
-        destination=ServiceRef(name=intention.destination_name),
-        source=ServiceRef(name=intention.source_name),
+        destination=logic.destination_side(intention),
+        source=logic.source_side(intention),
         value=_to_source(intention, legacy_meta=None),
     )
 
@@ -204,8 +260,8 @@ def _delete(context: Context, intention: Intention) -> IntentionMutation:
     if intention.id:
         return IntentionMutation(id=intention.id)
     return IntentionMutation(
-        destination=ServiceRef(name=intention.destination_name),
-        source=ServiceRef(name=intention.source_name),
+        destination=logic.destination_side(intention),
+        source=logic.source_side(intention),
         value=SourceIntention(name=intention.source_name, peer=intention.source_peer),
     )
 
@@ -214,8 +270,10 @@ _MUTATIONS = {"create": _create, "update": _update, "upsert": _upsert, "delete":
 
 
 def _to_source(intention: Intention, **legacy: Any) -> SourceIntention:
+    is_implied = stored(intention.source_ns) == logic.implied_namespace(stored(intention.destination_ns))
     return SourceIntention(
         name=intention.source_name,
+        namespace="" if is_implied else intention.source_ns,
         action=intention.action,
         permissions=intention.permissions,
         description=intention.description,

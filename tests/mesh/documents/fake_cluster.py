@@ -15,6 +15,7 @@ from mesh.entries.validation import normalize_entry
 from mesh.intentions import for_destination, intentions_of
 from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
+from model.structs.catalog import ServiceRef
 from tests.mesh.documents.istio.policies import allowed_by
 
 
@@ -85,7 +86,7 @@ class Written:
     def may(self, source: str, request: str = "GET /", service: str = "web") -> bool:
         """Whether a source may make a request."""
         entries = [entry for (kind, _, _), entry in self.entries.items() if kind == "service-intentions"]
-        for one in for_destination(intentions_of(entries), service):
+        for one in for_destination(intentions_of(entries), ServiceRef(service)):
             if one.source_name in (source, "*"):
                 return allowed_by(one, request, self._default_allow)
         return self._default_allow

@@ -9,17 +9,22 @@ from hypothesis import strategies as st
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
-from mesh.intentions import decide
+from mesh.intentions import caller_of, decide, destination_side, precedence, source_side
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
+from model.namespaces import stored
+from model.structs.catalog import ServiceRef
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "a.b", "a b", "*"])
+SOURCES = st.tuples(st.sampled_from(["default", "prod", "pro"]), NAMES) | st.just(("*", "*"))
 RULES = st.lists(
     st.builds(
-        Rule,
-        source_name=NAMES,
-        destination_name=st.sampled_from(["web", "*"]),
-        action=st.sampled_from(["allow", "deny"]),
+        lambda source, destination, action: Rule(
+            source[1], destination[1], action=action, source_ns=source[0], destination_ns=destination[0]
+        ),
+        SOURCES,
+        st.sampled_from([("default", "web"), ("default", "*"), ("*", "*")]),
+        st.sampled_from(["allow", "deny"]),
     ),
     max_size=6,
 )
@@ -28,10 +33,6 @@ RULES = st.lists(
 @given(st.lists(st.text("ab.-", min_size=1, max_size=4)), st.text("abc.-", min_size=1, max_size=5))
 def test_the_exclusion_pattern_matches_all_other_names(names: list[str], name: str) -> None:
     assert bool(re.fullmatch(exclude_names(names), name)) == (name not in names)
-
-
-def uri(name: str) -> str:
-    return ServiceIdentity("x.consul", "default", "dc9", name).uri
 
 
 def denies(authorization: Authorization, identity: str) -> bool:
@@ -50,24 +51,46 @@ def denies(authorization: Authorization, identity: str) -> bool:
     return matches == (message.action == 1)
 
 
-@given(RULES, st.booleans(), st.sampled_from(["a", "ab", "abc", "c", "axb", "a b"]))
-@example([Rule("a b", action="deny")], True, "a b")
-def test_envoy_decides_as_intentions_do(rules: list[Rule], default_allow: bool, name: str) -> None:
-    ordered = tuple(sorted(rules, key=lambda rule: (rule.destination_name == "*", rule.source_name == "*")))
-    authorization = Authorization("web", "x.consul", ordered, default_allow)
-    allowed = decide(ordered, name, "web", default_allow).allowed
-    assert denies(authorization, uri(name)) != allowed
+@given(
+    RULES,
+    st.booleans(),
+    st.sampled_from(["a", "ab", "abc", "c", "axb", "a b"]),
+    st.sampled_from(["default", "prod", "pro", "defaults"]),
+)
+@example([Rule("a b", action="deny")], True, "a b", "default")
+@example([Rule("*", action="deny")], True, "a", "prod")
+@example([Rule("a", action="allow", source_ns="prod")], False, "a", "pro")
+def test_envoy_decides_as_intentions_do(rules: list[Rule], default_allow: bool, name: str, namespace: str) -> None:
+    ordered = tuple(sorted(rules, key=lambda rule: -precedence(source_side(rule), destination_side(rule))))
+    authorization = Authorization("web", "x.consul", ordered, default_allow, has_namespaces=True)
+    uri = ServiceIdentity("x.consul", namespace, "dc9", name).uri
+    allowed = decide(ordered, ServiceRef(name, stored(namespace)), ServiceRef("web"), default_allow).allowed
+    assert denies(authorization, uri) != allowed
     patterns = allowed_identities(authorization)
-    assert allowed == (not patterns or any(re.fullmatch(pattern, uri(name)) for pattern in patterns))
+    assert allowed == (not patterns or any(re.fullmatch(pattern, uri) for pattern in patterns))
 
 
+@pytest.mark.parametrize(("action", "default_allow"), [("deny", True), ("deny", False), ("allow", False)])
+def test_without_namespaces_a_wildcard_denies_but_never_allows_those_of_a_peer(
+    action: str, default_allow: bool
+) -> None:
+    rules = Rule("shop", source_peer="west", action="allow"), Rule("*", source_peer="west", action=action)
+    authorization = Authorization("web", "x.consul", rules, default_allow, (("west", "w.consul"),))
+    identity = ServiceIdentity("w.consul", "prod", "dc1", "shop")
+    assert denies(authorization, identity.uri)
+    assert not decide(
+        rules, caller_of(identity, False, default_allow), ServiceRef("web"), default_allow, "west"
+    ).allowed
+
+
+@pytest.mark.parametrize("has_namespaces", [False, True])
 @pytest.mark.parametrize("identity", [AgentIdentity("x.consul", "dc1", "node"), GatewayIdentity("x.consul", "dc1")])
 @pytest.mark.parametrize(("action", "default_allow"), [("deny", True), ("deny", False), ("allow", False)])
 def test_a_wildcard_denies_but_never_allows_non_service_certificates(
-    identity: AgentIdentity | GatewayIdentity, action: str, default_allow: bool
+    identity: AgentIdentity | GatewayIdentity, action: str, default_allow: bool, has_namespaces: bool
 ) -> None:
     rules = (Rule("shop", action="allow"), Rule("*", action=action))
-    assert denies(Authorization("web", "x.consul", rules, default_allow), identity.uri)
+    assert denies(Authorization("web", "x.consul", rules, default_allow, has_namespaces=has_namespaces), identity.uri)
 
 
 def test_a_permission_leaves_out_what_earlier_ones_matched() -> None:

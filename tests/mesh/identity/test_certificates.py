@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from mesh.identity import certificates
-from mesh.identity.allowed_names import allowed_names, requested_names
+from mesh.identity.allowed_names import Gateway, allowed_names, requested_names
 from mesh.identity.certificates import CertificateError
 from mesh.naming import AgentIdentity, ServiceIdentity
 
@@ -62,7 +62,7 @@ def test_an_ingress_gateway_may_have_its_hosts() -> None:
         *("other.example", "*.ingress.dc2.consul", "server.dc1.consul", "*.consul", "*", "edge"),
     ]
     hosts = ["Shop.example", "*.shop.example", "server.dc1.consul", "*"]
-    found = [name.value for name in allowed_names(gateway, asked, (), "consul.", hosts=hosts)]
+    found = [name.value for name in allowed_names(gateway, asked, (), "consul.", gateway=Gateway(hosts))]
     assert found == ["*.ingress.consul", "*.ingress.dc1.consul", "shop.example", "*.shop.example"]
     assert allowed_names(gateway, asked, (), "consul.") == []
 

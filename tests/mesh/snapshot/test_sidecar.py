@@ -12,7 +12,7 @@ from mesh.snapshot.dependencies import Endpoints, Intentions
 from mesh.snapshot.draft import Draft, Registration
 from mesh.snapshot.parts import Endpoint, HttpProxy, Snapshot, TcpProxy, port_protocol
 from mesh.snapshot.requests import HeaderChanges, RetryPolicy
-from model.structs.catalog import NodeService
+from model.structs.catalog import NodeService, ServiceRef
 from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener, table
 
 
@@ -211,8 +211,10 @@ async def test_http_intentions_apply_to_requests(world: World) -> None:
     assert allowed is not None and not allowed.default_allow
     first, second = allowed.rules
     assert (first.source_name, first.permissions[0].match.path_prefix, second.action) == ("client", "/admin", "deny")
-    assert not decide(allowed.rules, "client", "web", True).allowed, "permissions are about requests, not connections"
-    assert decide(allowed.rules, "other", "web", True).by is second
+    assert not decide(allowed.rules, ServiceRef("client"), ServiceRef("web"), True).allowed, (
+        "permissions are not about connections"
+    )
+    assert decide(allowed.rules, ServiceRef("other"), ServiceRef("web"), True).by is second
     assert Intentions("web", "dc1") in world.answers
     handler = listener(found, "public_listener").chains[0].proxy
     assert isinstance(handler, HttpProxy) and handler.client_certificate == "set"

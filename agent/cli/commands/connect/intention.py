@@ -13,38 +13,62 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import go_text
 from model.go.text import go_quote
+from model.namespaces import DEFAULT_PARTITION, stored
 
 
-def _parse_pair(flags: Flags) -> tuple[str, str]:
-    if len(flags.arguments) != 2:
+def _parse_pair(api: ApiClient, arguments: list[str]) -> tuple[str, str]:
+    if len(arguments) != 2:
         raise CommandError("Error: command requires exactly two arguments: src and dst")
-    return _parse_service(flags.arguments[0]), _parse_service(flags.arguments[1])
+    return _parse_service(api, arguments[0]), _parse_service(api, arguments[1])
 
 
-def _parse_service(text: str) -> str:
-    """Return a source or destination without the prefix of the default namespace and partition. Raises CommandError."""
+def _parse_service(api: ApiClient, text: str) -> str:
+    """Return a source or destination without the default partition. Raises CommandError, ApiError."""
     *outer, name = text.split("/")
-    if not name or len(outer) > 2 or any(part != "default" for part in outer):
+    namespace = outer.pop() if outer else ""
+    if not name or outer not in ([], [DEFAULT_PARTITION]) or (not namespace and "/" in text):
         raise CommandError(
-            f"Error: {text!r} is not a service: namespaces and partitions are a feature of Consul Enterprise"
+            f"Error: {text!r} is not a service: write SERVICE or NAMESPACE/SERVICE; partitions are not supported"
         )
-    return name
+    if stored(namespace):
+        _require_namespaces(api, namespace, text)
+    return _join(namespace, name)
+
+
+def _require_namespaces(api: ApiClient, namespace: str, text: str) -> None:
+    """Raise CommandError unless the cluster has namespaces; one without would take `shop/web` for `web`."""
+    try:
+        api.within(namespace).get("/v1/connect/intentions")
+    except ApiError as error:
+        if error.status != 400:
+            raise
+        raise CommandError(f"Error: {text!r} is not a service: {error}") from None
+
+
+def _join(namespace: str, name: str) -> str:
+    return f"{namespace}/{name}" if namespace else name
+
+
+def _format_side(intention: dict[str, Any], side: str) -> str:
+    """Return the "Source" or the "Destination" of an intention, with its namespace unless that is `default`."""
+    return _join(stored(intention.get(f"{side}NS") or ""), intention[f"{side}Name"])
 
 
 def create(flags: Flags) -> int:
     """Create one intention, or those in files."""
     if flags["allow"] and flags["deny"]:
         return fail("Only one of -allow or -deny may be specified.")
+    api = create_client(flags)
     if flags["file"]:
         bodies = [_read_intention(name) for name in flags.arguments]
     else:
-        source, destination = _parse_pair(flags)
-        bodies = [
-            {"SourceName": source, "DestinationName": destination, "Action": "deny" if flags["deny"] else "allow"}
-        ]
+        bodies = [{"Action": "deny" if flags["deny"] else "allow"}]
+        for side, text in zip(("Source", "Destination"), _parse_pair(api, flags.arguments), strict=True):
+            namespace, _, bodies[0][f"{side}Name"] = text.rpartition("/")
+            if namespace:
+                bodies[0][f"{side}NS"] = namespace
         if flags["meta"]:
             bodies[0]["Meta"] = flags["meta"]
-    api = create_client(flags)
     for body in bodies:
         _write_intention(api, {"SourceType": "consul", **body}, flags["replace"])
     return 0
@@ -59,7 +83,8 @@ def _read_intention(name: str) -> dict[str, Any]:
     except (OSError, ValueError) as error:
         raise CommandError(f"Error parsing {name}: {go_text(error)}") from None
     if isinstance(body, dict):
-        body = match_fields(body, "SourceName", "DestinationName", "SourceType", "Action", "Description", "Permissions")
+        sides = "SourceName", "SourceNS", "DestinationName", "DestinationNS"
+        body = match_fields(body, *sides, "SourceType", "Action", "Description", "Permissions")
     if not isinstance(body, dict) or not all(
         isinstance(body.get(key), str) and body[key] for key in ("SourceName", "DestinationName")
     ):
@@ -69,8 +94,11 @@ def _read_intention(name: str) -> dict[str, Any]:
 
 def _write_intention(api: ApiClient, body: dict[str, Any], replace: bool) -> None:
     """Create an intention, or with `replace` replace the one between the same services."""
-    source, destination = body["SourceName"], body["DestinationName"]
     if replace:
+        source, destination = (
+            _parse_service(api, _join(body.get(f"{side}NS") or "", body[f"{side}Name"]))
+            for side in ("Source", "Destination")
+        )
         existing = _fetch_exact(api, source, destination)
         if existing is not None:
             if existing.get("ID"):
@@ -79,7 +107,7 @@ def _write_intention(api: ApiClient, body: dict[str, Any], replace: bool) -> Non
                 entry = {key: body[key] for key in ("Action", "Description", "Permissions") if body.get(key)}
                 api.call("PUT", "/v1/connect/intentions/exact", {"source": source, "destination": destination}, entry)
             return
-    description = f"{source} => {destination} ({body['Action']})"
+    description = f"{_format_side(body, 'Source')} => {_format_side(body, 'Destination')} ({body['Action']})"
     try:
         api.call("POST", "/v1/connect/intentions", None, body)
     except ApiError as error:
@@ -96,8 +124,9 @@ def _fetch_exact(api: ApiClient, source: str, destination: str) -> dict[str, Any
 def check(flags: Flags) -> int:
     """Exit with 0 if the connection is allowed, 1 if it is denied, 2 for errors."""
     try:
-        source, destination = _parse_pair(flags)
-        result = create_client(flags).get("/v1/connect/intentions/check", source=source, destination=destination)
+        api = create_client(flags)
+        source, destination = _parse_pair(api, flags.arguments)
+        result = api.get("/v1/connect/intentions/check", source=source, destination=destination)
     except CommandError as problem:
         fail(str(problem))
         return 2
@@ -109,7 +138,7 @@ def check(flags: Flags) -> int:
 
 
 def list_all(flags: Flags) -> int:
-    """List all intentions."""
+    """List the intentions of a namespace, or all."""
     intentions = create_client(flags).get("/v1/connect/intentions")
     if not intentions:
         fail("There are no intentions.")
@@ -120,9 +149,9 @@ def list_all(flags: Flags) -> int:
         rows.append(
             [
                 intention.get("ID", ""),
-                intention["SourceName"],
+                _format_side(intention, "Source"),
                 action,
-                intention["DestinationName"],
+                _format_side(intention, "Destination"),
                 str(intention["Precedence"]),
             ]
         )
@@ -135,7 +164,7 @@ def _find_intention(api: ApiClient, arguments: list[str]) -> dict[str, Any]:
     if len(arguments) == 1:
         intention = api.get(f"/v1/connect/intentions/{arguments[0]}")
     else:
-        intention = _fetch_exact(api, _parse_service(arguments[0]), _parse_service(arguments[1]))
+        intention = _fetch_exact(api, *_parse_pair(api, arguments))
     if not isinstance(intention, dict):
         raise CommandError("Error: there is no such intention")
     return intention
@@ -157,7 +186,7 @@ def get(flags: Flags) -> int:
     if len(flags.arguments) not in (1, 2):
         return fail("Error: command requires exactly 1 or 2 arguments")
     intention = _find_intention(create_client(flags), flags.arguments)
-    rows = [("Source:", intention["SourceName"]), ("Destination:", intention["DestinationName"])]
+    rows = [(f"{side}:", _format_side(intention, side)) for side in ("Source", "Destination")]
     if intention.get("Action"):
         rows.append(("Action:", intention["Action"]))
     if intention.get("ID"):
@@ -180,12 +209,13 @@ def match(flags: Flags) -> int:
     if flags["source"] and flags["destination"]:
         return fail("Error: only one of -source or -destination may be specified")
     by = "source" if flags["source"] else "destination"
-    name = _parse_service(flags.arguments[0])
-    intentions = create_client(flags).get("/v1/connect/intentions/match", by=by, name=name)
+    api = create_client(flags)
+    name = _parse_service(api, flags.arguments[0])
+    intentions = api.get("/v1/connect/intentions/match", by=by, name=name)
     for intention in intentions.get(name) or []:
         number = len(intention.get("Permissions") or ())
         action = intention.get("Action") or f"{number} permission{'' if number == 1 else 's'}"
-        print(printable(f"{intention['SourceName']} => {intention['DestinationName']} ({action})"))
+        print(printable(f"{_format_side(intention, 'Source')} => {_format_side(intention, 'Destination')} ({action})"))
     return 0
 
 
@@ -197,7 +227,7 @@ def delete(flags: Flags) -> int:
     if len(flags.arguments) == 1:
         api.call("DELETE", f"/v1/connect/intentions/{flags.arguments[0]}")
     else:
-        source, destination = _parse_pair(flags)
+        source, destination = _parse_pair(api, flags.arguments)
         api.call("DELETE", "/v1/connect/intentions/exact", {"source": source, "destination": destination})
     print("Intention deleted.")
     return 0

@@ -39,11 +39,13 @@ Shows and changes the certificate authority that signs the certificates of servi
     "intention": (
         "Manages which services may call each other",
         """
-Creates, shows and checks intentions. A source or destination is the name of a service, or '*' for all services.
+Creates, shows and checks intentions. A source or destination is the name of a service, or '*' for all services of
+the namespace. NAMESPACE/SERVICE and 'NAMESPACE/*' name another namespace, and '*/*' is every service of the cluster.
 
     $ lictor intention create -deny '*' db
     $ lictor intention create web db
     $ lictor intention check web db
+    $ lictor intention create prod/web shared/db
 """,
     ),
     "troubleshoot": (
@@ -509,7 +511,7 @@ Shows the intention between two services, or the one with the given ID.
         "list_all",
         "Lists all intentions",
         (),
-        "Lists all intentions in order of precedence.",
+        "Lists the intentions to the services of a namespace in order of precedence; with -namespace='*', all.",
         "",
         TENANT,
         "Error listing intentions",

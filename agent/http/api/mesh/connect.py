@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Callable
 from typing import Annotated, Any
 
@@ -11,19 +12,30 @@ from agent.http.descriptions import ASK, HASH, READ, WAIT, WRITE, Operation, Par
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from mesh.explain.facts import ProxyState
-from mesh.intentions import decide
+from mesh.intentions import caller_of, decide
 from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
-from mesh.snapshot.compat import Document, compose_document
+from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, Wire
 from model.go.json import encode_json, to_json
 from model.load import USAGE
 from model.namespaces import DEFAULT_NAMESPACE
 from model.scoped_ids import ScopedID
+from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
 
+log = logging.getLogger("lictor.agent.proxy")
+
+CHECKS = Param(
+    CHECKS_NAMESPACES,
+    "The proxy checks the namespaces of its callers; once namespaces are enabled, no other may accept calls.",
+)
+OUTDATED_PROXY = (
+    f"namespaces are enabled, and this proxy does not check those of its callers (?{CHECKS_NAMESPACES}): "
+    "restart it with the agent's release of lictor"
+)
 ROOTS = {"ActiveRootID": str, "TrustDomain": str, "Roots": list[CARoot]}
 
 
@@ -135,7 +147,9 @@ async def authorize(request: ApiRequest) -> ApiResponse:
         usage.name("Intention.Match", "", request.token)
     reply = await request.cached_call("Intention.Match", args, always=True)
     intentions = reply.matches[0] if reply.matches else ()
-    allowed, intention = decide(intentions, identity.service, body.target, request.agent.access.allows_connections)
+    default_allow = request.agent.access.allows_connections
+    caller = caller_of(identity, reply.has_namespaces, default_allow)
+    allowed, intention = decide(intentions, caller, ServiceRef(body.target), default_allow)
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
@@ -145,7 +159,7 @@ def _format_intention(one: Intention) -> str:
     """Return an intention in words: its level, source and destination, and its effect."""
     effect = f"Permissions: {len(one.permissions)}" if one.permissions else f"Action: {one.action.upper()}"
     id_label = f"ID: {one.id}, " if one.id else ""
-    endpoints = f"{DEFAULT_NAMESPACE}/{one.source_name} => {DEFAULT_NAMESPACE}/{one.destination_name}"
+    endpoints = f"{one.source_ns}/{one.source_name} => {one.destination_ns}/{one.destination_name}"
     return (
         f"{'L7' if one.permissions else 'L4'} intention: {endpoints} ({id_label}Precedence: {one.precedence}, {effect})"
     )
@@ -164,7 +178,7 @@ async def _require_proxy_access(request: ApiRequest) -> None:
     "/v1/agent/connect/proxy-state/",
     Operation(
         "{id}",
-        (HASH, WAIT),
+        (HASH, WAIT, CHECKS),
         answer=Document,
         statuses={404: "There is no such proxy.", 503: "The configuration is not complete yet."},
     ),
@@ -188,7 +202,7 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
     "POST",
     "/v1/agent/connect/proxy-state",
     Operation(
-        query=(HASH, WAIT),
+        query=(HASH, WAIT, CHECKS),
         body=ProxyDescription,
         answer=Snapshot,
         statuses={
@@ -207,7 +221,7 @@ async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
         proxy_id = request.agent.all_proxies.register(description, request.token)
     except TooManyProxies:
         raise HttpError(429, "this agent already has the maximum number of unregistered proxies") from None
-    response = await _next_snapshot(request, proxy_id, _keep_snapshot if description.port > 0 else _keep_outbound)
+    response = await _next_snapshot(request, proxy_id, _keep_snapshot, accepts_calls=description.port > 0)
     await request.require("service", "write", description.service)
     return response
 
@@ -216,14 +230,14 @@ def _keep_snapshot(snapshot: Snapshot, version: str) -> Snapshot:
     return snapshot
 
 
-def _keep_outbound(snapshot: Snapshot, version: str) -> Snapshot:
+def _keep_outbound(snapshot: Snapshot) -> Snapshot:
     """Return a snapshot without its inbound listeners."""
     outbound = tuple(listener for listener in snapshot.listeners if listener.direction == "outbound")
     return msgspec.structs.replace(snapshot, listeners=outbound)
 
 
 async def _next_snapshot(
-    request: ApiRequest, proxy_id: ScopedID, shown: Callable[[Snapshot, str], Snapshot]
+    request: ApiRequest, proxy_id: ScopedID, shown: Callable[[Snapshot, str], Snapshot], accepts_calls: bool = True
 ) -> ApiResponse:
     """Return the current snapshot of a proxy, or wait for the next if the request has this one already.
 
@@ -231,11 +245,14 @@ async def _next_snapshot(
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + request.hold(60.0)
-    body, digest = b"", ""
+    body, digest, is_outdated = b"", "", False
     with request.agent.proxies.track(proxy_id, reads_http=False) as handle:
         while not digest or digest == request.param("hash"):
             version = handle.version
             if (snapshot := handle.snapshot) is not None:
+                snapshot = snapshot if accepts_calls else _keep_outbound(snapshot)
+                if is_outdated := not request.has(CHECKS_NAMESPACES) and needs_namespace_checks(snapshot):
+                    snapshot = deny_all_callers(snapshot)
                 digest = hashlib.sha256(msgspec.json.encode(snapshot)).hexdigest()[:16]
                 body = msgspec.json.encode(shown(snapshot, digest))
                 if digest != request.param("hash"):
@@ -244,6 +261,10 @@ async def _next_snapshot(
                 break
     if not body:
         raise HttpError(503, "the proxy's state is not complete yet")
+    if is_outdated:
+        if not request.param("hash"):  # One that is starting exits; one that is running would keep its snapshot.
+            raise HttpError(400, OUTDATED_PROXY)
+        log.error("a built-in proxy now denies all callers: proxy=%s error=%s", proxy_id, OUTDATED_PROXY)
     return ApiResponse(body, 200, JSON, {"X-Consul-ContentHash": digest})
 
 

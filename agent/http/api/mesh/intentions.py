@@ -1,13 +1,21 @@
 """/v1/connect/intentions."""
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from agent.http.descriptions import ASK, CACHED, DC, READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
-from model.errors import AccessDenied, IntentionNotFound, MalformedId, RpcError
-from model.namespaces import DEFAULT_NAMESPACE
+from model.errors import (
+    AccessDenied,
+    IntentionNotFound,
+    InvalidNamespace,
+    MalformedId,
+    NamespaceNotFound,
+    NamespacesDisabled,
+    RpcError,
+)
+from model.namespaces import DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, partition_problem
 from model.structs.intentions import (
     IndexedIntentionMatches,
     Intention,
@@ -20,41 +28,77 @@ from model.structs.intentions import (
     IntentionRequest,
 )
 
-SOURCE = Param("source", "Name of the source service.", required=True)
-DESTINATION = Param("destination", "Name of the destination service.", required=True)
+_FORMS = "`SERVICE`, `NAMESPACE/SERVICE`, `NAMESPACE/*` or `*/*`"
+SOURCE = Param("source", f"The source service: {_FORMS}.", required=True)
+DESTINATION = Param("destination", f"The destination service: {_FORMS}.", required=True)
 BY = Param("by", "Whether the names are sources or destinations.", required=True, choice=("source", "destination"))
-NAMES = Param("name", "Name of a service.", many=True, required=True)
+NAMES = Param("name", f"A service: {_FORMS}.", many=True, required=True)
 
 
-def one_name(request: ApiRequest, key: str, may_be_empty: bool = False) -> tuple[str, str]:
-    """Return the service that a parameter names, and its peer. Raises HttpError."""
+class Side(NamedTuple):
+    """A source or a destination as a request has it; without a namespace it is in that of the request."""
+
+    name: str
+    namespace: str = ""
+    peer: str = ""
+
+    @property
+    def queried_namespace(self) -> str:
+        """The namespace in the arguments of a read."""
+        return self.namespace or ("" if NAMESPACES_IN_JSON.get() else DEFAULT_NAMESPACE)
+
+
+def one_name(request: ApiRequest, key: str, may_be_empty: bool = False) -> Side:
+    """Return the service that a parameter names. Raises HttpError."""
     values = request.params.get(key, [])
     if len(values) != 1 or not (values[0] or may_be_empty):
         raise HttpError(500, f"required query parameter '{key}' not set")
     return parse_name(values[0], key)
 
 
-def parse_name(text: str, key: str) -> tuple[str, str]:
-    """Parse `name`, `namespace/name`, `partition/namespace/name` or `peer:x/name` into the name and the peer."""
+def parse_name(text: str, key: str) -> Side:
+    """Parse `[[partition/]namespace/]name` or `peer:x/[namespace/]name`. Raises HttpError."""
+    peer, path = "", text
     if text.startswith("peer:"):
-        peer, _, name = text[len("peer:") :].partition("/")
-        if not name:
+        peer, _, path = text[len("peer:") :].partition("/")
+        if not path:
             raise HttpError(500, f'{key} "{text}" is invalid: need to specify the service name as well')
-        return name.rpartition("/")[2], peer
-    if text.count("/") > 2:
+    if path.count("/") > 2:
         raise HttpError(500, f"{key} \"{text}\" is invalid: input can contain at most two '/'")
-    return text.rpartition("/")[2], ""
+    partition, namespace, name = ["", "", *path.split("/")][-3:]
+    if NAMESPACES_IN_JSON.get() and (problem := partition_problem(partition)):
+        raise HttpError(400, f'{key} "{text}" is invalid: {problem}')
+    return Side(name, namespace, peer)
 
 
-def own_name(text: str, key: str) -> str:
-    """Return the name of a service of this cluster. Raises HttpError for one of a peer."""
-    name, peer = parse_name(text, key)
-    if peer:
+def own_name(text: str, key: str) -> Side:
+    """Return a service of this cluster. Raises HttpError for one of a peer."""
+    side = parse_name(text, key)
+    if side.peer:
         raise HttpError(500, f'{key} "{text}" is invalid: cannot specify a peer here')
-    return name
+    return side
 
 
-def _intention_error(error: RpcError) -> HttpError:
+async def _apply(request: ApiRequest, op: str, intention: Intention) -> Any:
+    args = IntentionRequest(op=op, intention=intention, datacenter=request.datacenter, namespace=request.param("ns"))
+    return await request.call("Intention.Apply", args)
+
+
+def _between(intention: Intention, source: Side, destination: Side) -> Intention:
+    return msgspec.structs.replace(
+        intention,
+        id="",
+        source_name=source.name,
+        source_ns=source.namespace,
+        source_peer=source.peer,
+        destination_name=destination.name,
+        destination_ns=destination.namespace,
+    )
+
+
+def _intention_error(error: RpcError) -> Exception:
+    if isinstance(error, InvalidNamespace | NamespaceNotFound | NamespacesDisabled):
+        return error
     if isinstance(error, IntentionNotFound):
         return HttpError(404, IntentionNotFound.TEXT)
     if isinstance(error, MalformedId) and not error.text.startswith("Intention lookup"):
@@ -64,7 +108,7 @@ def _intention_error(error: RpcError) -> HttpError:
 
 @route("GET", "/v1/connect/intentions", Operation(query=ROWS, answer=list[Intention]))
 async def list_intentions(request: ApiRequest) -> ApiResponse:
-    """All intentions in order of precedence."""
+    """The intentions to the services of a namespace, or with `?ns=*` all, in order of precedence."""
     return await request.answer(
         "Intention.List",
         IntentionListRequest(**request.query_options()),
@@ -81,14 +125,26 @@ async def create(request: ApiRequest) -> Any:
     """Create an intention with an ID."""
     intention = await request.body(Intention, prefix="Failed to decode request body: ", status=500)
     _check_namespaces(intention)
-    args = IntentionRequest(op="create", intention=intention, datacenter=request.datacenter)
+    _check_partitions(intention)
     try:
-        return {"ID": await request.call("Intention.Apply", args)}
+        return {"ID": await _apply(request, "create", intention)}
     except RpcError as error:
         raise _intention_error(error) from None
 
 
+def _check_partitions(intention: Intention) -> None:
+    for name, value in (
+        ("SourcePartition", intention.source_partition),
+        ("DestinationPartition", intention.destination_partition),
+    ):
+        if NAMESPACES_IN_JSON.get() and (problem := partition_problem(value)):
+            raise HttpError(400, f"Invalid {name}: {problem}")
+
+
 def _check_namespaces(intention: Intention) -> None:
+    """Raise HttpError for a namespace or a partition while they are not enabled."""
+    if NAMESPACES_IN_JSON.get():
+        return
     for name, value in (("SourceNS", intention.source_ns), ("DestinationNS", intention.destination_ns)):
         if value not in ("", "default"):
             raise HttpError(400, f"Invalid {name}({value}): Namespaces is a Consul Enterprise feature")
@@ -105,14 +161,13 @@ def _check_namespaces(intention: Intention) -> None:
 )
 async def get_exact(request: ApiRequest) -> ApiResponse:
     """The intention between two names."""
-    source, peer = one_name(request, "source")
-    destination, _ = one_name(request, "destination")
+    source, destination = one_name(request, "source"), one_name(request, "destination")
     exact = IntentionQueryExact(
-        source_name=source,
-        source_peer=peer,
-        source_ns=DEFAULT_NAMESPACE,
-        destination_name=destination,
-        destination_ns=DEFAULT_NAMESPACE,
+        source_name=source.name,
+        source_peer=source.peer,
+        source_ns=source.queried_namespace,
+        destination_name=destination.name,
+        destination_ns=destination.queried_namespace,
     )
     args = IntentionQueryRequest(exact=exact, **request.query_options())
     try:
@@ -125,29 +180,21 @@ async def get_exact(request: ApiRequest) -> ApiResponse:
 @route("PUT", "/v1/connect/intentions/exact", Operation(query=(DC, SOURCE, DESTINATION), body=Intention, answer=bool))
 async def put_exact(request: ApiRequest) -> bool:
     """Write the intention between two names."""
-    source, peer = one_name(request, "source")
-    destination, _ = one_name(request, "destination")
-    if peer:
+    source, destination = one_name(request, "source"), one_name(request, "destination")
+    if source.peer:
         raise HttpError(500, f'source "{request.param("source")}" is invalid: cannot specify a peer here')
     intention = await request.body(Intention)
     if intention.source_peer:
         raise HttpError(500, "SourcePeer field is not supported on this endpoint. Use config entries instead")
-    intention = msgspec.structs.replace(intention, source_name=source, destination_name=destination, id="")
-    await request.call(
-        "Intention.Apply", IntentionRequest(op="upsert", intention=intention, datacenter=request.datacenter)
-    )
+    await _apply(request, "upsert", _between(intention, source, destination))
     return True
 
 
 @route("DELETE", "/v1/connect/intentions/exact", Operation(query=(DC, SOURCE, DESTINATION), answer=bool))
 async def delete_exact(request: ApiRequest) -> bool:
     """Remove the intention between two names."""
-    source, peer = one_name(request, "source")
-    destination, _ = one_name(request, "destination")
-    intention = Intention(source_name=source, source_peer=peer, destination_name=destination)
-    await request.call(
-        "Intention.Apply", IntentionRequest(op="delete", intention=intention, datacenter=request.datacenter)
-    )
+    source, destination = one_name(request, "source"), one_name(request, "destination")
+    await _apply(request, "delete", _between(Intention(), source, destination))
     return True
 
 
@@ -166,7 +213,8 @@ async def match(request: ApiRequest) -> ApiResponse:
     names = request.params.get("name", [])
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
-    entries = [IntentionMatchEntry(name=own_name(name, "name"), namespace=DEFAULT_NAMESPACE) for name in names]
+    sides = [own_name(name, "name") for name in names]
+    entries = [IntentionMatchEntry(name=side.name, namespace=side.queried_namespace) for side in sides]
     query = IntentionQueryMatch(type=by, entries=entries)
 
     def respond(reply: IndexedIntentionMatches) -> ApiResponse:
@@ -194,10 +242,10 @@ async def check(request: ApiRequest) -> Any:
     if request.has("source-type") and request.param("source-type") not in ("", "consul"):
         raise HttpError(500, f'unsupported SourceType: "{request.param("source-type")}"')
     query = IntentionQueryCheck(
-        source_name=source,
-        source_ns=DEFAULT_NAMESPACE,
-        destination_name=destination,
-        destination_ns=DEFAULT_NAMESPACE,
+        source_name=source.name,
+        source_ns=source.queried_namespace,
+        destination_name=destination.name,
+        destination_ns=destination.queried_namespace,
         source_type="consul",
     )
     reply = await request.call("Intention.Check", IntentionQueryRequest(check=query, **request.query_options()))
@@ -226,14 +274,12 @@ async def get_by_id(request: ApiRequest) -> ApiResponse:
 async def update_by_id(request: ApiRequest) -> Any:
     """Change an intention by its ID."""
     intention = await request.body(Intention)
-    intention = msgspec.structs.replace(intention, id=request.rest)
-    args = IntentionRequest(op="update", intention=intention, datacenter=request.datacenter)
-    return {"ID": await request.call("Intention.Apply", args)}
+    _check_partitions(intention)
+    return {"ID": await _apply(request, "update", msgspec.structs.replace(intention, id=request.rest))}
 
 
 @route("DELETE", "/v1/connect/intentions/", Operation("{id}", WRITE, answer=bool), prefix=True)
 async def delete_by_id(request: ApiRequest) -> bool:
     """Remove an intention by its ID."""
-    args = IntentionRequest(op="delete", intention=Intention(id=request.rest), datacenter=request.datacenter)
-    await request.call("Intention.Apply", args)
+    await _apply(request, "delete", Intention(id=request.rest))
     return True
