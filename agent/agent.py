@@ -13,6 +13,7 @@ from agent import config_reload, remote_exec
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
 from agent.cluster.events import Event, Events
+from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
 from agent.config.stanzas.acl import check_policies
 from agent.config.version import CONSUL_VERSION
@@ -107,6 +108,7 @@ class Agent:
         self.server_role = role = self._create_server_role() if config.server else None
         self.server = server = role.server if role is not None else None
         self.delegate = server if server is not None else create_client(config, data, self.security)
+        self.namespaces = NamespaceSwitch(self.delegate)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
         self.default_caller = TokenCaller(self.delegate, lambda: tokens.default)
         self.as_dns = TokenCaller(self.delegate, lambda: tokens.dns)
@@ -147,6 +149,8 @@ class Agent:
         slow_addresses = server.request_limits.slow_addresses if server is not None else ()
         reader = server.reader if server is not None else None
         self.http = HttpServer(self, reader, open_ports, slow_addresses)
+        if server is not None and self.http.responses is not None:
+            server.on_namespaces_switched.append(self.http.responses.clear)
         packets = PacketCache(reader or self.cache, self.delegate, lambda: tokens.dns, config, self.dns_cache)
         self.dns = DnsServer(packets, config)
         self.xds_server = XdsServer(

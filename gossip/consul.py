@@ -12,6 +12,8 @@ from model.compat.log_formats import CURRENT_FORMAT, LogFormat
 CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
 """Consul has had templated policies since 1.17; lictor reports 1.16, so it advertises them with a feature tag."""
+NAMESPACES_TAG = "ft_ns"
+"""A server has it once namespaces are enabled."""
 RELEASE_PREFIX = "lictor-"
 _LOG_FORMAT_TAG = "ft_log"
 _BUILD = re.compile(r"(\d+\.\d+\.\d+)(?:-?([0-9A-Za-z.]+))?(?::.*)?")

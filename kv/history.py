@@ -2,7 +2,7 @@
 
 The current keys and the changes since an index together give the keys as they were at that index. A change thus costs
 one row, however many keys it deletes. Writes maintain no index of the history: reads scan all of it, off the event loop
-if it is long.
+if it is long. All namespaces share it, and its limit; the entries of one change are in one namespace.
 """
 
 from bisect import bisect_left
@@ -43,7 +43,7 @@ class KvHistory:
         if prefixes != self.prefixes or not 0 < self.max_bytes <= settings.key_history_bytes:
             self._clear(index)
         self.prefixes, self.max_bytes = prefixes, settings.key_history_bytes
-        self._journal.touch(topics.KEY_HISTORY)
+        self._journal.touch(topics.KEY_HISTORY_SETTINGS)
 
     def resume(self, index: int, settings: Retention) -> None:
         """Resume after a snapshot was loaded. An archive has no history, which then begins at `index`."""
@@ -77,7 +77,7 @@ class KvHistory:
         if not before:
             return
         record = HistoryRecord(index=index, before=before, author=self._author[1] if self._author[0] == index else None)
-        self._journal.touch(topics.KEY_HISTORY)
+        self._journal.touch(topics.within(before[0].namespace, topics.KEY_HISTORY))
         size = _size_of(record)
         if size > self.max_bytes:
             self._clear(index)
@@ -97,15 +97,26 @@ class KvHistory:
 
         self._journal.undo.append((undo,))
 
+    def purge(self, namespace: str) -> int:
+        """Forget the changes in a namespace; return how many there were."""
+        dropped = [record for record in self._records if _namespace_of(record) == namespace]
+        if dropped:
+            kept = deque(record for record in self._records if _namespace_of(record) != namespace)
+            self._replace(kept, self.size - sum(map(_size_of, dropped)), self.oldest_index, dropped)
+        return len(dropped)
+
     def _clear(self, index: int) -> None:
+        self._replace(deque(), 0, index, list(self._records))
+
+    def _replace(self, records: deque[HistoryRecord], size: int, oldest: int, dropped: list[HistoryRecord]) -> None:
         state = self._records, self.size, self.oldest_index
 
         def undo() -> None:
             self._records, self.size, self.oldest_index = state
 
         self._journal.undo.append((undo,))
-        self._journal.discarded.append(list(self._records))
-        self._records, self.size, self.oldest_index = deque(), 0, index
+        self._journal.discarded.append(dropped)
+        self._records, self.size, self.oldest_index = records, size, oldest
 
     # Reads
 
@@ -114,7 +125,7 @@ class KvHistory:
         return prefix.startswith(self.prefixes)
 
     def changes(
-        self, key: str, recurse: bool, since: int, current: Callable[[str], DirEntry | None]
+        self, key: str, recurse: bool, since: int, current: Callable[[str], DirEntry | None], namespace: str = ""
     ) -> Iterator[tuple[HistoryRecord, DirEntry, DirEntry | None]]:
         """Yield the changes of a key or a prefix after an index, the newest first: record, entry before, and after."""
         later: dict[str, DirEntry | None] = {}
@@ -122,6 +133,8 @@ class KvHistory:
             if record.index <= since:
                 return
             charge(1)
+            if _namespace_of(record) != namespace:
+                continue
             entries = record.before or []
             for position in range(bisect_left(entries, key, key=_KEY), len(entries)):
                 before = entries[position]
@@ -130,6 +143,10 @@ class KvHistory:
                 charge(2 + len(before.value or b"") / 1024)
                 yield record, before, later[before.key] if before.key in later else current(before.key)
                 later[before.key] = before if before.create_index else None
+
+
+def _namespace_of(record: HistoryRecord) -> str:
+    return record.before[0].namespace if record.before else ""
 
 
 def _size_of(record: HistoryRecord) -> int:

@@ -1,22 +1,23 @@
-"""The key-value table: its operations and reads.
+"""The key-value table of one namespace: its operations and reads.
 
 Deleted keys leave tombstones, so that the index of a prefix never goes backwards while a client may be waiting on it;
 the leader reaps them after a while.
 """
 
 from collections.abc import Callable
+from itertools import islice
 from operator import attrgetter
 
 import msgspec
 
 from kv.history import KvHistory
 from model.budget import charge
-from model.commands import Command, CommandType, Record
 from model.errors import RpcError, StaleCommand
 from model.store import topics
-from model.store.tables import Indexes, Journal, Table
+from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
+from model.store.topics import Topic
 from model.store.watches import Watch
-from model.structs.kv import Author, DirEntry, ExpireKeysRequest, KVSRequest, TombstoneRequest
+from model.structs.kv import DirEntry
 
 TOMBSTONES = "tombstones"
 KEYS = "kvs"
@@ -27,15 +28,23 @@ _key_of = attrgetter("key")
 
 
 class KvTable:
-    """Keys and their tombstones. `session_exists` is called before a key is locked; `clock` returns seconds for
-    delays.
+    """Keys and their tombstones. `session_exists(ID, namespace)` is called before a key is locked; `clock` returns
+    seconds for delays.
     """
 
     def __init__(
-        self, journal: Journal, indexes: Indexes, session_exists: Callable[[str], bool], clock: Callable[[], float]
+        self,
+        journal: Journal,
+        indexes: Indexes,
+        history: KvHistory,
+        session_exists: Callable[[str, str], bool],
+        clock: Callable[[], float],
+        namespace: str = "",
     ) -> None:
+        self.namespace = namespace
         self._journal = journal
-        self._indexes = indexes
+        self._all_indexes = indexes
+        self.indexes = PrefixedIndexes(journal, indexes, namespace_prefix(namespace)) if namespace else indexes
         self._session_exists = session_exists
         self._clock = clock
         self._prune_delays_at = _PRUNE_DELAYS_AT
@@ -46,79 +55,37 @@ class KvTable:
         )
         self._expiries: Table[int, int] = Table(journal, lambda second: second)
         """The Unix seconds at which keys expire, in order; may include those of keys deleted with their tree."""
-        self.history = KvHistory(journal)
+        self.history = history
         self.tombstones: Table[str, DirEntry] = Table(journal, _key_of)
         self.lock_delays: dict[str, float] = {}
         """The ends of lock delays by key, in seconds of the caller's clock."""
 
-    # Log and snapshots
+    # Snapshots
 
-    def commands(self) -> list[Command]:
-        """Return the commands for KV operations, and those for reaping tombstones and expired keys."""
-        return [
-            Command(CommandType.KVS, KVSRequest, self.apply),
-            Command(CommandType.TOMBSTONE, TombstoneRequest, self.apply_tombstone),
-            Command(CommandType.KV_EXPIRY, ExpireKeysRequest, self.expire),
-        ]
-
-    def records(self) -> list[Record]:
-        """Return the snapshot records of entries, tombstones and the history."""
-        return [
-            Record(CommandType.KVS, DirEntry, self.entries.snapshot, self._load_entry),
-            Record(CommandType.TOMBSTONE, DirEntry, self.tombstones.snapshot, self._load_tombstone),
-            *self.history.records(),
-        ]
-
-    def _load_entry(self, row: DirEntry) -> None:
+    def load_entry(self, row: DirEntry) -> None:
+        """Add an entry of a snapshot."""
         self.entries.put(row)
         self._update_expiries(row)
-        self._indexes.raise_to(row.modify_index, KEYS)
+        self.indexes.raise_to(row.modify_index, KEYS)
 
-    def _load_tombstone(self, row: DirEntry) -> None:
+    def load_tombstone(self, row: DirEntry) -> None:
+        """Add a tombstone of a snapshot."""
         self.tombstones.put(row)
-        self._indexes.raise_to(row.modify_index, TOMBSTONES)
+        self.indexes.raise_to(row.modify_index, TOMBSTONES)
 
-    def apply(self, index: int, request: KVSRequest) -> bool | None:
-        """Apply a command; conditional ones return whether they took effect. Raises RpcError."""
-        entry, op = request.dir_ent, request.op
-        if request.author is not None:
-            self.history.attribute(index, request.author)
-        if op == "set":
-            self.set(index, entry)
-        elif op == "delete":
-            self.delete(index, entry.key)
-        elif op == "delete-tree":
-            self.delete_tree(index, entry.key)
-        elif op == "delete-cas":
-            return self.delete_cas(index, entry.key, entry.modify_index)
-        elif op == "cas":
-            return self.set_cas(index, entry) is not None
-        elif op == "lock":
-            self.require_not_freed(entry.key, request.judged_at)
-            return self.lock(index, entry) is not None
-        elif op == "unlock":
-            return self.unlock(index, entry) is not None
-        else:
-            raise RpcError(f"Invalid KVS operation '{op}'")
-        return None
+    # Expiry
 
-    def apply_tombstone(self, index: int, request: TombstoneRequest) -> None:
-        """Reap tombstones. Raises RpcError."""
-        if request.op != "reap":
-            raise RpcError(f"Invalid Tombstone operation '{request.op}'")
-        self.reap(request.reap_index)
-
-    def expire(self, index: int, request: ExpireKeysRequest) -> None:
-        """Delete keys whose TTL has expired, the earliest first."""
-        self.history.attribute(index, Author(time=request.time, is_expiry=True))
-        remaining = request.limit
-        while remaining > 0 and (second := self.next_expiry) is not None and second <= request.time.seconds:
+    def delete_expired(self, index: int, now: int, limit: int) -> int:
+        """Delete at most `limit` keys that have expired at a Unix second, the earliest first; return how many."""
+        remaining = limit
+        while remaining > 0 and (second := self.first_expiry) is not None and second <= now:
             entries = self._by_expiry.find(second)[:remaining]
             if not entries:
                 self._expiries.delete(second)
             for entry in entries:
                 self.delete(index, entry.key)
             remaining -= len(entries)
+        return limit - remaining
 
     def _update_expiries(self, *entries: DirEntry | None) -> None:
         for entry in entries:
@@ -131,16 +98,23 @@ class KvTable:
     # Reads
 
     @property
-    def next_expiry(self) -> int | None:
+    def first_expiry(self) -> int | None:
         """The Unix second before which no key expires; None if none ever does."""
-        return next(iter(self._expiries), None)
+        return next(iter(self._expiries), None) if self._expiries else None
+
+    @property
+    def index(self) -> int:
+        """The index of the last change of any key."""
+        return self.indexes.get(KEYS, TOMBSTONES) or (
+            self._all_indexes.get(NAMESPACE_EXTINCTION) if self.namespace else 0
+        )
 
     def get(self, key: str, watch: Watch | None = None) -> tuple[DirEntry | None, int]:
         """Return the entry and its index (of the whole table when the key is missing)."""
         if watch is not None:
-            watch.track(topics.key(key))
+            watch.track(topics.within(self.namespace, topics.key(key)))
         entry = self.entries.get(key)
-        return entry, entry.modify_index if entry else self._indexes.get(KEYS, TOMBSTONES)
+        return entry, entry.modify_index if entry else self.index
 
     def with_prefix(
         self, prefix: str, watch: Watch | None = None, may_read: Callable[[str], bool] | None = None
@@ -150,7 +124,7 @@ class KvTable:
         With `may_read`, both are computed as if only the keys that it accepts existed.
         """
         if watch is not None:
-            watch.track(topics.prefix(prefix))
+            watch.track(topics.within(self.namespace, topics.prefix(prefix)))
         entries = list(self.entries.with_prefix(prefix))
         deleted = self.tombstones.with_prefix(prefix)
         if may_read is not None:
@@ -159,8 +133,9 @@ class KvTable:
         charge(sum(len(entry.value or b"") for entry in entries) / 1024)
         if not entries or not prefix:
             if may_read is not None and watch is not None:
-                watch.track(topics.prefix(""))  # Waking for hidden keys alone would reveal that there are some.
-            return entries, self._indexes.get(KEYS, TOMBSTONES)
+                # Waking for hidden keys alone would reveal that there are some.
+                watch.track(topics.within(self.namespace, topics.prefix("")))
+            return entries, self.index
         index = max(entry.modify_index for entry in entries)
         return entries, max(index, max((row.modify_index for row in deleted), default=0))
 
@@ -182,9 +157,12 @@ class KvTable:
         if self._expiries or new.expiration_time is not None:
             self._update_expiries(old, new)
         if self.history.max_bytes:
-            self.history.add(index, [old or DirEntry(key=new.key)])
-        self._indexes.set(index, KEYS)
-        self._journal.touched.add(topics.key(entry.key))
+            self.history.add(index, [old or DirEntry(key=new.key, namespace=self.namespace)])
+        self.indexes.set(index, KEYS)
+        if self.namespace:
+            self._touch(topics.key(entry.key))
+        else:
+            self._journal.touched.add(topics.key(entry.key))
         return new
 
     def set_cas(self, index: int, entry: DirEntry) -> DirEntry | None:
@@ -201,7 +179,7 @@ class KvTable:
             if self.history.max_bytes:
                 self.history.add(index, [old])
             self._put_tombstone(index, key)
-            self._journal.touch(topics.key(key))
+            self._touch(topics.key(key))
 
     def delete_cas(self, index: int, key: str, modify_index: int) -> bool:
         """Delete a key if its modify index is the given one; a missing key counts as deleted."""
@@ -217,19 +195,33 @@ class KvTable:
         """Delete all keys that begin with `prefix`."""
         deleted = self.entries.delete_prefix(prefix)
         if len(deleted) > _MAX_SINGLE_WAKEUPS:
-            self._journal.touch(topics.tree(prefix))
+            self._touch(topics.tree(prefix))
         else:
-            self._journal.touch(*(topics.key(entry.key) for entry in deleted))
+            self._touch(*(topics.key(entry.key) for entry in deleted))
         if deleted:
             self._put_tombstone(index, prefix)
             if self.history.max_bytes:
                 self.history.add(index, deleted.copy())  # The table's own list is emptied gradually.
 
+    def delete_some(self, index: int, limit: int) -> int:
+        """Delete at most `limit` keys, or else tombstones, without a trace; return how many."""
+        table = self.entries or self.tombstones
+        keys = [row.key for row in islice(table.iter_range(""), limit)]
+        for key in keys:
+            self._update_expiries(table.delete(key))
+        if keys:
+            self.indexes.set(index, KEYS)
+            self._touch(topics.tree(""))
+        return len(keys)
+
+    def _touch(self, *touched: Topic) -> None:
+        self._journal.touch(*topics.touched_in(self.namespace, *touched))
+
     def _put_tombstone(self, index: int, key: str) -> None:
         if key:
-            self.tombstones.put(DirEntry(key=key, modify_index=index))
-            self._indexes.set(index, TOMBSTONES)
-        self._indexes.set(index, KEYS)
+            self.tombstones.put(DirEntry(key=key, modify_index=index, namespace=self.namespace))
+            self.indexes.set(index, TOMBSTONES)
+        self.indexes.set(index, KEYS)
 
     def lock(self, index: int, entry: DirEntry) -> DirEntry | None:
         """Write a key and lock it for `entry.session`; None when another session holds it.
@@ -238,7 +230,7 @@ class KvTable:
         """
         if not entry.session:
             raise RpcError("missing session")
-        if not self._session_exists(entry.session):
+        if not self._session_exists(entry.session, self.namespace):
             raise RpcError(f'invalid session "{entry.session}"')
         old = self.entries.get(entry.key)
         if old is not None and old.session not in ("", entry.session):

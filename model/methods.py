@@ -132,7 +132,7 @@ from model.structs.kv import (
     KeyRequest,
     KVSRequest,
 )
-from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
+from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest, NamespaceStatus
 from model.structs.operator import (
     AppliedIndex,
     AssignVirtualIPsRequest,
@@ -318,6 +318,7 @@ METHODS: dict[str, Method] = {
         Method("Namespace.List", NamespaceQuery, IndexedNamespaces),
         Method("Namespace.Read", NamespaceQuery, IndexedNamespaces),
         Method("Namespace.Write", NamespaceRequest, Namespace),
+        Method("Namespace.Status", NamespaceQuery, NamespaceStatus),
         Method("Operator.AutopilotGetConfiguration", DCSpecificRequest, AutopilotConfig),
         Method("Operator.AutopilotSetConfiguration", AutopilotSetConfigRequest, bool),
         Method("Operator.AutopilotState", DCSpecificRequest, AutopilotState),

@@ -28,6 +28,7 @@ from model.structs.txn import TxnRequest, TxnResponse
 from server.failed_commands import FailedCommands
 from server.raft.chunking import encode_chunk
 from server.state import stash, txn
+from server.state.catalog_tables import ANY_CHANGE
 from server.state.store import Store
 
 __all__ = ["Fsm", "encode_command"]
@@ -164,8 +165,8 @@ class Fsm:
             raise StaleCommand("the configuration entries have changed in the meantime")
 
     def _apply_txn(self, index: int, request: TxnRequest) -> TxnResponse:
-        for key in txn.locked_keys(request.ops or []):
-            self.store.kv.require_not_freed(key, request.judged_at)
+        for entry in txn.locked_keys(request.ops or []):
+            self.store.kv.within(entry.namespace).require_not_freed(entry.key, request.judged_at)
         self.store.kv.history.attribute(index, request.author)
         results, errors = txn.apply_operations(self.store, index, request.ops or [])
         if errors:
@@ -176,10 +177,12 @@ class Fsm:
 
     def snapshot(self) -> Callable[[BinaryIO], None]:
         """Capture this server's state, for itself and its peers; see `export`."""
+        delays = self.store.kv.lock_delays_by_namespace()
         header = {
             "EntriesSince": self.entries_since,
             "IndexOffset": self.index_offset,
-            "LockDelays": self.store.kv.remaining_lock_delays(),
+            "LockDelays": delays.pop("", None),
+            "NamespaceLockDelays": delays,
         }
         header = {name: value for name, value in header.items() if value}
         return _make_writer(self.store, header, _records_of(self.store), SNAPSHOT_ORDER)
@@ -203,7 +206,7 @@ class Fsm:
         """Replace the state by the result of `decode`."""
         store, header = decoded
         self.index_offset, self.entries_since = header.get("IndexOffset", 0), header.get("EntriesSince", 0)
-        store.kv.resume_lock_delays(header.get("LockDelays", {}))
+        store.kv.resume_all_lock_delays({"": header.get("LockDelays", {}), **header.get("NamespaceLockDelays", {})})
         self._install_store(store)
 
     def decode(self, source: BinaryIO) -> tuple[Store, dict[str, Any]]:
@@ -361,7 +364,7 @@ def load_records(store: Store, source: BinaryIO) -> dict[str, Any]:
     if store.indexes.highest() >= MAX_INDEX:
         raise ValueError("an index is out of range")
     store.kv.history.resume(store.indexes.highest(), store.metadata.retention())
-    store.catalog.connect_floor = store.indexes.get("services", "nodes", "checks")
+    store.catalog.connect_floor = store.indexes.get("services", "nodes", "checks", ANY_CHANGE)
     store.journal.commit()
     return header
 

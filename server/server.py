@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Any
 import msgspec
 
 from eventloop.tasks import Tasks
-from gossip.consul import ServerInfo, check_admission, find_log_format, parse_server, server_tags
+from gossip.consul import NAMESPACES_TAG, ServerInfo, check_admission, find_log_format, parse_server, server_tags
 from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip
 from gossip.options import PoolOptions
@@ -31,6 +31,7 @@ from model.metrics import METRICS
 from model.store.row_keys import (
     CoordinateKey,
 )
+from model.store.watches import Watch
 from model.structs.coordinate import Coordinate
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.structs.peering import StreamStatus
@@ -155,6 +156,8 @@ class Server(GossipPools):
         self._raft: RaftNode | None = None
         self._leader_loop: LeaderLoop | None = None
         self._bootstrap: Bootstrap | None = None
+        self.on_namespaces_switched: list[Callable[[], None]] = []
+        """Called when `has_namespaces` has changed."""
         self._stopped = False
         self._serving = asyncio.Event()
         self._tasks = Tasks(log)
@@ -283,6 +286,25 @@ class Server(GossipPools):
         self._gossip.on_event(self._on_gossip_event)
         await self._gossip.start()
         self.spawn("rejoining the pool", self._rejoin)
+        self.spawn("advertising namespaces", lambda: self._advertise_namespaces(self._gossip_tags(wan_port)))
+
+    @property
+    def has_namespaces(self) -> bool:
+        """Whether namespaces are enabled in this server's state."""
+        return self.fsm.store.namespaces.enabled
+
+    async def _advertise_namespaces(self, tags: dict[str, str]) -> None:
+        """Tell the clients by a gossip tag while namespaces are enabled; a restore may disable them."""
+        is_advertised = False
+        while True:
+            watch, store = Watch(), self.fsm.store
+            store.namespaces.get("", watch)
+            if store.namespaces.enabled != is_advertised:
+                is_advertised = store.namespaces.enabled
+                self.gossip.set_tags({**tags, NAMESPACES_TAG: "1"} if is_advertised else tags)
+                for hook in self.on_namespaces_switched:
+                    hook()
+            await watch.until_fired(store.watches)
 
     def _check_admission(self, member: Member) -> str:
         return check_admission(self.node_name, self.config.node_id, self.datacenter, member, self.config.advertise)

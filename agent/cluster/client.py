@@ -14,7 +14,7 @@ from agent.cluster.stale_reads import StaleReads
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
-from gossip.consul import check_admission, client_tags, find_log_format, parse_server
+from gossip.consul import NAMESPACES_TAG, check_admission, client_tags, find_log_format, parse_server
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
@@ -101,6 +101,7 @@ class Client:
         self.limit_calls(config.rate, config.burst)
         self.last_write = -math.inf
         """The `time.monotonic` time of the last catalog write through this agent."""
+        self.has_namespaces = False
         self._started = False
         self._stopped = False
         self._tasks = Tasks(log)
@@ -136,6 +137,8 @@ class Client:
                 return
             if server is not None and event.kind is EventKind.FAILED:
                 self.pool.check_liveness(server.address)
+            if alive := [member for member in self.gossip.servers() if member.status is Status.ALIVE]:
+                self.has_namespaces = any(NAMESPACES_TAG in member.tags for member in alive)
             servers = filter(None, map(parse_server, self.gossip.servers()))
             self.router.update(
                 info.address

@@ -25,6 +25,10 @@ class Delegate(Caller, Protocol):
         """The network coordinate of this agent; None while coordinates are disabled."""
 
     @property
+    def has_namespaces(self) -> bool:
+        """Whether namespaces are enabled, by this server's state or by the servers' gossip tags."""
+
+    @property
     def gossip(self) -> Gossip:
         """This agent's membership in the datacenter's gossip pool."""
 

@@ -6,6 +6,7 @@ from agent.checks.runner import CheckRunner
 from agent.cluster.cache import Cache
 from agent.cluster.delegate import Delegate
 from agent.cluster.events import Events
+from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ProxySnapshots
@@ -38,6 +39,10 @@ class AgentContext(Protocol):
     @property
     def delegate(self) -> Delegate:
         """The agent's role in the cluster: server or client."""
+
+    @property
+    def namespaces(self) -> NamespaceSwitch:
+        """Whether namespaces are enabled."""
 
     @property
     def cache(self) -> Cache:

@@ -20,6 +20,9 @@ from model.acl.rules import NAMED_RESOURCES
 from model.codec.wire import Wire
 from model.errors import (
     AccessDenied,
+    InvalidNamespace,
+    NamespaceNotFound,
+    NamespacesDisabled,
     PermissionDenied,
     QueryNotFound,
     RateLimited,
@@ -29,6 +32,7 @@ from model.errors import (
 )
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, Style, decode_json, encode_json
+from model.namespaces import NAMESPACES_IN_JSON, check_name, stored
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
 
@@ -43,6 +47,7 @@ LARGE_BODY = 512 << 10
 SMALL_BODY = 64 << 10
 """Size limit in bytes for bodies with only a few fields, and for any body from a token without permissions."""
 _UNKNOWN_AGE = 1 << 63
+_TENANT_FIELD = re.compile(rb'"(?:[Nn]amespace|[Pp]artition)"\s*:\s*"[^"]')
 _DISCOVERY = ("/v1/catalog/", "/v1/health/")
 """The paths on which `discovery_max_stale` lets any server answer."""
 
@@ -84,6 +89,10 @@ def rpc_error(error: RpcError) -> ApiResponse:
         status = 429
     elif isinstance(error, TooManyWrites):
         status = 503
+    elif isinstance(error, NamespaceNotFound):
+        status = 404
+    elif isinstance(error, (InvalidNamespace, NamespacesDisabled)):
+        status = 400
     response = ApiResponse(error.text.encode("utf-8", "replace"), status, TEXT)
     if isinstance(error, RateLimited) and error.retry_seconds is not None:
         response.headers["Retry-After"] = str(error.retry_seconds)
@@ -130,6 +139,8 @@ class ApiRequest:
         self.remote = remote
         self.rest = ""
         """The part of the path after a prefix route's prefix."""
+        self.namespace = ""
+        """The namespace that `?ns=` or else the header names; always empty until namespaces are enabled."""
         self.cache_headers: dict[str, str] = {}
         """Response headers about the agent's cache, set once the cache has been used."""
         self._max_stale: int | None = None
@@ -157,8 +168,18 @@ class ApiRequest:
         return find_token(self.params, self.headers) or self.agent.tokens.default
 
     async def authorizer(self) -> Authorizer:
-        """Return the permissions of the request's token. Raises RpcError for an unknown token."""
+        """Return the permissions of the request's token in `default`. Raises RpcError for an unknown token."""
         return await self.agent.access.authorizer(self.token)
+
+    async def scope(self, named: str = "", may_be_any: bool = False) -> tuple[str, Authorizer]:
+        """Return the stored form of the namespace that a request to this agent is about, and the permissions in it.
+
+        It is the one `named` in the body, or else in the request, or else the token's. Raises RpcError.
+        """
+        authz, named = await self.authorizer(), named or self.namespace
+        namespace = stored(named) if named else authz.home
+        check_name(namespace, may_be_any)
+        return namespace, authz.within(namespace)
 
     async def require(self, resource: Resource, access: Access, name: str = "") -> None:
         """Raise RpcError unless the request's token may do this."""
@@ -198,14 +219,20 @@ class ApiRequest:
     async def _require_any_permission(self) -> None:
         """Raise RpcError for an unknown token, or one without any permission."""
         authz = await self.authorizer()
-        if not any(
-            authz.allowed_some(kind, "write") or authz.allowed_some(kind, "read") for kind in NAMED_RESOURCES
-        ) and not (authz.allowed("acl", "write") or authz.allowed("operator", "write")):
+        candidates = (authz.within(name) for name in dict.fromkeys(("", authz.home, stored(self.namespace))))
+        if not any(map(_has_any_permission, candidates)):
             raise PermissionDenied("the token has no permissions, so a large body is not read")
+
+    async def _structured_body(self, limit: int, setting: str = "") -> bytes:
+        """Read a body that is about to be decoded. If it names a namespace, they may just have been enabled."""
+        raw = await self.raw_body(limit, setting)
+        if NAMESPACES_IN_JSON.get() is False and _TENANT_FIELD.search(raw):
+            NAMESPACES_IN_JSON.set(await self.agent.namespaces.confirm())
+        return raw
 
     async def parse_body(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
         """Parse the body with `parse`, which must have no side effects, without blocking the event loop."""
-        raw = await self.raw_body(limit, setting)
+        raw = await self._structured_body(limit, setting)
         return await _run_or_offload_large(raw, lambda: parse(raw))
 
     async def body(
@@ -219,7 +246,7 @@ class ApiRequest:
         **options: Any,
     ) -> W:
         """Decode the body into a struct. Raises HttpError `status` with Go's text after `prefix`."""
-        raw = await self.raw_body(limit)
+        raw = await self._structured_body(limit)
         if may_be_empty and not raw:
             return cls()
         try:
@@ -306,6 +333,8 @@ class ApiRequest:
         options = {**self.consistency(), "token": self.token, **self.waiting()}
         if self.has("filter"):
             options["filter"] = self.param("filter")
+        if self.namespace:
+            options["namespace"] = self.namespace
         options["datacenter"] = self.datacenter
         return options
 
@@ -413,6 +442,12 @@ class ApiRequest:
     def pretty(self) -> bool:
         """Whether the response is to be indented."""
         return self.has("pretty")
+
+
+def _has_any_permission(authz: Authorizer) -> bool:
+    return any(authz.allowed_some(kind, "write") or authz.allowed_some(kind, "read") for kind in NAMED_RESOURCES) or (
+        authz.allowed("acl", "write") or authz.allowed("operator", "write")
+    )
 
 
 async def _run_or_offload_large(raw: bytes, parse: Callable[[], T]) -> T:

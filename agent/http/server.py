@@ -34,6 +34,7 @@ from agent.http.routing import (
     rpc_error,
     run_handler,
 )
+from agent.http.tenants import TenantsDisabled, apply_tenants
 from agent.http.transport.client_limits import BufferLimiter, ConnectionLimiter, accepts_gzip
 from agent.http.transport.early_ports import Ports
 from agent.http.transport.fallback import Fallback, too_large
@@ -50,6 +51,7 @@ from model.durable_files import StorageError
 from model.errors import ClusterUnavailable, RpcError
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
+from model.namespaces import NAMESPACES_IN_JSON
 from rpc.replies import DirectReads
 from ui.static import serve_file
 
@@ -140,6 +142,11 @@ class HttpServer:
         """Set the gauges of the audit log, if there is one."""
         if self.audit_log is not None:
             metrics.set_gauge("audit.dropped", float(self.audit_log.dropped))
+
+    @property
+    def has_namespaces(self) -> bool:
+        """Whether namespaces are enabled."""
+        return self._agent.namespaces.enabled
 
     def _tls_context(self) -> ssl.SSLContext | None:
         return self._context
@@ -235,13 +242,19 @@ class HttpServer:
         if request.method == "GET" and "index=" in request.target:
             await checkpoint()  # Thousands of watchers repeat their queries at once.
         try:
-            prepared = self.prepare(request)
+            try:
+                prepared = self.prepare(request)
+            except TenantsDisabled:
+                if not await self._agent.namespaces.confirm():
+                    raise
+                prepared = self.prepare(request)
             if isinstance(prepared, ApiResponse):
                 return self.with_common_headers(request, prepared)
             measured = prepared.measured
             WORK.set(measured.label)
             usage.method = measured.label  # Replaced once it makes an RPC.
             started = time.perf_counter()
+            outer = NAMESPACES_IN_JSON.set(self.has_namespaces)
             try:
                 response = await run_handler(prepared.handler, prepared.request)
                 measured.count_success()
@@ -249,6 +262,7 @@ class HttpServer:
                 measured.count_refusal()
                 raise
             finally:
+                NAMESPACES_IN_JSON.reset(outer)
                 measured.took(time.perf_counter() - started)
         except ConnectionError:
             raise
@@ -293,9 +307,8 @@ class HttpServer:
             self._agent, request.method, path, params, request_headers, request.read_body, request.remote
         )
         api_request.rest = rest
-        may_name_tenant = params or "X-Consul-Namespace" in request_headers or "X-Consul-Partition" in request_headers
-        if may_name_tenant and path.startswith(_WITHOUT_TENANTS) and path not in _TENANT_INDEPENDENT:
-            _refuse_enterprise(api_request)
+        if params or "X-Consul-Namespace" in request_headers or "X-Consul-Partition" in request_headers:
+            apply_tenants(api_request, self.has_namespaces)
         return Prepared(handler, api_request, self._measured.of(route.path, request.method))
 
     def _is_write_allowed(self, request: Incoming) -> bool:
@@ -358,33 +371,6 @@ FAILED_READ = {
     "X-Consul-Query-Backend": "blocking-query",
 }
 """The headers that Consul sends when a read in these families fails."""
-_WITHOUT_NAMESPACES = (
-    *("/v1/kv/", "/v1/kv-history/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
-    *("/v1/agent/service", "/v1/agent/check", "/v1/agent/health/service/", "/v1/agent/connect/ca/leaf/"),
-    *("/v1/acl/", "/v1/config", "/v1/connect/intentions", "/v1/discovery-chain/", "/v1/operator/usage"),
-    *("/v1/agent/connect/authorize", "/v1/coordinate/update", "/v1/internal/ui/"),
-)
-_WITHOUT_PARTITIONS = (
-    *("/v1/agent/members", "/v1/agent/join/", "/v1/agent/force-leave/", "/v1/catalog/nodes", "/v1/coordinate/node"),
-    *("/v1/operator/raft/transfer-leader", "/v1/internal/ui/nodes", "/v1/internal/ui/metrics-proxy/", "/v1/peering"),
-)
-"""Paths on which a namespace is meaningless and ignored."""
-_WITHOUT_TENANTS = _WITHOUT_NAMESPACES + _WITHOUT_PARTITIONS
-_TENANT_INDEPENDENT = ("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview")
-
-
-def _refuse_enterprise(request: ApiRequest) -> None:
-    """Raise HttpError 400 for a namespace or partition, which only Consul Enterprise has."""
-    for name, header, feature, ignored in (
-        ("ns", "X-Consul-Namespace", "Namespaces", _WITHOUT_PARTITIONS),
-        ("partition", "X-Consul-Partition", "Partitions", ()),
-    ):
-        has_parameter = bool(request.param(name))
-        if (not has_parameter and not request.headers.get(header)) or request.path.startswith(ignored):
-            continue
-        if has_parameter:
-            raise HttpError(400, f'Invalid query parameter: "{name}" - {feature} are a Consul Enterprise feature')
-        raise HttpError(400, f'Invalid header: "{header}" - {feature} are a Consul Enterprise feature')
 
 
 def _size_of(response: Outgoing) -> int:

@@ -1,71 +1,98 @@
 """The services behind a gateway, from its configuration entry. Pure; the table is `server.state.gateways`."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
 
 from model.kinds import ServiceKind
-from model.structs.catalog import GatewayService, ServiceRef
-from model.structs.config_entries import IngressGatewayConfigEntry, TerminatingGatewayConfigEntry
+from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, resolve
+from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
+from model.structs.config_entries import (
+    IngressGatewayConfigEntry,
+    IngressService,
+    LinkedService,
+    TerminatingGatewayConfigEntry,
+)
 
 WILDCARD = "*"
+ADDRESS_TAG_PREFIX = f"{VIRTUAL_TAG}:"
 
 GatewayEntry = IngressGatewayConfigEntry | TerminatingGatewayConfigEntry
+Listed = TypeVar("Listed", IngressService, LinkedService)
 
 
-def compose_links(entry: GatewayEntry, services: Iterable[str], in_mesh: Callable[[str], bool]) -> list[GatewayService]:
-    """Return the links of a gateway to the services that it names or that its wildcard covers.
+def address_tag(service: ServiceRef) -> str:
+    """Return the tagged address under which a terminating gateway's instances list a service's virtual address."""
+    name = f"{DEFAULT_PARTITION}/{service.namespace}/{service.name}" if service.namespace else service.name
+    return ADDRESS_TAG_PREFIX + name
+
+
+def listed_service(entry: GatewayEntry, listed: IngressService | LinkedService) -> ServiceRef:
+    """Return the service, or the wildcard, that an item of a gateway's entry means."""
+    return ServiceRef(listed.name, resolve(listed.namespace, entry.namespace))
+
+
+def linked_namespaces(entry: GatewayEntry) -> set[str]:
+    """Return the namespaces of a gateway's services; "*" stands for all."""
+    if isinstance(entry, TerminatingGatewayConfigEntry):
+        return {resolve(listed.namespace, entry.namespace) for listed in entry.services or ()}
+    services = (listed for listener in entry.listeners or () for listed in listener.services or ())
+    return {resolve(listed.namespace, entry.namespace) for listed in services}
+
+
+def compose_links(
+    entry: GatewayEntry, services: Iterable[ServiceRef], in_mesh: Callable[[ServiceRef], bool]
+) -> list[GatewayService]:
+    """Return the links of a gateway to the services that it names or that its wildcards cover.
 
     An ingress gateway's wildcard covers the services in the mesh, a terminating gateway's covers all services.
     `services` are plain services of the catalog, and `in_mesh` returns whether one has instances in the mesh. The links
     carry no indexes.
     """
+    gateway = ServiceRef(entry.name, entry.namespace)
     if isinstance(entry, IngressGatewayConfigEntry):
-        return _ingress_links(entry, services, in_mesh)
-    return _terminating_links(entry, services)
-
-
-def _ingress_links(
-    entry: IngressGatewayConfigEntry, services: Iterable[str], in_mesh: Callable[[str], bool]
-) -> list[GatewayService]:
-    result: list[GatewayService] = []
-    covered = [name for name in services if in_mesh(name)]
-    for listener in entry.listeners or ():
-        explicit_names = {service.name for service in listener.services or ()}
-        for service in listener.services or ():
-            from_wildcard = service.name == WILDCARD
-            names = [name for name in covered if name not in explicit_names] if from_wildcard else [service.name]
-            result.extend(
-                GatewayService(
-                    gateway=ServiceRef(name=entry.name),
-                    service=ServiceRef(name=name),
-                    gateway_kind=ServiceKind.INGRESS_GATEWAY,
-                    port=listener.port,
-                    protocol=listener.protocol,
-                    hosts=service.hosts or None,
-                    from_wildcard=from_wildcard,
-                )
-                for name in names
-            )
-    return result
-
-
-def _terminating_links(entry: TerminatingGatewayConfigEntry, services: Iterable[str]) -> list[GatewayService]:
-    result: list[GatewayService] = []
-    explicit_names = {service.name for service in entry.services or ()}
-    for service in entry.services or ():
-        from_wildcard = service.name == WILDCARD
-        names = [name for name in services if name not in explicit_names] if from_wildcard else [service.name]
-        result.extend(
+        covered = list(filter(in_mesh, services))
+        return [
             GatewayService(
-                gateway=ServiceRef(name=entry.name),
-                service=ServiceRef(name=name),
-                gateway_kind=ServiceKind.TERMINATING_GATEWAY,
-                ca_file=service.ca_file,
-                cert_file=service.cert_file,
-                key_file=service.key_file,
-                sni=service.sni,
-                disable_auto_host_rewrite=service.disable_auto_host_rewrite,
-                from_wildcard=from_wildcard,
+                gateway=gateway,
+                service=service,
+                gateway_kind=ServiceKind.INGRESS_GATEWAY,
+                port=listener.port,
+                protocol=listener.protocol,
+                hosts=listed.hosts or None,
+                from_wildcard=listed.name == WILDCARD,
             )
-            for name in names
+            for listener in entry.listeners or ()
+            for listed, service in _expand(entry, listener.services or (), covered)
+        ]
+    return [
+        GatewayService(
+            gateway=gateway,
+            service=service,
+            gateway_kind=ServiceKind.TERMINATING_GATEWAY,
+            ca_file=linked.ca_file,
+            cert_file=linked.cert_file,
+            key_file=linked.key_file,
+            sni=linked.sni,
+            disable_auto_host_rewrite=linked.disable_auto_host_rewrite,
+            from_wildcard=linked.name == WILDCARD,
         )
-    return result
+        for linked, service in _expand(entry, entry.services or (), list(services))
+    ]
+
+
+def _expand(
+    entry: GatewayEntry, items: Sequence[Listed], candidates: Sequence[ServiceRef]
+) -> Iterator[tuple[Listed, ServiceRef]]:
+    """Yield each item with the services that it stands for; a service belongs to the most specific item."""
+    named = [listed_service(entry, item) for item in items]
+    explicit = set(named)
+    for item, service in zip(items, named, strict=True):
+        if service.name != WILDCARD:
+            yield item, service
+            continue
+        for candidate in candidates:
+            is_covered = candidate.namespace == service.namespace or (
+                service.namespace == ANY_NAMESPACE and ServiceRef(WILDCARD, candidate.namespace) not in explicit
+            )
+            if is_covered and candidate not in explicit:
+                yield item, candidate

@@ -5,14 +5,17 @@ KV key, or a type from `model.names`.
 """
 
 from model.names import NodeName, ServiceName
+from model.structs.catalog import ServiceRef
 
 InstanceKey = tuple[NodeName, str]
 CheckKey = tuple[NodeName, str]
 CoordinateKey = tuple[NodeName, str]
 KindAndName = tuple[str, ServiceName]
-VirtualIpKey = tuple[str, ServiceName]
+PlacementKey = tuple[NodeName, str]
+VirtualIpKey = tuple[str, ServiceName, str]
 FreeIpKey = tuple[bool, bytes]
-LinkKey = tuple[str, str, int]
+LinkKey = tuple[str, str, str, str, int]
+NameInNamespace = tuple[ServiceName, str]
 
 
 def instance_key(node: str, service_id: str) -> InstanceKey:
@@ -35,9 +38,14 @@ def kind_and_name(kind: str, service: str) -> KindAndName:
     return kind, ServiceName(service)
 
 
-def virtual_ip_key(peer: str, service: str) -> VirtualIpKey:
+def placement_key(node: str, namespace: str) -> PlacementKey:
+    """Return the key that says that a namespace has instances on a node."""
+    return NodeName(node), namespace
+
+
+def virtual_ip_key(peer: str, service: str, namespace: str = "") -> VirtualIpKey:
     """Return the key of a service's virtual address. This cluster's own services have the peer "", and sort first."""
-    return peer, ServiceName(service)
+    return peer, ServiceName(service), namespace
 
 
 def free_ip_key(is_counter: bool, ip: bytes | None) -> FreeIpKey:
@@ -45,6 +53,11 @@ def free_ip_key(is_counter: bool, ip: bytes | None) -> FreeIpKey:
     return is_counter, ip or b""
 
 
-def link_key(gateway: str, service: str, port: int) -> LinkKey:
+def link_key(gateway: ServiceRef, service: ServiceRef, port: int) -> LinkKey:
     """Return the key of a link from a gateway to a service. Case matters, as it does in the gateway's entry."""
-    return gateway, service, port
+    return gateway.namespace, gateway.name, service.namespace, service.name, port
+
+
+def name_in_namespace(service: ServiceRef) -> NameInNamespace:
+    """Return the key under which a service is indexed among those of all namespaces."""
+    return ServiceName(service.name), service.namespace

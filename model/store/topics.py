@@ -48,6 +48,7 @@ def touched_in(stored: str, *touched: Topic) -> tuple[Topic, ...]:
 
 KEY_KIND, PREFIX_KIND, TREE_KIND = "kv", "kv/", "kv*"
 KEY_HISTORY: Topic = ("kv-history",)
+KEY_HISTORY_SETTINGS: Topic = ("kv-history-settings",)
 
 
 def key(name: str) -> Topic:
@@ -107,6 +108,8 @@ NODES: Topic = ("nodes",)
 SERVICES: Topic = ("services",)
 CHECKS: Topic = ("checks",)
 COORDINATES: Topic = ("coordinates",)
+NODE_CHECKS: Topic = ("node-checks",)
+"""The checks that belong to no service, which all namespaces share."""
 GATEWAY_LINKS: Topic = ("gateway-services",)
 MANUAL_VIRTUAL_IPS: Topic = ("manual-virtual-ips",)
 PEER_VIRTUAL_IPS: Topic = ("peer-virtual-ips",)
@@ -115,6 +118,11 @@ PEER_VIRTUAL_IPS: Topic = ("peer-virtual-ips",)
 def node(name: NodeName) -> Topic:
     """Return the topic of a node with its instances and checks."""
     return "node", name
+
+
+def node_itself(name: NodeName) -> Topic:
+    """Return the topic of what all namespaces share of a node: its row, and its own checks."""
+    return "node-itself", name
 
 
 def service(name: ServiceName) -> Topic:

@@ -30,19 +30,25 @@ class Watch:
 
         Must be called in the same iteration of the event loop as the read.
         """
-        self._future = asyncio.get_running_loop().create_future()
-        watches.add(self)
         watches.waiting_reads += 1
         try:
             async with asyncio.timeout(seconds):
-                await self._future
+                await self.until_fired(watches)
         except TimeoutError:
             return False
         finally:
             watches.waiting_reads -= 1
+        return True
+
+    async def until_fired(self, watches: "WatchRegistry") -> None:
+        """Wait for a change, however long it takes; it does not count as a waiting read."""
+        self._future = asyncio.get_running_loop().create_future()
+        watches.add(self)
+        try:
+            await self._future
+        finally:
             watches.discard(self)
             self._future = None
-        return True
 
 
 class WatchRegistry:

@@ -2,7 +2,17 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, NEVER_NULL, OMIT, WIRE_OMIT, Duration, Name, ReadableDuration, Wire
+from model.codec.wire import (
+    HIDDEN,
+    NEVER_NULL,
+    OMIT,
+    WIRE_OMIT,
+    Duration,
+    Name,
+    ReadableDuration,
+    RequestNamespace,
+    Wire,
+)
 from model.go.durations import MILLISECOND, SECOND
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
@@ -489,6 +499,7 @@ class AssignVirtualIPsRequest(Query, frozen=True):
     datacenter: str = ""
     service: str = ""
     manual_vips: Annotated[list[str] | None, Name("ManualVIPs")] = None
+    namespace: RequestNamespace = ""
 
 
 class AssignVirtualIPsResponse(Wire, frozen=True):

@@ -17,7 +17,17 @@ _MODULES = {
         "virtual_ips",
     ),
     "namespaces": ("definitions",),
-    "operator": ("feature_gates", "keyring", "load", "recovery", "retention", "servers", "status", "takeover"),
+    "operator": (
+        "feature_gates",
+        "keyring",
+        "load",
+        "namespace_status",
+        "recovery",
+        "retention",
+        "servers",
+        "status",
+        "takeover",
+    ),
     "peering": ("exports", "peers"),
 }
 

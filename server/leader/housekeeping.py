@@ -124,9 +124,8 @@ class Housekeeping:
 
     async def reap_tombstones(self, now: float) -> None:
         """Reap tombstones that no waiting client can need any more. `now` is in seconds of any clock."""
-        store = self._context.fsm.store
-        newest = store.indexes.get("tombstones")
-        if len(store.kv.tombstones) and (not self._tombstones or self._tombstones[-1][1] < newest):
+        newest = self._context.fsm.store.kv.newest_tombstone
+        if newest and (not self._tombstones or self._tombstones[-1][1] < newest):
             self._tombstones.append((now + TOMBSTONE_AGE, newest))
         while self._tombstones and self._tombstones[0][0] <= now:
             _, index = self._tombstones.popleft()

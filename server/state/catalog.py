@@ -1,6 +1,9 @@
 """Registers and deregisters nodes, services and checks, and marks what each change affects."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import chain, islice
+from typing import cast
 
 import msgspec
 
@@ -10,22 +13,27 @@ from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import CRITICAL, SERF_HEALTH
 from model.names import SERVERS_SERVICE, NodeName, ServiceName
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
 from model.store.row_keys import (
     check_key,
     instance_key,
+    placement_key,
 )
-from model.store.tables import Indexes, Journal
-from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress, Weights
+from model.store.tables import Indexes, Journal, PrefixedIndexes
+from model.store.topics import Topic
+from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress, ServiceRef, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from server.compat.releases import FIRST_VERSION, VERSION, Release
+from server.state.all_namespaces import AllNamespaces
 from server.state.catalog_tables import (
+    ANY_CHANGE,
     LOCAL,
+    NODE_CHECKS,
     NODE_EXTINCTION,
     SERVICE_EXTINCTION,
     CatalogTables,
     Instance,
-    PeerIndexes,
     connect_name,
     kind_name,
     node_part,
@@ -33,11 +41,33 @@ from server.state.catalog_tables import (
 )
 from server.state.virtual_ips import VirtualIps
 
+_PURGE_COST = 20
+"""How many keys can be deleted in the time that one instance with its checks takes."""
+
+
+class CatalogHooks:
+    """What other parts of the state do when the catalog changes; shared by its namespaces."""
+
+    def __init__(self) -> None:
+        self.sessions: Sessions | None = None
+        self.require_namespace: Callable[[str], None] = lambda namespace: None
+        """Raises RpcError unless a namespace may be written."""
+        self.on_node_deleted: list[Callable[[int, str], None]] = []
+        self.on_service_change: list[Callable[[int, ServiceRef], None]] = []
+        """Called with the index when a plain service appears or vanishes, or enters the mesh or leaves it."""
+        self.on_server_change: list[Callable[[int], None]] = []
+        """Called with the index when an instance of the servers' own service changes."""
+        self.service_transforms: list[Callable[[int, NodeService], NodeService]] = []
+        """Functions that return an instance as it is to be stored."""
+        self.needs_virtual_ip: list[Callable[[ServiceRef], bool]] = []
+        """Functions that return whether a service keeps its virtual address without instances in the mesh."""
+
 
 class Catalog(CatalogTables):
     """The catalog's write side. `virtual_ips_enabled` returns whether services in the mesh get addresses.
 
-    Imports from a `peer` are in a separate catalog within this one: names there may be the same as here.
+    Imports from a `peer` are in a separate catalog within this one: names there may be the same as here. So are the
+    instances of each namespace but `default`, whose catalog, the `root`, passes on the writes for them.
     """
 
     def __init__(
@@ -47,25 +77,61 @@ class Catalog(CatalogTables):
         virtual_ips: VirtualIps,
         virtual_ips_enabled: Callable[[], bool],
         peer: str = "",
+        namespace: str = "",
+        root: "Catalog | None" = None,
     ) -> None:
-        super().__init__(journal, PeerIndexes(journal, indexes, peer) if peer else indexes)
+        own_indexes = PrefixedIndexes(journal, indexes, f"peer.{peer}:", LOCAL) if peer else indexes
+        super().__init__(journal, own_indexes, namespace, root)
         self.peer = peer
         self.imported: dict[str, Catalog] = {}
-        self._make_imported: Callable[[str], Catalog] = lambda name: Catalog(
-            journal, indexes, virtual_ips, virtual_ips_enabled, name
+        self._make_catalog: Callable[..., Catalog] = partial(
+            Catalog, journal, indexes, virtual_ips, virtual_ips_enabled
         )
+        self._all_namespaces: AllNamespaces | None = None
         self.virtual_ips = virtual_ips
         self._virtual_ips_enabled = virtual_ips_enabled
-        self.sessions: Sessions | None = None
-        self.on_node_deleted: list[Callable[[int, str], None]] = []
-        self.on_service_change: list[Callable[[int, str], None]] = []
-        """Called with index and name when a plain service appears or vanishes, or enters the mesh or leaves it."""
-        self.on_server_change: list[Callable[[int], None]] = []
-        """Called with the index when an instance of the servers' own service changes."""
-        self.service_transforms: list[Callable[[int, NodeService], NodeService]] = []
-        """Functions that return an instance as it is to be stored."""
-        self.needs_virtual_ip: list[Callable[[str], bool]] = []
-        """Functions that return whether a service keeps its virtual address without instances in the mesh."""
+        self.hooks: CatalogHooks = root.hooks if root is not None else CatalogHooks()
+
+    # Namespaces
+
+    def within(self, namespace: str) -> CatalogTables:
+        """Return the tables of a namespace, or for "*" the lists across all. An unknown one has only the nodes."""
+        if not namespace:
+            return self
+        if namespace != ANY_NAMESPACE:
+            return self._part(namespace)
+        if self._all_namespaces is None:
+            self._all_namespaces = AllNamespaces(self._journal, self._indexes, self)
+        return self._all_namespaces
+
+    def _part(self, namespace: str) -> "Catalog":
+        if namespace == self.namespace:
+            return self
+        return cast(Catalog, self.others.get(namespace) or self._make_catalog(self.peer, namespace, self))
+
+    def _kept_part(self, namespace: str) -> "Catalog":
+        """Return the catalog of a namespace that is about to get a row."""
+        part = self._part(namespace)
+        if part is not self:
+            self.others[namespace] = part
+        return part
+
+    def _parts_on(self, node: str) -> list["Catalog"]:
+        return cast(list[Catalog], self.others_on(node))
+
+    def find_check(self, node: str, check_id: str, namespace: str) -> HealthCheck | None:
+        """Return a check in any namespace."""
+        return self.within(namespace).check(node, check_id)
+
+    def purge(self, index: int, namespace: str, limit: int) -> int:
+        """Remove some instances of a namespace, or else its tables; return how many instances."""
+        part = self._part(namespace)
+        rows = list(islice(part.instances, max(1, limit // _PURGE_COST)))
+        for row in rows:
+            part.delete_service(index, row.node, row.service.id, namespace)
+        if not rows and self.others.pop(namespace, None) is not None:
+            self._journal.undo.append((self.others.__setitem__, namespace, part))
+        return len(rows)
 
     # Commands
 
@@ -80,12 +146,12 @@ class Catalog(CatalogTables):
         """Return the catalog of a peer's imports; "" is this cluster itself. An unknown peer's is empty."""
         if peer == self.peer:
             return self
-        return self.imported.get(peer) or self._make_imported(peer)
+        return self.imported.get(peer) or self._make_catalog(peer)
 
     def _writable_catalog(self, peer: str) -> "Catalog":
         """Return the catalog that a command about a peer changes."""
         if peer != self.peer and peer not in self.imported:
-            self.imported[peer] = self._make_imported(peer)
+            self.imported[peer] = self._make_catalog(peer)
         return self.for_peer(peer)
 
     def forget_peer(self, index: int, peer: str) -> None:
@@ -117,7 +183,7 @@ class Catalog(CatalogTables):
                 f'failed inserting check on node "{node}": failed health check lookup: index error: '
                 "object is missing a value for this index"
             )
-        if check.service_id and self.instance(node, check.service_id) is None:
+        if check.service_id and self.within(check.namespace).instance(node, check.service_id) is None:
             raise RpcError(f"Unknown service ID '{check.service_id}' for check ID '{check.check_id}'")
 
     def deregister(self, index: int, request: DeregisterRequest) -> None:
@@ -126,9 +192,9 @@ class Catalog(CatalogTables):
             self._writable_catalog(request.peer_name).deregister(index, request)
             return
         if request.service_id:
-            self.delete_service(index, request.node, request.service_id)
+            self.delete_service(index, request.node, request.service_id, request.namespace)
         elif request.check_id:
-            self.delete_check(index, request.node, request.check_id)
+            self.delete_check(index, request.node, request.check_id, request.namespace)
         else:
             self.delete_node(index, request.node)
 
@@ -166,6 +232,7 @@ class Catalog(CatalogTables):
         self._touch_node(index, node.node)
         for instance in self.instances_on(node.node):
             self._touch_service(index, instance.service)
+        self._touch_shared(index, node.node)
 
     def _require_free_name(self, node: Node, owner: Node, renaming: bool) -> None:
         health = self.check(owner.node, SERF_HEALTH)
@@ -183,23 +250,29 @@ class Catalog(CatalogTables):
         key = NodeName(node)
         if key not in self.nodes:
             return
-        for instance in self.instances_on(node):
-            self.delete_service(index, node, instance.service.id)
+        for part in (self, *self._parts_on(node)):
+            for instance in part.instances_on(node):
+                part.delete_service(index, node, instance.service.id, part.namespace)
         for check in self.checks_on(node):
             self.delete_check(index, node, check.check_id)
-        for hook in self.on_node_deleted:
+        for hook in self.hooks.on_node_deleted:
             hook(index, node)
         self.nodes.delete(key)
         self._indexes.set(index, "nodes", f"{LOCAL}nodes", NODE_EXTINCTION)
         self._indexes.drop(node_part(key))
-        self._journal.touch(topics.NODES, topics.node(key))
-        if self.sessions is not None:
-            self.sessions.destroy_for_node(index, node)
+        self._shared_indexes.drop(key)
+        self._journal.touch(topics.NODES, topics.node(key), topics.node_itself(key))
+        if self.hooks.sessions is not None:
+            self.hooks.sessions.destroy_for_node(index, node)
 
     # Services
 
     def put_service(self, index: int, node: str, service: NodeService) -> None:
         """Write an instance. Raises RpcError when its node is not registered."""
+        if service.namespace != self.namespace:
+            self.hooks.require_namespace(service.namespace)
+            self._kept_part(service.namespace).put_service(index, node, service)
+            return
         if not self.has_node(node):
             raise RpcError("Missing node registration")
         key = instance_key(node, service.id)
@@ -207,7 +280,7 @@ class Catalog(CatalogTables):
         if service.weights is None:
             service = msgspec.structs.replace(service, weights=Weights(passing=1, warning=1))
         service = self._with_virtual_ip(index, service)
-        for transform in self.service_transforms:
+        for transform in self.hooks.service_transforms:
             service = transform(index, service)
         if old is not None:
             updated = msgspec.structs.replace(
@@ -221,7 +294,7 @@ class Catalog(CatalogTables):
         if not self.has_instances(service.kind, service.service):
             self._indexes.set(index, f"kind_service_names.{kind_name(service.kind)}")
         before = self._presence(service) | (self._presence(old.service) if old is not None else {})
-        self.instances.put(Instance(node, service))
+        self._put_instance(node, service)
         self._notify_presence_change(index, before)
         if old is not None:
             self._release_references(index, old.service, service)
@@ -232,15 +305,20 @@ class Catalog(CatalogTables):
         self._touch_service(index, service)
         self._notify_server_change(index, service)
 
+    def _put_instance(self, node: str, service: NodeService) -> None:
+        self.instances.put(Instance(node, service))
+        if self.namespace:
+            self._root._placements.put(placement_key(node, self.namespace))
+
     def _notify_server_change(self, index: int, service: NodeService) -> None:
-        if service.service == SERVERS_SERVICE:
-            for hook in self.on_server_change:
+        if service.service == SERVERS_SERVICE and not self.namespace:
+            for hook in self.hooks.on_server_change:
                 hook(index)
 
     def release(self) -> Release:
         """Return the release whose rules apply to the log now: the first release until a server is registered."""
-        if self.peer:
-            return Release.LIKE_CONSUL_1_16  # The first one had no peers.
+        if self.peer or self.namespace:
+            return Release.LIKE_CONSUL_1_16  # The first one had neither.
         is_known = self.has_instances("", SERVERS_SERVICE)
         return Release.LIKE_CONSUL_1_16 if is_known and not self.has_first_release else Release.LIKE_CONSUL_1_14
 
@@ -254,7 +332,7 @@ class Catalog(CatalogTables):
         service_name = connect_name(service)
         if not service_name or not self._virtual_ips_enabled():
             return service
-        address = self.virtual_ips.assign(index, service_name, self.peer)
+        address = self.virtual_ips.assign(index, service_name, self.peer, self.namespace)
         if not address:
             return service
         tagged_addresses = {
@@ -269,22 +347,26 @@ class Catalog(CatalogTables):
         if not service_name or not self._virtual_ips_enabled():
             return False
         current = (service.tagged_addresses or {}).get(VIRTUAL_TAG)
-        return current is None or current.address != self.virtual_ips.address(service_name, peer=self.peer)
+        address = self.virtual_ips.address(service_name, peer=self.peer, namespace=service.namespace)
+        return current is None or current.address != address
 
-    def keeps_virtual_ip(self, service: str) -> bool:
+    def keeps_virtual_ip(self, service: ServiceRef) -> bool:
         """Return whether a service has instances or is in the mesh, or something else needs its virtual address."""
-        key = ServiceName(service)
-        is_registered = key in self._instances_by_name or key in self._instances_by_connect_name
-        return is_registered or any(needs_address(service) for needs_address in self.needs_virtual_ip)
+        key, part = ServiceName(service.name), self._part(service.namespace)
+        is_registered = key in part._instances_by_name or key in part._instances_by_connect_name
+        return is_registered or any(needs_address(service) for needs_address in self.hooks.needs_virtual_ip)
 
-    def delete_service(self, index: int, node: str, service_id: str) -> None:
+    def delete_service(self, index: int, node: str, service_id: str, namespace: str = "") -> None:
         """Remove an instance, if it exists, with its checks."""
+        if namespace != self.namespace:
+            self._part(namespace).delete_service(index, node, service_id, namespace)
+            return
         key = instance_key(node, service_id)
         row = self.instances.get(key)
         if row is None:
             return
         for check in self._checks_by_instance.find(key):
-            self.delete_check(index, node, check.check_id)
+            self.delete_check(index, node, check.check_id, namespace)
         before = self._presence(row.service)
         self.instances.delete(key)
         self._notify_presence_change(index, before)
@@ -292,6 +374,10 @@ class Catalog(CatalogTables):
         self._touch_service(index, row.service)
         self._release_references(index, row.service, None)
         self._notify_server_change(index, row.service)
+        if namespace and not self.has_instances_on(node):
+            self._root._placements.delete(placement_key(node, namespace))
+            self._indexes.drop(node_part(NodeName(node)))
+            self._indexes.set(index, NODE_EXTINCTION)
 
     def _presence(self, service: NodeService) -> dict[str, tuple[bool, bool]]:
         """Return for each name of an instance whether a plain service has it, and whether the mesh serves it."""
@@ -304,12 +390,12 @@ class Catalog(CatalogTables):
     def _notify_presence_change(self, index: int, before: dict[str, tuple[bool, bool]]) -> None:
         for name, presence in before.items():
             if self._presence_of(name) != presence:
-                for hook in self.on_service_change:
-                    hook(index, name)
+                for hook in self.hooks.on_service_change:
+                    hook(index, ServiceRef(name, self.namespace))
 
     def _mark_services_changed(self, index: int, node: str) -> None:
         self._indexes.set(index, "services", f"{LOCAL}services")
-        self._journal.touch(topics.SERVICES)
+        self._touch(topics.SERVICES)
         self._touch_node(index, node)
 
     def _release_references(self, index: int, old: NodeService, new: NodeService | None) -> None:
@@ -324,7 +410,7 @@ class Catalog(CatalogTables):
             self._indexes.set(index, SERVICE_EXTINCTION)
         if served_name and (new is None or ServiceName(connect_name(new)) != served_name):
             self._connect_indexes.set(index, served_name)
-            self._journal.touch(topics.connect(served_name))
+            self._touch(topics.connect(served_name))
             if served_name not in self._instances_by_connect_name:
                 self._connect_indexes.drop(served_name)
                 self._indexes.set(index, SERVICE_EXTINCTION)
@@ -332,10 +418,10 @@ class Catalog(CatalogTables):
             # The folded name is passed on purpose: an entry with capitals has never kept an address here.
             if (
                 unused
-                and not self.keeps_virtual_ip(unused)
+                and not self.keeps_virtual_ip(ServiceRef(unused, self.namespace))
                 and (unused == served_name or self.release() > Release.LIKE_CONSUL_1_14)
             ):
-                self.virtual_ips.release(index, unused, self.peer)
+                self.virtual_ips.release(index, unused, self.peer, self.namespace)
 
     # Checks
 
@@ -344,6 +430,12 @@ class Catalog(CatalogTables):
 
         Raises RpcError when its node or service is not registered.
         """
+        if check.namespace != self.namespace:
+            self.hooks.require_namespace(check.namespace)
+            if not check.service_id:
+                raise RpcError(f"Check '{check.check_id}' of a node cannot be in a namespace")
+            self._part(check.namespace).put_check(index, check)
+            return
         node = self.node(check.node)
         if node is None:
             raise RpcError("Missing node registration")
@@ -367,50 +459,71 @@ class Catalog(CatalogTables):
         self._mark_check_changed(index, check)
         if old is not None and (old.service_id != check.service_id or old.service_name != check.service_name):
             self._mark_check_changed(index, old)
-        if check.status == CRITICAL and self.sessions is not None:
-            self.sessions.destroy_for_check(index, check.node, check.check_id)
+        if check.status == CRITICAL and self.hooks.sessions is not None:
+            self.hooks.sessions.destroy_for_check(index, check.node, check.check_id, self.namespace)
 
-    def delete_check(self, index: int, node: str, check_id: str) -> None:
+    def delete_check(self, index: int, node: str, check_id: str, namespace: str = "") -> None:
         """Remove a check, if it exists; sessions that depend on it end."""
+        if namespace != self.namespace:
+            self._part(namespace).delete_check(index, node, check_id, namespace)
+            return
         row = self.checks.delete(check_key(node, check_id))
         if row is None:
             return
         self._mark_check_changed(index, row)
-        if self.sessions is not None:
-            self.sessions.destroy_for_check(index, node, check_id)
+        if self.hooks.sessions is not None:
+            self.hooks.sessions.destroy_for_check(index, node, check_id, namespace)
 
     def _mark_check_changed(self, index: int, check: HealthCheck) -> None:
         self._indexes.set(index, "checks", f"{LOCAL}checks")
-        self._journal.touch(topics.CHECKS)
+        self._touch(topics.CHECKS)
         self._touch_node(index, check.node)
         if check.service_id:
             instance = self.instance(check.node, check.service_id)
             instances = [instance] if instance is not None else []
         else:
             instances = self.instances_on(check.node)
+            self._shared_indexes.set(index, NODE_CHECKS)
+            self._journal.touch(topics.NODE_CHECKS)
+            self._touch_shared(index, check.node)
         for instance in instances:
             self._touch_service(index, instance.service)
         if check.service_name and not (instances and instances[0].service.service == check.service_name):
             name = ServiceName(check.service_name)  # Its instance is gone, or has another name now.
-            self._journal.touch(topics.service(name))
+            self._touch(topics.service(name))
             if name in self._instances_by_name:
                 self._indexes.set(index, service_part(name))
 
     # Change notifications
 
+    def _touch(self, *touched: Topic) -> None:
+        self._journal.touched.update(topics.touched_in(self.namespace, *touched) if self.namespace else touched)
+
     def _touch_node(self, index: int, node: str) -> None:
         name = NodeName(node)
         self._indexes.set(index, node_part(name))
-        self._journal.touch(topics.node(name))
+        self._touch(topics.node(name))
+        if self.namespace:
+            self._root._indexes.set(index, ANY_CHANGE)
+
+    def _touch_shared(self, index: int, node: str) -> None:
+        """Mark a change of a node, or of its own checks, in the other namespaces."""
+        name = NodeName(node)
+        self._shared_indexes.set(index, name)
+        self._journal.touch(topics.node_itself(name))
+        for part in self._parts_on(node):
+            self._indexes.set(index, ANY_CHANGE)
+            for instance in part.instances_on(node):
+                part._touch_service(index, instance.service)
 
     def _touch_service(self, index: int, service: NodeService) -> None:
         name, kind = ServiceName(service.service), kind_name(service.kind)
         self._indexes.set(index, service_part(name), f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}")
-        self._journal.touch(topics.service(name), topics.service_kind(service.kind))
+        self._touch(topics.service(name), topics.service_kind(service.kind))
         served_name = ServiceName(connect_name(service))
         if served_name:
             self._connect_indexes.set(index, served_name)
-            self._journal.touch(topics.connect(served_name))
+            self._touch(topics.connect(served_name))
 
     # Snapshots
 
@@ -429,18 +542,21 @@ class Catalog(CatalogTables):
         self.nodes.put(node)
         self._indexes.raise_to(node.modify_index, "nodes", f"{LOCAL}nodes", node_part(key))
         if request.service is not None:
-            self._load_service(request.node, request.service)
+            self._kept_part(request.service.namespace)._load_service(request.node, request.service)
         for check in _list_checks(request):
-            if check.service_id and self.instance(request.node, check.service_id) is None:
-                raise RpcError(f"check {check.check_id!r} is of service {check.service_id!r}, which is not registered")
-            self.checks.put(check)
-            parts = ["checks", f"{LOCAL}checks", node_part(key)]
-            if check.service_name:
-                parts.append(service_part(ServiceName(check.service_name)))
-            self._indexes.raise_to(check.modify_index, *parts)
+            self._part(check.namespace)._load_check(request.node, check)
+
+    def _load_check(self, node: str, check: HealthCheck) -> None:
+        if (check.service_id or self.namespace) and self.instance(node, check.service_id) is None:
+            raise RpcError(f"check {check.check_id!r} is of service {check.service_id!r}, which is not registered")
+        self.checks.put(check)
+        parts = ["checks", f"{LOCAL}checks", node_part(NodeName(node))]
+        if check.service_name:
+            parts.append(service_part(ServiceName(check.service_name)))
+        self._indexes.raise_to(check.modify_index, *parts)
 
     def _load_service(self, node: str, service: NodeService) -> None:
-        self.instances.put(Instance(node, service))
+        self._put_instance(node, service)
         name, kind = ServiceName(service.service), kind_name(service.kind)
         parts = ("services", f"{LOCAL}services", node_part(NodeName(node)), service_part(name))
         kinds = (f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}", f"kind_service_names.{kind}")
@@ -470,16 +586,17 @@ class _Captured:
     def __init__(self, catalog: Catalog) -> None:
         self._imported = [_Captured(imported) for _, imported in sorted(catalog.imported.items())]
         self._nodes = catalog.nodes.snapshot()
-        self._instances = catalog.instances.snapshot()
-        self._checks = catalog.checks.snapshot()
+        parts = [catalog, *(part for _, part in sorted(catalog.others.items()))]
+        self._instances = [part.instances.snapshot() for part in parts]
+        self._checks = [part.checks.snapshot() for part in parts]
 
     def __iter__(self) -> Iterator[tuple[Node, NodeService | None, HealthCheck | None]]:
         for imported in self._imported:
             yield from imported
         parts: dict[NodeName, list[tuple[NodeService | None, HealthCheck | None]]] = {}
-        for instance in self._instances:
+        for instance in chain.from_iterable(self._instances):
             parts.setdefault(NodeName(instance.node), []).append((instance.service, None))
-        for check in self._checks:
+        for check in chain.from_iterable(self._checks):
             parts.setdefault(NodeName(check.node), []).append((None, check))
         for node in self._nodes:
             yield node, None, None

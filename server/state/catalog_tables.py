@@ -1,7 +1,8 @@
 """The catalog's tables, and the reads that the catalog and health endpoints are built on.
 
 Names of nodes and services ignore case. Every read returns the index at which its result last changed,
-and tracks on the watch what it has read.
+and tracks on the watch what it has read. Each namespace has tables of instances and checks; nodes and their own checks
+are in those of `default`, and shared by all.
 """
 
 from collections.abc import Iterable
@@ -10,15 +11,18 @@ import msgspec
 
 from model.kinds import CONNECT_PROXY
 from model.names import NodeName, ServiceName
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
 from model.store.row_keys import (
     CheckKey,
     InstanceKey,
+    PlacementKey,
     check_key,
     instance_key,
     kind_and_name,
 )
-from model.store.tables import Indexes, Journal, Table
+from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
+from model.store.topics import Topic
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, Weights
 
@@ -26,6 +30,10 @@ LOCAL = "peer.~:"
 """The prefix of index rows about this cluster's own nodes, as opposed to imported ones."""
 SERVICE_EXTINCTION = f"{LOCAL}service_last_extinction"
 NODE_EXTINCTION = f"{LOCAL}node_last_extinction"
+ANY_CHANGE = f"{namespace_prefix(ANY_NAMESPACE)}catalog"
+"""The index row of the last change in any namespace but `default`."""
+NODE_CHECKS = NodeName("")
+"""Stands for all nodes among the indexes of what namespaces share."""
 
 
 def service_part(name: ServiceName) -> str:
@@ -36,38 +44,6 @@ def service_part(name: ServiceName) -> str:
 def node_part(name: NodeName) -> str:
     """Return the key of a node's index row, as Consul's snapshots have it."""
     return f"{LOCAL}node.{name}"
-
-
-class PeerIndexes(Indexes):
-    """The index rows of a peer's imports: stored among all others, as `peer.<name>:…`."""
-
-    def __init__(self, journal: Journal, all_indexes: Indexes, peer: str) -> None:
-        super().__init__(journal)
-        self._all_indexes = all_indexes
-        self._prefix = f"peer.{peer}:"
-
-    def _with_prefix(self, names: tuple[str, ...]) -> list[str]:
-        return [self._prefix + name.removeprefix(LOCAL) for name in names]
-
-    def get(self, *names: str) -> int:
-        """Return the highest index of these parts."""
-        return self._all_indexes.get(*self._with_prefix(names))
-
-    def has(self, name: str) -> bool:
-        """Return whether the part has an index."""
-        return self._all_indexes.has(*self._with_prefix((name,)))
-
-    def set(self, index: int, *names: str) -> None:
-        """Set the index of these parts."""
-        self._all_indexes.set(index, *dict.fromkeys(self._with_prefix(names)))
-
-    def raise_to(self, index: int, *names: str) -> None:
-        """Raise the index of these parts, unless it is higher already."""
-        self._all_indexes.raise_to(index, *dict.fromkeys(self._with_prefix(names)))
-
-    def drop(self, name: str) -> None:
-        """Remove the index of a part."""
-        self._all_indexes.drop(*self._with_prefix((name,)))
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -85,19 +61,33 @@ def connect_name(service: NodeService) -> str:
 
 
 class CatalogTables:
-    """The tables of nodes, instances and checks, and their reads."""
+    """The tables of one namespace, and their reads. `root` has those of `default`."""
 
-    def __init__(self, journal: Journal, indexes: Indexes) -> None:
+    def __init__(
+        self, journal: Journal, indexes: Indexes, namespace: str = "", root: "CatalogTables | None" = None
+    ) -> None:
+        self.namespace = namespace
+        self._root: CatalogTables = root or self
         self._journal = journal
-        self._indexes = indexes
+        self._indexes = PrefixedIndexes(journal, indexes, namespace_prefix(namespace)) if namespace else indexes
         self._connect_indexes = Indexes(journal)
         """Like the index rows of services, for the instances that serve a name in the mesh; not in snapshots."""
         self.connect_floor = 0
         """The lowest index of a result about the mesh: after a restore, older ones are unknown."""
         self._service_names: tuple[int, dict[str, list[str]]] | None = None
         """The last result of `service_names` and its index, which every change of an instance raises."""
-        self.nodes: Table[NodeName, Node] = Table(journal, lambda row: NodeName(row.node))
-        self._nodes_by_id = self.nodes.add_index(lambda row: (row.id.lower(),) if row.id else ())
+        if root is None:
+            self.nodes: Table[NodeName, Node] = Table(journal, lambda row: NodeName(row.node))
+            self._nodes_by_id = self.nodes.add_index(lambda row: (row.id.lower(),) if row.id else ())
+            self._shared_indexes = Indexes(journal)
+            """When each node's row or its own checks last changed; not in snapshots."""
+            self.others: dict[str, CatalogTables] = {}
+            """The tables of the other namespaces that have had instances."""
+            self._placements: Table[PlacementKey, PlacementKey] = Table(journal, lambda row: row)
+            """Which of these have instances on which nodes."""
+            self._placements_by_node = self._placements.add_index(lambda row: (row[0],))
+        else:
+            self.nodes, self._nodes_by_id = root.nodes, root._nodes_by_id
 
         self.instances: Table[InstanceKey, Instance] = Table(
             journal, lambda row: instance_key(row.node, row.service.id)
@@ -120,6 +110,20 @@ class CatalogTables:
         self._checks_by_instance = index_checks(lambda row: (instance_key(row.node, row.service_id),))
         self._checks_by_status = index_checks(lambda row: (row.status.lower(),))
         self.checks_by_session = index_checks(lambda row: (name,) if (name := row.definition.session_name) else ())
+
+    def _track(self, watch: Watch | None, *tracked: Topic) -> None:
+        if watch is not None:
+            watch.track(*(topics.tracked_in(self.namespace, *tracked) if self.namespace else tracked))
+
+    def _track_node(self, watch: Watch | None, node: NodeName) -> None:
+        self._track(watch, topics.node(node))
+        if watch is not None and self.namespace:
+            watch.track(topics.node_itself(node))
+
+    def others_on(self, node: str) -> list["CatalogTables"]:
+        """Return the tables of the namespaces other than `default` that have instances on a node."""
+        root = self._root
+        return [root.others[namespace] for _, namespace in root._placements_by_node.find(NodeName(node))]
 
     # Rows by name, without an index or a watch
 
@@ -150,7 +154,7 @@ class CatalogTables:
         return self.instances.get(instance_key(node, service_id))
 
     def check(self, node: str, check_id: str) -> HealthCheck | None:
-        """Return a check of a node."""
+        """Return a check in this namespace; a node's own are in `default`."""
         return self.checks.get(check_key(node, check_id))
 
     def instances_on(self, node: str) -> list[Instance]:
@@ -159,11 +163,12 @@ class CatalogTables:
 
     def checks_on(self, node: str) -> list[HealthCheck]:
         """Return the checks of a node and of its instances."""
-        return self._checks_by_node.find(NodeName(node))
+        checks = self._checks_by_node.find(NodeName(node))
+        return self.instance_checks(node, "") + checks if self.namespace else checks
 
     def instance_checks(self, node: str, service_id: str) -> list[HealthCheck]:
         """Return the checks of an instance; for the ID "", those of the node itself."""
-        return self._checks_by_instance.find(instance_key(node, service_id))
+        return (self if service_id else self._root)._checks_by_instance.find(instance_key(node, service_id))
 
     def named_instances(self, kind: str, name: str) -> list[Instance]:
         """Return a service's instances of one kind; "" is that of plain services."""
@@ -201,13 +206,12 @@ class CatalogTables:
         """Return all nodes, sorted by name."""
         if watch is not None:
             watch.track(topics.NODES)
-        return self.nodes.rows(), self._indexes.get("nodes")
+        return self.nodes.rows(), self._root._indexes.get("nodes")
 
     def service_names(self, watch: Watch | None = None) -> tuple[dict[str, list[str]], int]:
         """Return all service names in order, with their instances' tags; the caller must not change it."""
-        if watch is not None:
-            watch.track(topics.SERVICES)
-        index = self._indexes.get("services")
+        self._track(watch, topics.SERVICES)
+        index = self._indexes.get("services") or self._floor()
         if self._service_names is None or self._service_names[0] != index:
             services = ((row.service.service, row.service.tags) for row in self.instances)
             self._service_names = index, tags_by_name(services)
@@ -216,73 +220,80 @@ class CatalogTables:
     def service_instances(self, name: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all instances of a service."""
         key = ServiceName(name)
-        if watch is not None:
-            watch.track(topics.service(key))
+        self._track(watch, topics.service(key))
         return self._instances_by_name.find(key), self.service_index(key)
 
     def connect_instances(self, name: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all proxies for a service and its native instances."""
         key = ServiceName(name)
-        if watch is not None:
-            watch.track(topics.connect(key))
+        self._track(watch, topics.connect(key))
         index = self._connect_indexes.get(key) or self._indexes.get(SERVICE_EXTINCTION)
-        return self._instances_by_connect_name.find(key), max(index or self._catalog_index(), self.connect_floor)
+        return self._instances_by_connect_name.find(key), max(index or self._catalog_index(), self._root.connect_floor)
 
     def instances_of_kind(self, kind: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all instances of a kind; "" is that of plain services."""
-        if watch is not None:
-            watch.track(topics.service_kind(kind))
-        return self._instances_by_kind.find(kind), self._indexes.get(f"{LOCAL}service_kind.{kind_name(kind)}")
+        self._track(watch, topics.service_kind(kind))
+        index = self._indexes.get(f"{LOCAL}service_kind.{kind_name(kind)}")
+        return self._instances_by_kind.find(kind), index or self._floor()
 
     def all_instances(self, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all instances, for results that include their nodes and checks."""
+        self._track(watch, topics.SERVICES, topics.CHECKS)
         if watch is not None:
-            watch.track(topics.NODES, topics.SERVICES, topics.CHECKS)
+            watch.track(topics.NODES, topics.NODE_CHECKS)
         return self.instances.rows(), self._catalog_index()
 
     def node_services(self, node: str, watch: Watch | None = None) -> tuple[Node | None, list[NodeService], int]:
         """Return a node, found by name or ID, with its services."""
         row = self.find_node(node)
+        self._track_node(watch, NodeName(node))
         if row is None:
             if watch is not None:
-                watch.track(topics.node(NodeName(node)), topics.NODES)
-            return None, [], self._indexes.get(NODE_EXTINCTION) or self._catalog_index()
+                watch.track(topics.NODES)
+            return None, [], self._root._indexes.get(NODE_EXTINCTION) or self._catalog_index()
         key = NodeName(row.node)
-        if watch is not None:
-            watch.track(topics.node(key), topics.node(NodeName(node)))
-            if NodeName(node) not in (key, row.id.lower()):
-                watch.track(topics.NODES)  # Another ID with this prefix may appear.
-        return row, [item.service for item in self._instances_by_node.find(key)], self.node_index(key)
+        self._track_node(watch, key)
+        if watch is not None and NodeName(node) not in (key, row.id.lower()):
+            watch.track(topics.NODES)  # Another ID with this prefix may appear.
+        return row, [item.service for item in self.instances_on(key)], self.node_index(key)
 
     def node_checks(self, node: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         """Return the checks of a node and of its services."""
         key = NodeName(node)
-        if watch is not None:
-            watch.track(topics.node(key))
-        return self._checks_by_node.find(key), self.node_index(key)
+        self._track_node(watch, key)
+        return self.checks_on(key), self.node_index(key)
 
     def service_checks(self, name: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         """Return the checks of a service's instances."""
         key = ServiceName(name)
-        if watch is not None:
-            watch.track(topics.service(key))
+        self._track(watch, topics.service(key))
         return self._checks_by_service.find(key), self.service_index(key)
 
     def checks_in_state(self, state: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         """Return the checks with a status, or all for "any"."""
+        self._track(watch, topics.CHECKS)
+        rows, index = self._own_checks_in_state(state), self._indexes.get("checks")
+        if not self.namespace:
+            return rows, index
         if watch is not None:
-            watch.track(topics.CHECKS)
-        rows = self.checks.rows() if state == "any" else self._checks_by_status.find(state.lower())
-        return rows, self._indexes.get("checks")
+            watch.track(topics.NODE_CHECKS)
+        shared = (check for node in self.nodes for check in self.instance_checks(node.node, ""))
+        rows = [check for check in shared if state == "any" or check.status.lower() == state.lower()] + rows
+        return rows, max(index or self._floor(), self._shared_index(NODE_CHECKS))
+
+    def _own_checks_in_state(self, state: str) -> list[HealthCheck]:
+        return self.checks.rows() if state == "any" else self._checks_by_status.find(state.lower())
 
     def with_checks(self, instances: Iterable[Instance]) -> list[CheckServiceNode]:
-        """Return instances with their nodes and their checks: the node's own and the instance's."""
+        """Return instances of any namespace with their nodes and their checks: the node's own and the instance's."""
         results = []
-        get_node, find_checks = self.nodes.get, self._checks_by_instance.find
+        get_node, find_checks, others = self.nodes.get, self._root._checks_by_instance.find, self._root.others
         for row in instances:
             node = get_node(NodeName(row.node))
             if node is not None:
-                checks = find_checks(instance_key(row.node, "")) + find_checks(instance_key(row.node, row.service.id))
+                service = row.service
+                find_own = others[service.namespace]._checks_by_instance.find if service.namespace else find_checks
+                checks = find_checks(instance_key(row.node, "")) + find_own(instance_key(row.node, service.id))
                 results.append(CheckServiceNode(node=node, service=row.service, checks=checks))
         return results
 
@@ -294,10 +305,24 @@ class CatalogTables:
 
     def node_index(self, node: NodeName) -> int:
         """Return the index of a node with its services and checks; if it does not exist, that of the last deletion."""
-        return self._indexes.get(node_part(node)) or self._indexes.get(NODE_EXTINCTION) or self._catalog_index()
+        index = self._indexes.get(node_part(node)) or self._indexes.get(NODE_EXTINCTION)
+        if not self.namespace:
+            return index or self._catalog_index()
+        is_known = node in self.nodes
+        return max(index or self._floor(), self._shared_index(node) if is_known else self._root.node_index(node))
 
     def _catalog_index(self) -> int:
-        return self._indexes.get("nodes", "services", "checks")
+        if not self.namespace:
+            return self._indexes.get("nodes", "services", "checks")
+        shared = max(self._root._indexes.get("nodes"), self._shared_index(NODE_CHECKS))
+        return max(self._indexes.get("services", "checks") or self._floor(), shared)
+
+    def _shared_index(self, node: NodeName) -> int:
+        return max(self._root._shared_indexes.get(node), self._root.connect_floor)
+
+    def _floor(self) -> int:
+        """Return the index of what has never changed: a namespace of the same name may have been deleted."""
+        return self._root._indexes.get(NAMESPACE_EXTINCTION) if self.namespace else 0
 
 
 def id_prefix(text: str) -> str:
@@ -350,4 +375,5 @@ def flatten(node: Node, service: NodeService) -> ServiceNode:
         service_locality=service.locality,
         create_index=service.create_index,
         modify_index=service.modify_index,
+        namespace=service.namespace,
     )

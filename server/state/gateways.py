@@ -9,23 +9,26 @@ from typing import Any
 
 import msgspec
 
-from mesh.gateways.links import WILDCARD, compose_links
-from model.kinds import LINKING_KINDS, EntryKind, ServiceKind
-from model.names import SERVERS_SERVICE, EntryKey, ServiceName
+from mesh.gateways.links import WILDCARD, compose_links, linked_namespaces, listed_service
+from model.kinds import LINKING_KINDS, EntryKind
+from model.names import SERVERS_SERVICE, EntryKey
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
 from model.store.row_keys import (
     LinkKey,
     link_key,
+    name_in_namespace,
 )
-from model.store.tables import Indexes, Journal, Table
+from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table, namespace_prefix
 from model.store.watches import Watch
-from model.structs.catalog import GatewayService
+from model.structs.catalog import GatewayService, ServiceRef
 from model.structs.config_entries import TerminatingGatewayConfigEntry
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
 
 INDEX = "gateway-services"
 DESTINATION = "destination"
+_SERVERS = ServiceRef(SERVERS_SERVICE)
 
 
 class Gateways:
@@ -37,165 +40,180 @@ class Gateways:
         self._catalog = catalog
         self._entries = entries
         self.rows: Table[LinkKey, GatewayService] = Table(
-            journal, lambda row: link_key(row.gateway.name, row.service.name, row.port)
+            journal, lambda row: link_key(row.gateway, row.service, row.port)
         )
-        self._by_gateway = self.rows.add_index(lambda row: (row.gateway.name,))
-        self._by_service = self.rows.add_index(lambda row: (ServiceName(row.service.name),))
-        catalog.on_service_change.append(self._on_service_change)
+        self._by_gateway = self.rows.add_index(lambda row: (row.gateway,))
+        self._by_service = self.rows.add_index(lambda row: (name_in_namespace(row.service),))
+        catalog.hooks.on_service_change.append(self._on_service_change)
         entries.on_change.append(self._on_entry_change)
 
-    def list_services(self, name: str, watch: Watch | None = None) -> tuple[list[GatewayService], int]:
+    def list_services(
+        self, name: str, watch: Watch | None = None, namespace: str = ""
+    ) -> tuple[list[GatewayService], int]:
         """Return the services behind a gateway, and the index to wait from."""
-        if watch is not None:
-            watch.track(topics.GATEWAY_LINKS)
-        return self._by_gateway.find(name), self._indexes.get(INDEX)
+        return self._by_gateway.find(ServiceRef(name, namespace)), self.index_in(namespace, watch)
 
-    def list_gateways(self, name: str, watch: Watch | None = None) -> list[GatewayService]:
+    def list_gateways(self, name: str, watch: Watch | None = None, namespace: str = "") -> list[GatewayService]:
         """Return the gateways in front of a service."""
         if watch is not None:
-            watch.track(topics.GATEWAY_LINKS)
-        return self._by_service.find(ServiceName(name))
+            watch.track(topics.within(namespace, topics.GATEWAY_LINKS))
+        return self._by_service.find(name_in_namespace(ServiceRef(name, namespace)))
+
+    def index_in(self, namespace: str, watch: Watch | None = None) -> int:
+        """Return when a link from or to a namespace last changed; for "*", any link."""
+        if watch is not None:
+            watch.track(*topics.tracked_in(namespace, topics.GATEWAY_LINKS))
+        if not namespace:
+            return self._indexes.get(INDEX)
+        index = self._indexes.get(namespace_prefix(namespace) + INDEX) or self._indexes.get(NAMESPACE_EXTINCTION)
+        return max(index, self._indexes.get(INDEX)) if namespace == ANY_NAMESPACE else index
 
     def rebuild(self) -> None:
         """Rebuild all links after a restore; they get the indexes of their sources."""
         for kind in LINKING_KINDS:
-            for entry in self._entries.list_kind(kind)[0]:
-                self._replace_links(entry.modify_index, entry.name, self._compute_links(entry))
-                for row in self._by_gateway.find(entry.name):
-                    if not row.service_kind and self._appeared_after(row.service.name, entry.create_index):
+            for entry in self._entries.list_kind(kind, namespace=ANY_NAMESPACE)[0]:
+                self._replace_links(entry.modify_index, _service_of(entry), self._compute_links(entry))
+                for row in self._by_gateway.find(_service_of(entry)):
+                    if not row.service_kind and self._appeared_after(row.service, entry.create_index):
                         self.rows.put(msgspec.structs.replace(row, service_kind="service"))
-        for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS)[0]:
-            self._label_destination(entry.modify_index, entry.name)
+        for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS, namespace=ANY_NAMESPACE)[0]:
+            self._label_destination(entry.modify_index, _service_of(entry))
 
-    def _appeared_after(self, name: str, index: int) -> bool:
+    def _appeared_after(self, service: ServiceRef, index: int) -> bool:
         """Return whether a service appeared after its gateway: then the link was labelled with its kind."""
-        instances = self._catalog.named_instances("", name)
+        instances = self._catalog.within(service.namespace).named_instances("", service.name)
         return any(instance.service.create_index > index for instance in instances)
 
     def _on_entry_change(self, index: int, key: EntryKey) -> None:
-        kind, name, namespace = key
-        if namespace:
+        subject = ServiceRef(key.name, key.namespace)
+        if key.kind == EntryKind.SERVICE_DEFAULTS:
+            self._mark_changed(index, self._link_destination(index, subject) + self._label_destination(index, subject))
+        if key.kind not in LINKING_KINDS:
             return
-        if kind == EntryKind.SERVICE_DEFAULTS:
-            linked, labelled = self._link_destination(index, name), self._label_destination(index, name)
-            if linked or labelled:
-                self._mark_changed(index)
-        if kind not in LINKING_KINDS:
-            return
-        entry = self._entries.get(kind, name)[0]
-        same_name_entry = self._entries.get(
-            next(gateway_kind for gateway_kind in LINKING_KINDS if gateway_kind != kind), name
-        )[0]
-        if entry is None and same_name_entry is not None:
-            return
+        entry = self._entries.rows.get(key)
+        if entry is None and any(self._entries.rows.get(key._replace(kind=kind)) for kind in LINKING_KINDS):
+            return  # The links are those of the other kind's gateway with this name.
         new_links = self._compute_links(entry) if entry is not None else []
-        if self._replace_links(index, name, new_links):
-            self._mark_changed(index)
+        self._mark_changed(index, self._replace_links(index, subject, new_links))
 
     def _compute_links(self, entry: Any) -> list[GatewayService]:
         """Return the links of a gateway; those that a terminating gateway names explicitly get their kind at once."""
-        destinations = self._external_destinations() if isinstance(entry, TerminatingGatewayConfigEntry) else set()
-        rows = compose_links(entry, sorted(self._plain_services() | destinations), self._catalog.is_in_mesh)
+        namespaces = linked_namespaces(entry)
+        is_terminating = isinstance(entry, TerminatingGatewayConfigEntry)
+        destinations = self._external_destinations(namespaces) if is_terminating else set()
+        candidates = sorted(self._plain_services(namespaces) | destinations, key=msgspec.structs.astuple)
         return [
-            msgspec.structs.replace(row, service_kind=self._kind_of(row.service.name))
-            if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY
-            and (not row.from_wildcard or row.service.name in destinations)
+            msgspec.structs.replace(row, service_kind=self._kind_of(row.service))
+            if is_terminating and (not row.from_wildcard or row.service in destinations)
             else row
-            for row in rows
+            for row in compose_links(entry, candidates, self._is_in_mesh)
         ]
 
-    def _on_service_change(self, index: int, name: str) -> None:
+    def _gateways_over(self, namespace: str, kind: str) -> list[Any]:
+        """Return the entries of a kind of gateway that may link to services of a namespace."""
+        entries, _ = self._entries.list_kind(kind, namespace=ANY_NAMESPACE)
+        wanted = {namespace, ANY_NAMESPACE}
+        return [entry for entry in entries if entry.namespace == namespace or wanted & linked_namespaces(entry)]
+
+    def _on_service_change(self, index: int, service: ServiceRef) -> None:
         """Update the links of a service that appeared, vanished, or entered or left the mesh."""
         for kind in LINKING_KINDS:
-            for entry in self._entries.list_kind(kind)[0]:
-                kind_now = self._kind_of(name)
+            for entry in self._gateways_over(service.namespace, kind):
+                kind_now = self._kind_of(service)
                 is_covered = kind_now == "service" or (
                     kind_now == DESTINATION and kind == EntryKind.TERMINATING_GATEWAY
                 )
-                candidates = [name] if is_covered and name != SERVERS_SERVICE else []
-                new_links = [
-                    msgspec.structs.replace(row, service_kind=kind_now)
-                    for row in compose_links(entry, candidates, self._catalog.is_in_mesh)
-                    if row.service.name == name
-                ]
-                if self._replace_links(index, entry.name, new_links, name):
-                    self._mark_changed(index)
+                self._mark_changed(
+                    index, self._relink(index, entry, service, is_covered and service != _SERVERS, kind_now)
+                )
+
+    def _relink(self, index: int, entry: Any, service: ServiceRef, is_covered: bool, kind: str) -> list[GatewayService]:
+        """Replace a gateway's links to one service, which wildcards may cover or not; return those that changed."""
+        links = compose_links(entry, [service] if is_covered else [], self._is_in_mesh)
+        new_links = [msgspec.structs.replace(row, service_kind=kind) for row in links if row.service == service]
+        return self._replace_links(index, _service_of(entry), new_links, service)
 
     def _replace_links(
-        self, index: int, gateway: str, new_links: Iterable[GatewayService], service_name: str = ""
-    ) -> bool:
-        """Replace the links of a gateway (and of one service, if named); return whether any changed."""
+        self, index: int, gateway: ServiceRef, new_links: Iterable[GatewayService], service: ServiceRef | None = None
+    ) -> list[GatewayService]:
+        """Replace the links of a gateway (and of one service, if named); return those that changed."""
         existing = {self.rows.key_of(row): row for row in self._by_gateway.find(gateway)}
-        changed = False
+        changed = []
         for row in new_links:
             old = existing.pop(self.rows.key_of(row), None)
             if old is None:
                 self.rows.put(msgspec.structs.replace(row, create_index=index, modify_index=index))
-                changed = True
+                changed.append(row)
                 continue
-            kind = row.service_kind if service_name or row.service_kind else old.service_kind
+            kind = row.service_kind if service is not None or row.service_kind else old.service_kind
             row = msgspec.structs.replace(
                 row, service_kind=kind, create_index=old.create_index, modify_index=old.modify_index
             )
             if row != old:
                 self.rows.put(msgspec.structs.replace(row, modify_index=index))
-                changed = True
+                changed.append(row)
         for key, row in existing.items():
-            if not service_name or row.service.name == service_name:
+            if service is None or row.service == service:
                 self.rows.delete(key)
-                changed = True
+                changed.append(row)
         return changed
 
-    def _mark_changed(self, index: int) -> None:
-        self._indexes.set(index, INDEX)
-        self._journal.touch(topics.GATEWAY_LINKS)
+    def _mark_changed(self, index: int, links: list[GatewayService]) -> None:
+        for namespace in {end.namespace for row in links for end in (row.gateway, row.service)}:
+            parts = [namespace_prefix(name) + INDEX for name in (namespace, ANY_NAMESPACE)] if namespace else [INDEX]
+            self._indexes.set(index, *parts)
+            self._journal.touch(*topics.touched_in(namespace, topics.GATEWAY_LINKS))
 
-    def _is_registered(self, name: str) -> bool:
-        return self._catalog.has_instances("", name)
+    def _is_registered(self, service: ServiceRef) -> bool:
+        return self._catalog.within(service.namespace).has_instances("", service.name)
 
-    def _kind_of(self, name: str) -> str:
+    def _is_in_mesh(self, service: ServiceRef) -> bool:
+        return self._catalog.within(service.namespace).is_in_mesh(service.name)
+
+    def _kind_of(self, service: ServiceRef) -> str:
         """Return the kind of a name according to the catalog or an entry."""
-        if self._is_registered(name):
+        if self._is_registered(service):
             return "service"
-        entry = self._entries.get(EntryKind.SERVICE_DEFAULTS, name)[0]
+        entry = self._entries.rows.get(EntryKey(EntryKind.SERVICE_DEFAULTS, service.name, service.namespace))
         return DESTINATION if entry is not None and entry.destination is not None else ""
 
-    def _label_destination(self, index: int, name: str) -> bool:
-        """Mark on a service's links whether it is an external destination; return whether any changed."""
-        kind = self._kind_of(name)
-        stale = [row for row in self._by_service.find(ServiceName(name)) if row.service_kind != kind]
-        stale = [row for row in stale if DESTINATION in (kind, row.service_kind)]
+    def _label_destination(self, index: int, service: ServiceRef) -> list[GatewayService]:
+        """Mark on a service's links whether it is an external destination; return those that changed."""
+        links = self._by_service.find(name_in_namespace(service))
+        kind = self._kind_of(service) if links else ""
+        stale = [row for row in links if row.service_kind != kind and DESTINATION in (kind, row.service_kind)]
         for row in stale:
             self.rows.put(msgspec.structs.replace(row, service_kind=kind, modify_index=index))
-        return bool(stale)
+        return stale
 
-    def _link_destination(self, index: int, name: str) -> bool:
-        """Update the wildcard links of terminating gateways to an external destination; return whether any changed."""
-        is_destination = self._kind_of(name) == DESTINATION
-        was_destination = any(row.service_kind == DESTINATION for row in self._by_service.find(ServiceName(name)))
-        if self._is_registered(name) or not (is_destination or was_destination):
-            return False  # Catalog services are linked as services.
-        changed = False
-        candidates = [name] if is_destination else []
-        for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY)[0]:
-            listed_names = {service.name for service in entry.services or ()}
-            if WILDCARD in listed_names and name not in listed_names:
-                rows = [
-                    row
-                    for row in compose_links(entry, candidates, self._catalog.is_in_mesh)
-                    if row.service.name == name
-                ]
-                new_links = [msgspec.structs.replace(row, service_kind=DESTINATION) for row in rows]
-                changed = self._replace_links(index, entry.name, new_links, name) or changed
+    def _link_destination(self, index: int, service: ServiceRef) -> list[GatewayService]:
+        """Update the wildcard links of terminating gateways to an external destination; return those that changed."""
+        is_destination = self._kind_of(service) == DESTINATION
+        links = self._by_service.find(name_in_namespace(service))
+        if self._is_registered(service) or not (
+            is_destination or any(row.service_kind == DESTINATION for row in links)
+        ):
+            return []  # Catalog services are linked as services.
+        changed = []
+        for entry in self._gateways_over(service.namespace, EntryKind.TERMINATING_GATEWAY):
+            listed = {listed_service(entry, item) for item in entry.services or ()}
+            if any(item.name == WILDCARD for item in listed) and service not in listed:
+                changed += self._relink(index, entry, service, is_destination, DESTINATION)
         return changed
 
-    def _external_destinations(self) -> set[str]:
+    def _external_destinations(self, namespaces: set[str]) -> set[ServiceRef]:
         """Return the names that stand for addresses outside the mesh."""
         return {
-            entry.name
-            for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS)[0]
+            _service_of(entry)
+            for namespace in namespaces
+            for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS, namespace=namespace)[0]
             if entry.destination is not None
         }
 
-    def _plain_services(self) -> set[str]:
-        return {row.service.service for row in self._catalog.instances_of_kind("")[0]} - {SERVERS_SERVICE}
+    def _plain_services(self, namespaces: set[str]) -> set[ServiceRef]:
+        instances = (row for name in namespaces for row in self._catalog.within(name).instances_of_kind("")[0])
+        return {ServiceRef(row.service.service, row.service.namespace) for row in instances} - {_SERVERS}
+
+
+def _service_of(entry: Any) -> ServiceRef:
+    return ServiceRef(entry.name, entry.namespace)

@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from kv.keys import KvTable
 from kv.sessions import Sessions
+from kv.store import KvStore
 from model.commands import StatePart
 from model.store.tables import Indexes, Journal
 from model.store.watches import WatchRegistry
@@ -38,11 +38,13 @@ class Store:
         self.indexes = indexes = Indexes(journal)
         self.clock = clock
         self.namespaces = Namespaces(journal, indexes)
-        self.kv = KvTable(journal, indexes, lambda session_id: session_id in self.sessions.rows, clock)
+        self.kv = KvStore(
+            journal, indexes, lambda *session: self.sessions.exists(*session), self.namespaces.require_writable, clock
+        )
         self.metadata = Metadata(journal, indexes, self.kv.history.configure)
         self.virtual_ips = VirtualIps(journal, indexes)
         self.catalog = Catalog(journal, indexes, self.virtual_ips, self._virtual_ips_enabled)
-        self.sessions = Sessions(journal, indexes, self.catalog, self.kv, clock)
+        self.sessions = Sessions(journal, indexes, self.catalog, self.kv, self.namespaces, clock)
         self.coordinates = Coordinates(journal, indexes, self.catalog.has_node)
         self.queries = Queries(journal, indexes, lambda session_id: session_id in self.sessions.rows)
         self.autopilot = Autopilot(journal)
@@ -57,16 +59,17 @@ class Store:
             self.config_entries,
             self.virtual_ips,
             lambda: self.metadata.value("virtual-ips-term-gateway") == "true",
-            lambda gateway: self.gateways.list_services(gateway)[0],
+            lambda gateway: self.gateways.list_services(gateway.name, None, gateway.namespace)[0],
         )
         self.routed_addresses = RoutedAddresses(
             self.catalog, self.config_entries, self.virtual_ips, self._virtual_ips_enabled
         )
         self.gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
-        self.namespaces.purges.append(self.config_entries.purge)
-        self.catalog.sessions = self.sessions
-        self.catalog.on_node_deleted.append(self.coordinates.delete_node)
+        self.catalog.hooks.sessions = self.sessions
+        self.catalog.hooks.require_namespace = self.namespaces.require_writable
+        self.catalog.hooks.on_node_deleted.append(self.coordinates.delete_node)
         self.sessions.on_destroy.append(self.queries.delete_of_session)
+        self.namespaces.purges += [self.sessions.purge, self.catalog.purge, self.kv.purge, self.config_entries.purge]
         self.parts: tuple[StatePart, ...] = (
             *(self.virtual_ips, self.catalog, self.coordinates, self.sessions, self.kv, self.queries, self.autopilot),
             *(self.connect_ca, self.config_entries, self.metadata, self.acl, self.peerings, self.federation_states),

@@ -5,17 +5,17 @@ from collections.abc import Callable
 
 import msgspec
 
-from mesh.gateways.links import WILDCARD
+from mesh.gateways.links import ADDRESS_TAG_PREFIX, WILDCARD, address_tag, listed_service
 from model.kinds import EntryKind, ServiceKind
-from model.names import EntryKey, ServiceName
-from model.structs.catalog import VIRTUAL_TAG, GatewayService, NodeService, ServiceAddress
+from model.names import EntryKey
+from model.namespaces import ANY_NAMESPACE
+from model.store.row_keys import name_in_namespace
+from model.structs.catalog import GatewayService, NodeService, ServiceAddress, ServiceRef
 from model.structs.config_entries import TerminatingGatewayConfigEntry
 from server.compat.releases import Release
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
 from server.state.virtual_ips import VirtualIps
-
-PREFIX = f"{VIRTUAL_TAG}:"
 
 
 class TerminatingAddresses:
@@ -30,7 +30,7 @@ class TerminatingAddresses:
         entries: ConfigEntries,
         virtual_ips: VirtualIps,
         enabled: Callable[[], bool],
-        links_of: Callable[[str], list[GatewayService]],
+        links_of: Callable[[ServiceRef], list[GatewayService]],
     ) -> None:
         self._catalog = catalog
         self._entries = entries
@@ -38,60 +38,60 @@ class TerminatingAddresses:
         self._enabled = enabled
         self._links_of = links_of
         entries.on_change.append(self._on_entry_change)
-        catalog.service_transforms.append(self.add_addresses)
-        catalog.needs_virtual_ip.append(self.is_listed)
+        catalog.hooks.service_transforms.append(self.add_addresses)
+        catalog.hooks.needs_virtual_ip.append(self.is_listed)
 
-    def is_listed(self, service: str) -> bool:
+    def is_listed(self, service: ServiceRef) -> bool:
         """Return whether any gateway's entry lists a service."""
-        key = ServiceName(service)
+        key = name_in_namespace(service)
         return any(
-            key == ServiceName(name)
-            for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY)[0]
-            for name in self._listed_services(entry.name)
+            key == name_in_namespace(listed_service(entry, item))
+            for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY, namespace=ANY_NAMESPACE)[0]
+            for item in entry.services or ()
         )
 
     def add_addresses(self, index: int, service: NodeService) -> NodeService:
         """Return an instance with the addresses that it has to list: only a terminating gateway has any."""
         if service.kind != ServiceKind.TERMINATING_GATEWAY or not self._enabled():
             return service
-        services = self._listed_services(service.service)
+        services = self._listed_services(ServiceRef(service.service, service.namespace))
         tagged_addresses = {
             key: tagged_address
             for key, tagged_address in (service.tagged_addresses or {}).items()
-            if not key.startswith(PREFIX)
+            if not key.startswith(ADDRESS_TAG_PREFIX)
         }
-        for name, address in zip(services, self._virtual_ips.assign_all(index, services), strict=True):
+        for listed, address in zip(services, self._virtual_ips.assign_all(index, services), strict=True):
             if address:
-                tagged_addresses[f"{PREFIX}{name}"] = ServiceAddress(address=address)
+                tagged_addresses[address_tag(listed)] = ServiceAddress(address=address)
         return msgspec.structs.replace(service, tagged_addresses=tagged_addresses or None)
 
-    def _listed_services(self, gateway: str) -> tuple[str, ...]:
-        entry = self._entries.get(EntryKind.TERMINATING_GATEWAY, gateway)[0]
+    def _listed_services(self, gateway: ServiceRef) -> tuple[ServiceRef, ...]:
+        entry = self._entries.rows.get(EntryKey(EntryKind.TERMINATING_GATEWAY, gateway.name, gateway.namespace))
         if not isinstance(entry, TerminatingGatewayConfigEntry):
             return ()
-        return tuple(service.name for service in entry.services or ())
+        services = (listed_service(entry, item) for item in entry.services or ())
+        # The wildcard of `default` has always had an address.
+        return tuple(service for service in services if service.name != WILDCARD or not service.namespace)
 
     def _on_entry_change(self, index: int, key: EntryKey) -> None:
-        kind, name, namespace = key
-        if namespace:
+        if key.kind != EntryKind.TERMINATING_GATEWAY or not self._enabled():
             return
-        if kind != EntryKind.TERMINATING_GATEWAY or not self._enabled():
-            return
-        services = self._listed_services(name)
+        gateway = ServiceRef(key.name, key.namespace)
+        services = self._listed_services(gateway)
         self._virtual_ips.assign_all(index, services)
-        for instance in self._catalog.named_instances(ServiceKind.TERMINATING_GATEWAY, name):
+        for instance in self._catalog.within(key.namespace).named_instances(ServiceKind.TERMINATING_GATEWAY, key.name):
             updated = msgspec.structs.replace(instance.service, meta=instance.service.meta or {})
             self._catalog.put_service(index, instance.node, updated)
         before = [
-            row.service.name
-            for row in self._links_of(name)
+            row.service
+            for row in self._links_of(gateway)
             if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY and not row.from_wildcard
         ]
-        for service in (*before, WILDCARD):
+        for service in (*before, ServiceRef(WILDCARD)):
             if service not in services and not self._needs_address(service):
-                self._virtual_ips.release(index, service)
+                self._virtual_ips.release(index, service.name, namespace=service.namespace)
 
-    def _needs_address(self, service: str) -> bool:
+    def _needs_address(self, service: ServiceRef) -> bool:
         if self._catalog.release() > Release.LIKE_CONSUL_1_14:
             return self._catalog.keeps_virtual_ip(service)
-        return self._catalog.is_in_mesh(service) or self.is_listed(service)
+        return self._catalog.is_in_mesh(service.name) or self.is_listed(service)

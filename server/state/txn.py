@@ -2,10 +2,11 @@
 
 import msgspec
 
+from kv.keys import KvTable
 from model.errors import RpcError
 from model.structs.catalog import HealthCheck, Node, NodeService
 from model.structs.kv import DirEntry
-from model.structs.txn import TxnError, TxnKVOp, TxnOp, TxnResult
+from model.structs.txn import WRITE_VERBS, TxnError, TxnKVOp, TxnOp, TxnResult
 from server.state.store import Store
 
 
@@ -30,9 +31,9 @@ def apply_operations(
     return (None, errors) if errors else (results, None)
 
 
-def locked_keys(ops: list[TxnOp]) -> list[str]:
+def locked_keys(ops: list[TxnOp]) -> list[DirEntry]:
     """Return the keys that operations lock."""
-    return [op.kv.dir_ent.key for op in ops if op.kv is not None and op.kv.verb == "lock"]
+    return [op.kv.dir_ent for op in ops if op.kv is not None and op.kv.verb == "lock"]
 
 
 def _apply_operation(store: Store, index: int, op: TxnOp) -> list[TxnResult]:
@@ -57,7 +58,10 @@ def _without_value(entry: DirEntry | None) -> list[TxnResult]:
 
 
 def _apply_kv(store: Store, index: int, op: TxnKVOp) -> list[TxnResult]:
-    keys, entry, verb = store.kv, op.dir_ent, op.verb
+    entry, verb = op.dir_ent, op.verb
+    if verb not in WRITE_VERBS:
+        return _read_kv(store.kv.within(entry.namespace), op)
+    keys = store.kv.writable(entry.namespace)
     if verb == "set":
         return _without_value(keys.set(index, msgspec.structs.replace(entry, lock_index=0)))
     if verb == "delete":
@@ -80,25 +84,23 @@ def _apply_kv(store: Store, index: int, op: TxnKVOp) -> list[TxnResult]:
         if written is None:
             raise RpcError(f'failed to lock key "{entry.key}", lock is already held')
         return _without_value(written)
-    if verb == "unlock":
-        written = keys.unlock(index, entry)
-        if written is None:
-            raise RpcError(f'failed to unlock key "{entry.key}", lock isn\'t held, or is held by another session')
-        return _without_value(written)
-    return _read_kv(store, op)
+    written = keys.unlock(index, entry)
+    if written is None:
+        raise RpcError(f'failed to unlock key "{entry.key}", lock isn\'t held, or is held by another session')
+    return _without_value(written)
 
 
-def _read_kv(store: Store, op: TxnKVOp) -> list[TxnResult]:
+def _read_kv(keys: KvTable, op: TxnKVOp) -> list[TxnResult]:
     entry, verb = op.dir_ent, op.verb
-    current, _ = store.kv.get(entry.key)
+    current, _ = keys.get(entry.key)
     if verb == "get":
         if current is None:
             raise RpcError(f'key "{entry.key}" doesn\'t exist')
         return [TxnResult(kv=current)]
     if verb == "get-or-empty":
-        return [TxnResult(kv=current or DirEntry(key=entry.key))]
+        return [TxnResult(kv=current or DirEntry(key=entry.key, namespace=entry.namespace))]
     if verb == "get-tree":
-        return [TxnResult(kv=row) for row in store.kv.with_prefix(entry.key)[0]]
+        return [TxnResult(kv=row) for row in keys.with_prefix(entry.key)[0]]
     if verb == "check-session":
         if current is None:
             raise RpcError(f'failed to check session, key "{entry.key}" doesn\'t exist')
@@ -149,7 +151,7 @@ def _apply_node(store: Store, index: int, verb: str, node: Node) -> list[TxnResu
 
 def _apply_service(store: Store, index: int, verb: str, node: str, service: NodeService) -> list[TxnResult]:
     catalog = store.catalog
-    existing = catalog.instance(node, service.id)
+    existing = catalog.within(service.namespace).instance(node, service.id)
     if verb == "get":
         if existing is None:
             raise RpcError(f'service "{service.id}" on node "{node}" doesn\'t exist')
@@ -158,22 +160,22 @@ def _apply_service(store: Store, index: int, verb: str, node: str, service: Node
         if verb == "cas" and (existing.service.modify_index if existing else 0) != service.modify_index:
             raise RpcError(f'failed to set service "{service.id}" on node "{node}", index is stale')
         catalog.put_service(index, node, service)
-        written = catalog.instance(node, service.id)
+        written = catalog.within(service.namespace).instance(node, service.id)
         return [TxnResult(service=written.service if written else None)]
     if verb == "delete":
-        catalog.delete_service(index, node, service.id)
+        catalog.delete_service(index, node, service.id, service.namespace)
         return []
     if verb == "delete-cas":
         if existing is None or existing.service.modify_index != service.modify_index:
             raise RpcError(f'failed to delete service "{service.id}" on node "{node}", index is stale')
-        catalog.delete_service(index, node, service.id)
+        catalog.delete_service(index, node, service.id, service.namespace)
         return []
     raise RpcError(f'unknown Service verb "{verb}"')
 
 
 def _apply_check(store: Store, index: int, verb: str, check: HealthCheck) -> list[TxnResult]:
     catalog = store.catalog
-    existing = catalog.check(check.node, check.check_id)
+    existing = catalog.find_check(check.node, check.check_id, check.namespace)
     if verb == "get":
         if existing is None:
             raise RpcError(f'check "{check.check_id}" on node "{check.node}" doesn\'t exist')
@@ -182,13 +184,13 @@ def _apply_check(store: Store, index: int, verb: str, check: HealthCheck) -> lis
         if verb == "cas" and (existing.modify_index if existing else 0) != check.modify_index:
             raise RpcError(f'failed to set check "{check.check_id}" on node "{check.node}", index is stale')
         catalog.put_check(index, check)
-        return [TxnResult(check=catalog.check(check.node, check.check_id))]
+        return [TxnResult(check=catalog.find_check(check.node, check.check_id, check.namespace))]
     if verb == "delete":
-        catalog.delete_check(index, check.node, check.check_id)
+        catalog.delete_check(index, check.node, check.check_id, check.namespace)
         return []
     if verb == "delete-cas":
         if existing is None or existing.modify_index != check.modify_index:
             raise RpcError(f'failed to delete check "{check.check_id}" on node "{check.node}", index is stale')
-        catalog.delete_check(index, check.node, check.check_id)
+        catalog.delete_check(index, check.node, check.check_id, check.namespace)
         return []
     raise RpcError(f'unknown Check verb "{verb}"')

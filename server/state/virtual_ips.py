@@ -38,9 +38,7 @@ class VirtualIps:
     def __init__(self, journal: Journal, indexes: Indexes) -> None:
         self._journal = journal
         self._indexes = indexes
-        self.assigned: Table[VirtualIpKey, ServiceVirtualIP] = Table(
-            journal, lambda row: virtual_ip_key(row.service.peer, row.service.service_name.name)
-        )
+        self.assigned: Table[VirtualIpKey, ServiceVirtualIP] = Table(journal, lambda row: _key_of(row.service))
         self.free: Table[FreeIpKey, FreeVirtualIP] = Table(journal, lambda row: free_ip_key(row.is_counter, row.ip))
 
     def commands(self) -> list[Command]:
@@ -49,7 +47,7 @@ class VirtualIps:
 
     def _assign_manually(self, index: int, request: AssignVirtualIPsRequest) -> AssignVirtualIPsResponse:
         """Assign manual addresses; each belongs to one service, the last to get it."""
-        row = self.assigned.get(virtual_ip_key("", request.service))
+        row = self.assigned.get(virtual_ip_key("", request.service, request.namespace))
         if row is None:
             return AssignVirtualIPsResponse()
         new_ips, unassigned = list(request.manual_vips or ()), []
@@ -65,7 +63,7 @@ class VirtualIps:
     def _set_manual_ips(self, index: int, row: ServiceVirtualIP, new_ips: list[str]) -> None:
         self.assigned.put(msgspec.structs.replace(row, manual_ips=new_ips or None, modify_index=index))
         self._journal.touch(topics.MANUAL_VIRTUAL_IPS)
-        self._mark_changed(index, row.service.service_name.name, row.service.peer)
+        self._mark_changed(index, _key_of(row.service))
 
     def records(self) -> list[Record]:
         """The records of assigned and free addresses, and of the counter."""
@@ -78,24 +76,24 @@ class VirtualIps:
         self.assigned.put(row)
         self._indexes.raise_to(row.modify_index, _TABLE)
 
-    def address(self, service: str, watch: Watch | None = None, peer: str = "") -> str:
+    def address(self, service: str, watch: Watch | None = None, peer: str = "", namespace: str = "") -> str:
         """Return the address of a service, or "" when it has none."""
-        key = virtual_ip_key(peer, service)
+        key = virtual_ip_key(peer, service, namespace)
         if watch is not None:
             watch.track(topics.virtual_ip(key))
         row = self.assigned.get(key)
         return _format_ip(row.ip) if row else ""
 
-    def manual_ips(self, service: str) -> list[str]:
+    def manual_ips(self, service: str, namespace: str = "") -> list[str]:
         """Return the manual addresses of a service."""
-        row = self.assigned.get(virtual_ip_key("", service))
+        row = self.assigned.get(virtual_ip_key("", service, namespace))
         return list(row.manual_ips or ()) if row is not None else []
 
-    def services_with_manual_ips(self, watch: Watch | None) -> tuple[list[str], int]:
+    def services_with_manual_ips(self, watch: Watch | None) -> tuple[list[ServiceRef], int]:
         """Return the services with manual addresses, and the index at which addresses last changed."""
         if watch is not None:
             watch.track(topics.MANUAL_VIRTUAL_IPS)
-        return [row.service.service_name.name for row in self.assigned if row.manual_ips], self.index
+        return [row.service.service_name for row in self.assigned if row.manual_ips], self.index
 
     def services_of_peers(self, watch: Watch | None) -> tuple[list[PeeredServiceName], int]:
         """Return the services of peers that have addresses, and the index at which addresses last changed."""
@@ -108,32 +106,32 @@ class VirtualIps:
         """The index at which addresses last changed."""
         return self._indexes.get(_TABLE)
 
-    def assign(self, index: int, service: str, peer: str = "") -> str:
+    def assign(self, index: int, service: str, peer: str = "", namespace: str = "") -> str:
         """Return the address of a service, assigning one if it has none; "" when none is left."""
-        return self.assign_all(index, (service,), peer)[0]
+        return self.assign_all(index, (ServiceRef(service, namespace),), peer)[0]
 
-    def assign_all(self, index: int, services: Sequence[str], peer: str = "") -> list[str]:
+    def assign_all(self, index: int, services: Sequence[ServiceRef], peer: str = "") -> list[str]:
         """Return the addresses of many services, as `assign` does for one."""
-        keys = [virtual_ip_key(peer, service) for service in services]
-        new: dict[VirtualIpKey, str] = {}
+        keys = [virtual_ip_key(peer, service.name, service.namespace) for service in services]
+        new: dict[VirtualIpKey, ServiceRef] = {}
         for key, service in zip(keys, services, strict=True):
             if key not in self.assigned:
                 new.setdefault(key, service)
-        for service, ip in zip(new.values(), self._allocate(len(new)), strict=False):
-            name = PeeredServiceName(peer, ServiceRef(name=service))
+        for (key, service), ip in zip(new.items(), self._allocate(len(new)), strict=False):
+            name = PeeredServiceName(peer, service)
             self.assigned.put(ServiceVirtualIP(service=name, ip=ip, create_index=index, modify_index=index))
-            self._mark_changed(index, service, peer)
+            self._mark_changed(index, key)
         rows = [self.assigned.get(key) for key in keys]
         return [_format_ip(row.ip) if row is not None else "" for row in rows]
 
-    def release(self, index: int, service: str, peer: str = "") -> None:
+    def release(self, index: int, service: str, peer: str = "", namespace: str = "") -> None:
         """Release a service's address, if it has one."""
-        row = self.assigned.delete(virtual_ip_key(peer, service))
+        row = self.assigned.delete(key := virtual_ip_key(peer, service, namespace))
         if row is not None:
             self.free.put(FreeVirtualIP(ip=row.ip))
             if row.manual_ips:
                 self._journal.touch(topics.MANUAL_VIRTUAL_IPS)
-            self._mark_changed(index, service, peer)
+            self._mark_changed(index, key)
 
     def _allocate(self, count: int) -> list[bytes]:
         """Allocate `count` addresses, or as many as there are."""
@@ -151,11 +149,15 @@ class VirtualIps:
             self.free.put(FreeVirtualIP(ip=_encode_ip(end - 1), is_counter=True))
         return freed + [_encode_ip(offset) for offset in range(start, end)]
 
-    def _mark_changed(self, index: int, service: str, peer: str) -> None:
+    def _mark_changed(self, index: int, key: VirtualIpKey) -> None:
         self._indexes.set(index, _TABLE)
-        self._journal.touch(topics.virtual_ip(virtual_ip_key(peer, service)))
-        if peer:
+        self._journal.touch(topics.virtual_ip(key))
+        if key >= _FIRST_PEER_KEY:
             self._journal.touch(topics.PEER_VIRTUAL_IPS)
+
+
+def _key_of(service: PeeredServiceName) -> VirtualIpKey:
+    return virtual_ip_key(service.peer, service.service_name.name, service.service_name.namespace)
 
 
 def _encode_ip(offset: int) -> bytes:

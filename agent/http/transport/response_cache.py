@@ -7,7 +7,7 @@ is answered. This module only ensures that requests share a response if they are
 - Everything that a response may depend on is in its key: the path, the parameters, and the headers visible to handlers
   (`KEYED_HEADERS`, including the token; handlers see no others). `index` and `wait` are excluded, apart from whether an
   index is present; the handler does not see them either.
-- After a configuration reload, everything is parsed again.
+- After a configuration reload, and when namespaces are enabled, everything is parsed again.
 """
 
 import asyncio
@@ -33,6 +33,7 @@ from eventloop.cpu_time import account_for
 from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
+from model.namespaces import NAMESPACES_IN_JSON
 from model.store.clock_cache import Admission
 from model.structs.base import Query
 from model.targets import describe_namespace, describe_target
@@ -78,6 +79,10 @@ class Prepared(msgspec.Struct, frozen=True):
 class Responder(Protocol):
     """The steps of `HttpServer.respond`."""
 
+    @property
+    def has_namespaces(self) -> bool:
+        """Whether namespaces are enabled."""
+
     def prepare(self, request: Incoming) -> ApiResponse | Prepared:
         """Find the handler of a request. Raises HttpError."""
 
@@ -110,7 +115,11 @@ class ResponseEncoder:
         return response, len(response.rest)
 
     def _respond(self, reply: Any) -> Outgoing:
-        return self._responder.with_common_headers(self._incoming, self._read.answer(reply))
+        outer = NAMESPACES_IN_JSON.set(self._responder.has_namespaces)
+        try:
+            return self._responder.with_common_headers(self._incoming, self._read.answer(reply))
+        finally:
+            NAMESPACES_IN_JSON.reset(outer)
 
     def refuse(self, error: Exception) -> Response:
         """Return the response to a request that failed."""
@@ -212,7 +221,7 @@ class ResponseCache:
         return True
 
     def clear(self) -> None:
-        """Drop all parsed heads, after a change of the configuration or the agent's tokens."""
+        """Drop all parsed heads, after a change of the configuration, the agent's tokens, or `has_namespaces`."""
         self._config = self.agent.config
         self._heads.clear()
         self._head_bytes = 0
@@ -262,7 +271,7 @@ class ResponseCache:
                 params["index"] = ["1"]
             headers = CIMultiDict(keyed_headers)
             canonical = ApiRequest(self.agent, "GET", request.path, params, headers, request._read_body, "")
-            canonical.rest = request.rest
+            canonical.rest, canonical.namespace = request.rest, request.namespace
             read = ask(canonical)
             query = self.reads.query(read.method, read.args)
             if query is None:

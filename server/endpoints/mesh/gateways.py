@@ -17,54 +17,62 @@ def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) ->
     return protocol_of(store.config_entries.lookup(watch), row.service.name) == row.protocol
 
 
-def services_behind(store: Store, gateway: str, watch: Watch | None) -> tuple[list[GatewayService], int]:
+def services_behind(
+    store: Store, gateway: str, watch: Watch | None, namespace: str = ""
+) -> tuple[list[GatewayService], int]:
     """Return the services behind a gateway, and the index to wait from."""
-    rows, index = store.gateways.list_services(gateway, watch)
+    rows, index = store.gateways.list_services(gateway, watch, namespace)
     return [row for row in rows if _protocol_matches(store, row, watch)], index
 
 
-def ingress_gateways(store: Store, service: str, watch: Watch | None) -> list[GatewayService]:
+def ingress_gateways(store: Store, service: str, watch: Watch | None, namespace: str = "") -> list[GatewayService]:
     """Return the ingress gateways that expose a service."""
-    rows = store.gateways.list_gateways(service, watch)
+    rows = store.gateways.list_gateways(service, watch, namespace)
     return [
         row for row in rows if row.gateway_kind == ServiceKind.INGRESS_GATEWAY and _protocol_matches(store, row, watch)
     ]
 
 
-def connect_instances(store: Store, service: str, watch: Watch | None, peer: str = "") -> tuple[list[Instance], int]:
+def connect_instances(
+    store: Store, service: str, watch: Watch | None, peer: str = "", namespace: str = ""
+) -> tuple[list[Instance], int]:
     """Return the mesh endpoints of a service: its proxies, its native instances, and its terminating gateways.
 
     A service that was imported from a `peer` is reached through that peer's gateways.
     """
     if peer:
-        return store.catalog.for_peer(peer).connect_instances(service, watch)
-    instances, index = store.catalog.connect_instances(service, watch)
+        return store.catalog.for_peer(peer).within(namespace).connect_instances(service, watch)
+    instances, index = store.catalog.within(namespace).connect_instances(service, watch)
     links = [
         row
-        for row in store.gateways.list_gateways(service, watch)
+        for row in store.gateways.list_gateways(service, watch, namespace)
         if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY
     ]
     for link in links:
-        rows, gateway_index = store.catalog.service_instances(link.gateway.name, watch)
+        rows, gateway_index = store.catalog.within(link.gateway.namespace).service_instances(link.gateway.name, watch)
         gateways = [row for row in rows if row.service.kind == link.gateway_kind]
         instances = instances + gateways
         index = max(index, link.modify_index, gateway_index if gateways else 0)
     return instances, index
 
 
-def ingress_instances(store: Store, service: str, watch: Watch | None) -> tuple[list[Instance], int]:
+def ingress_instances(
+    store: Store, service: str, watch: Watch | None, namespace: str = ""
+) -> tuple[list[Instance], int]:
     """Return the instances of a service's ingress gateways, each once, and the index to wait from."""
-    links = ingress_gateways(store, service, watch)
+    links = ingress_gateways(store, service, watch, namespace)
     index = max((row.modify_index for row in links), default=0)
     instances: list[Instance] = []
-    for gateway in sorted({row.gateway.name for row in links}):
-        rows, gateway_index = store.catalog.service_instances(gateway, watch)
+    for gateway in dict.fromkeys(row.gateway for row in links):
+        rows, gateway_index = store.catalog.within(gateway.namespace).service_instances(gateway.name, watch)
         instances.extend(row for row in rows if row.service.kind == ServiceKind.INGRESS_GATEWAY)
         index = max(index, gateway_index) if rows else index
     return instances, index
 
 
-def api_gateway_instances(store: Store, service: str, watch: Watch | None) -> tuple[list[Instance], int]:
+def api_gateway_instances(
+    store: Store, service: str, watch: Watch | None, namespace: str = ""
+) -> tuple[list[Instance], int]:
     """Return the instances of the API gateways whose routes lead to a service, and the index to wait from.
 
     Each has the port of a listener with such a route, and appears once per such listener.

@@ -183,7 +183,7 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
     reachable = dict.fromkeys(topology.upstreams(transparent_mesh, args.service_name).sources)
     routed, changed = store.virtual_ips.services_with_manual_ips(watch)
     lookup = store.config_entries.lookup(watch)
-    for name in (args.service_name, *routed):
+    for name in (args.service_name, *(service.name for service in routed if not service.namespace)):
         resolver = lookup(EntryKind.SERVICE_RESOLVER, name)
         # For a redirect, the intentions of its target apply.
         target = (resolver.redirect.service if resolver is not None and resolver.redirect is not None else "") or name

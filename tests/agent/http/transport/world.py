@@ -6,6 +6,7 @@ from typing import Any
 
 from multidict import CIMultiDict
 
+from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import AclConfig, Config
 from agent.http.server import HttpServer
 from agent.http.transport import response_cache as module
@@ -44,6 +45,10 @@ class Delegate:
     def __init__(self, server: FakeServer) -> None:
         self.server = server
 
+    @property
+    def has_namespaces(self) -> bool:
+        return self.server.store.namespaces.enabled
+
     async def call(self, method: str, args: Any, finish: Any = None) -> Any:
         from server.query.dispatch import dispatch
 
@@ -60,6 +65,7 @@ class World:
         self.agent: Any = SimpleNamespace(
             config=Config("node1"), delegate=Delegate(self.server), tokens=AgentTokens(AclConfig(), None)
         )
+        self.agent.namespaces = NamespaceSwitch(self.agent.delegate)
         self.http = HttpServer(self.agent, self.server.reader)
         assert self.http.responses is not None
         self.responses = self.http.responses

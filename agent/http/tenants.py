@@ -1,0 +1,52 @@
+"""The namespace and the partition that a request names in its URL or its headers."""
+
+from agent.http.routing import ApiRequest, HttpError
+from model.errors import InvalidNamespace
+from model.namespaces import check_name, partition_problem
+
+_IN_NAMESPACES = (
+    *("/v1/kv/", "/v1/kv-history/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
+    *("/v1/agent/service", "/v1/agent/check", "/v1/agent/health/service/", "/v1/agent/connect/ca/leaf/"),
+    *("/v1/acl/", "/v1/config", "/v1/connect/intentions", "/v1/discovery-chain/", "/v1/operator/usage"),
+    *("/v1/agent/connect/authorize", "/v1/coordinate/update", "/v1/internal/ui/"),
+)
+_ONLY_IN_PARTITIONS = (
+    *("/v1/agent/members", "/v1/agent/join/", "/v1/agent/force-leave/", "/v1/catalog/nodes", "/v1/coordinate/node"),
+    *("/v1/operator/raft/transfer-leader", "/v1/internal/ui/nodes", "/v1/internal/ui/metrics-proxy/", "/v1/peering"),
+)
+"""Paths on which Consul ignores a namespace."""
+_WITH_TENANTS = _IN_NAMESPACES + _ONLY_IN_PARTITIONS
+_TENANT_INDEPENDENT = ("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview")
+
+
+class TenantsDisabled(HttpError):
+    """A request names a namespace or a partition while namespaces are not known to be enabled."""
+
+
+def apply_tenants(request: ApiRequest, enabled: bool) -> None:
+    """Set `request.namespace`. Raises HttpError 400 for an invalid one, or another partition than `default`.
+
+    Until namespaces are `enabled`, both are refused where Consul refuses them, and with its texts.
+    """
+    if enabled:
+        if problem := partition_problem(request.param("partition") or request.headers.get("X-Consul-Partition")):
+            raise HttpError(400, f"Invalid partition: {problem}")
+        request.namespace = request.param("ns") or request.headers.get("X-Consul-Namespace", "")
+        try:
+            check_name(request.namespace, may_be_any=True)
+        except InvalidNamespace as error:
+            raise HttpError(400, error.text) from None
+    elif request.path.startswith(_WITH_TENANTS) and request.path not in _TENANT_INDEPENDENT:
+        _refuse_like_consul(request)
+
+
+def _refuse_like_consul(request: ApiRequest) -> None:
+    for name, header, feature, ignored in (
+        ("ns", "X-Consul-Namespace", "Namespaces", _ONLY_IN_PARTITIONS),
+        ("partition", "X-Consul-Partition", "Partitions", ()),
+    ):
+        has_parameter = bool(request.param(name))
+        if (not has_parameter and not request.headers.get(header)) or request.path.startswith(ignored):
+            continue
+        where = f'query parameter: "{name}"' if has_parameter else f'header: "{header}"'
+        raise TenantsDisabled(400, f"Invalid {where} - {feature} are a Consul Enterprise feature")
