@@ -11,6 +11,7 @@ Resource = Literal[
     "key",
     "keyring",
     "mesh",
+    "namespace",
     "node",
     "operator",
     "peering",
@@ -43,7 +44,14 @@ class Authorizer(Protocol):
         """Whether all access except to "acl" is allowed in every namespace, so that rows need not be checked."""
 
     def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
-        """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed."""
+        """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed.
+
+        The resource "namespace" is the definition of the one with that name, whichever is chosen. Writing it takes
+        `operator = "write"`, or `policy = "write"` in its block; for reading, any access inside it is enough too.
+        """
+
+    def allowed_anywhere(self, resource: Resource, access: Access, name: str = "") -> bool:
+        """Return whether `access` to a resource is allowed in any namespace, existing or not."""
 
     def allowed_every(self, resource: Resource, access: Access) -> bool:
         """Return whether `access` to all resources of a kind is allowed, whatever their names."""
@@ -91,6 +99,7 @@ class AllowAll:
         """Do nothing."""
 
     allowed_every = allowed_some = key_read = key_read_below = node_read = service_read = session_read = allowed
+    allowed_anywhere = allowed
     require_every = require
 
 

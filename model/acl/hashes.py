@@ -8,19 +8,20 @@ from model.structs.acl import ACLPolicy, ACLRole, ACLToken
 
 def policy_hash(policy: ACLPolicy) -> bytes:
     """Return the hash of name, description, rules and datacenters."""
-    return _hash((policy.name, policy.description, policy.rules, *(policy.datacenters or ())))
+    return _hash((policy.name, policy.description, policy.rules, *(policy.datacenters or ())), policy.namespace)
 
 
 def role_hash(role: ACLRole) -> bytes:
     """Return the hash of name, description, policies and identities."""
     links = (link.id for link in role.policies or ())
-    return _hash((role.name, role.description, *links, *_identity_parts(role)))
+    return _hash((role.name, role.description, *links, *_identity_parts(role)), role.namespace)
 
 
 def token_hash(token: ACLToken) -> bytes:
     """Return the hash of description, locality, policies, roles and identities."""
     links = (*(link.id for link in token.policies or ()), *(link.id for link in token.roles or ()))
-    return _hash((token.description, "local" if token.local else "global", *links, *_identity_parts(token)))
+    locality = "local" if token.local else "global"
+    return _hash((token.description, locality, *links, *_identity_parts(token)), token.namespace)
 
 
 def _identity_parts(holder: ACLRole | ACLToken) -> Iterable[str]:
@@ -37,8 +38,8 @@ def _identity_parts(holder: ACLRole | ACLToken) -> Iterable[str]:
         yield from policy.datacenters or ()
 
 
-def _hash(parts: Iterable[str]) -> bytes:
-    digest = hashlib.blake2b(digest_size=32)
+def _hash(parts: Iterable[str], namespace: str) -> bytes:
+    digest = hashlib.blake2b(digest_size=32, key=namespace.encode())
     for part in parts:
         digest.update(part.encode("utf-8", "surrogateescape"))
     return digest.digest()

@@ -72,7 +72,7 @@ _EMPTY_FNV = "6c62272e07bb014262b821756295c58d"
 """The 128-bit FNV-1a hash of no data: Consul appends it to the rules to name the policies of identities."""
 
 
-def service_policy(identity: ACLServiceIdentity) -> ACLPolicy:
+def service_policy(identity: ACLServiceIdentity, namespace: str = "") -> ACLPolicy:
     """Return the policy of a service identity: register the service and its proxy, and discover upstreams."""
     name = identity.service_name
     rules = "".join(
@@ -83,17 +83,22 @@ def service_policy(identity: ACLServiceIdentity) -> ACLPolicy:
             '\nnode_prefix "" {\n\tpolicy = "read"\n}',
         )
     )
-    return synthetic_policy(f'synthetic policy for service identity "{name}"', rules, identity.datacenters)
+    return synthetic_policy(f'synthetic policy for service identity "{name}"', rules, identity.datacenters, namespace)
 
 
-def node_policy(identity: ACLNodeIdentity) -> ACLPolicy:
-    """Return the policy of a node identity: register the node, and read services."""
+READ_ALL_SERVICES = '\nnamespace_prefix "" {\n\tservice_prefix "" {\n\t\tpolicy = "read"\n\t}\n}'
+"""What agents need in addition once there are namespaces."""
+
+
+def node_policy(identity: ACLNodeIdentity, has_namespaces: bool = False) -> ACLPolicy:
+    """Return the policy of a node identity: register the node, and read the services of all namespaces."""
     name = identity.node_name
     rules = f'\nnode "{name}" {{\n\tpolicy = "write"\n}}\nservice_prefix "" {{\n\tpolicy = "read"\n}}'
+    rules += READ_ALL_SERVICES if has_namespaces else ""
     return synthetic_policy(f'synthetic policy for node identity "{name}"', rules, [identity.datacenter])
 
 
-def synthetic_policy(description: str, rules: str, datacenters: list[str] | None) -> ACLPolicy:
+def synthetic_policy(description: str, rules: str, datacenters: list[str] | None, namespace: str = "") -> ACLPolicy:
     """Return a policy that is in no table; its name and ID are derived from its rules."""
     policy = ACLPolicy(
         id=(identifier := rules.encode().hex() + _EMPTY_FNV),
@@ -101,6 +106,7 @@ def synthetic_policy(description: str, rules: str, datacenters: list[str] | None
         description=description,
         rules=rules,
         datacenters=datacenters,
+        namespace=namespace,
     )
     return msgspec.structs.replace(policy, hash=policy_hash(policy))
 

@@ -2,7 +2,7 @@
 
 The language: https://developer.hashicorp.com/consul/docs/security/acl/acl-rules. Rules for named resources are
 blocks with the name, or a prefix of names, as their label; cluster-wide rules are plain values. Unknown
-blocks and keys are ignored, as Consul does, so that rules for its enterprise version load.
+blocks and keys are ignored, as Consul does. `model.acl.namespace_rules` says where the blocks of namespaces apply.
 """
 
 import re
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from model.acl.authorizer import Resource
 from model.budget import charge
 from model.go.text import go_quote
+from model.namespaces import is_valid_name
 from model.parsers.config_json import HclError
 from model.parsers.hcl import parse_hcl
 
@@ -61,25 +62,41 @@ CLUSTER_RESOURCES = ("acl", "keyring", "operator", "mesh", "peering")
 _LEVELS = {"deny": Level.DENY, "read": Level.READ, "list": Level.LIST, "write": Level.WRITE}
 
 
+class Block(NamedTuple):
+    """The head of a `namespace` or `namespace_prefix` block."""
+
+    label: str
+    is_prefix: bool
+
+    def covers(self, namespace: str) -> bool:
+        """Return whether its rules are for the namespace with this spelled name."""
+        return namespace.startswith(self.label) if self.is_prefix else namespace == self.label
+
+    def __str__(self) -> str:
+        return f"namespace{'_prefix' if self.is_prefix else ''} {go_quote(self.label[:80])}"
+
+
 class Rules(NamedTuple):
     """The rules of one policy, or of several merged.
 
     `named` has the kinds of `NAMED_RESOURCES` and "intention", whose grants are in the blocks of services; `cluster`
-    those of `CLUSTER_RESOURCES` that are granted or denied.
+    those of `CLUSTER_RESOURCES` that are granted or denied. `blocks` has the rules for namespaces; in these, the
+    block's own `policy` is in `cluster` as "namespace".
     """
 
     named: dict[str, Grants]
     cluster: dict[str, Level]
+    blocks: "dict[Block, Rules]"
 
 
 def empty_rules() -> Rules:
     """Return empty rules."""
-    return Rules({kind: Grants({}, {}) for kind in (*NAMED_RESOURCES, "intention")}, {})
+    return Rules({kind: Grants({}, {}) for kind in (*NAMED_RESOURCES, "intention")}, {}, {})
 
 
-def parse_rules(text: str) -> Rules:
-    """Parse a policy's rules. Raises RulesError."""
-    rules, problems = _parse(text)
+def parse_rules(text: str, with_namespaces: bool = False) -> Rules:
+    """Parse a policy's rules; the blocks of namespaces only count `with_namespaces`. Raises RulesError."""
+    rules, problems = _parse(text, with_namespaces)
     if problems:
         raise problems[0]
     return rules
@@ -90,10 +107,10 @@ def parse_stored_rules(text: str) -> Rules:
 
     Earlier versions ignored some rules, and so accepted policies that contained invalid ones.
     """
-    return _parse(text)[0]
+    return _parse(text, True)[0]
 
 
-def _parse(text: str) -> tuple[Rules, list[RulesError]]:
+def _parse(text: str, with_namespaces: bool) -> tuple[Rules, list[RulesError]]:
     """Return the valid rules of a text, and the errors of the others. Raises RulesError when it cannot be
     parsed.
     """
@@ -107,9 +124,21 @@ def _parse(text: str) -> tuple[Rules, list[RulesError]]:
         parsed = parse_hcl(text, lenient=True)  # Stored policies keep their meaning.
     except HclError as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
+    by_name = _fold_keys(parsed)
+    _parse_resources(rules, by_name, problems)
+    if with_namespaces:
+        _parse_namespaces(rules, by_name, problems)
+    return rules, problems
+
+
+def _fold_keys(body: dict[str, Any]) -> dict[str, list[Any]]:
     by_name: dict[str, list[Any]] = {}
-    for key, value in parsed.items():
+    for key, value in body.items():
         by_name.setdefault(key.casefold(), []).append(value)  # HCL ignores the case of keys.
+    return by_name
+
+
+def _parse_resources(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
     for name in CLUSTER_RESOURCES:
         for value in by_name.get(name, ()):
             with _collect_errors(problems):
@@ -119,7 +148,24 @@ def _parse(text: str) -> tuple[Rules, list[RulesError]]:
             for label, body in _labelled_blocks(by_name.get(kind + suffix), kind + suffix, problems):
                 with _collect_errors(problems):
                     _parse_named_rule(rules, kind, suffix, label, body)
-    return rules, problems
+
+
+def _parse_namespaces(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
+    if "partition" in by_name or "partition_prefix" in by_name:
+        problems.append(RulesError("Invalid rules: admin partitions are not supported: leave out the partition block"))
+    for keyword in ("namespace", "namespace_prefix"):
+        for label, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
+            block = Block(label, keyword == "namespace_prefix")
+            if not (is_valid_name(label) or (block.is_prefix and is_valid_name(f"{label}a"))):
+                problems.append(RulesError(f"Invalid rules: {block}: no namespace can have such a name"))
+                continue
+            inner, inner_by_name = rules.blocks.setdefault(block, empty_rules()), _fold_keys(body)
+            if "namespace" in inner_by_name or "namespace_prefix" in inner_by_name:
+                problems.append(RulesError(f"Invalid rules: {block}: namespaces cannot be nested"))
+            for value in inner_by_name.get("policy", ()):
+                with _collect_errors(problems):
+                    _parse_cluster_rule(inner, "namespace", value)
+            _parse_resources(inner, inner_by_name, problems)
 
 
 @contextmanager
@@ -242,11 +288,17 @@ def merge_rules(rule_sets: Iterable[Rules]) -> Rules:
     """Merge the rules of several policies."""
     merged = empty_rules()
     for rules in rule_sets:
-        for name, level in rules.cluster.items():
-            _add_grant(merged.cluster, name, level)
-        for kind, grants in rules.named.items():
-            for name, level in grants.exact.items():
-                _add_grant(merged.named[kind].exact, name, level)
-            for name, level in grants.prefix.items():
-                _add_grant(merged.named[kind].prefix, name, level)
+        _add_rules(merged, rules)
     return merged
+
+
+def _add_rules(merged: Rules, rules: Rules) -> None:
+    for name, level in rules.cluster.items():
+        _add_grant(merged.cluster, name, level)
+    for kind, grants in rules.named.items():
+        for name, level in grants.exact.items():
+            _add_grant(merged.named[kind].exact, name, level)
+        for name, level in grants.prefix.items():
+            _add_grant(merged.named[kind].prefix, name, level)
+    for block, inner in rules.blocks.items():
+        _add_rules(merged.blocks.setdefault(block, empty_rules()), inner)

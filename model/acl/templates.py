@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from model.acl.identities import RESERVED_PREFIX, node_policy, service_policy, synthetic_policy
+from model.acl.identities import READ_ALL_SERVICES, RESERVED_PREFIX, node_policy, service_policy, synthetic_policy
 from model.errors import RpcError
 from model.go.text import go_quote
 from model.structs.acl import (
@@ -98,15 +98,18 @@ TEMPLATES = {
     )
 }
 """By name."""
+_READING_ALL_NAMESPACES = ("builtin/dns", "builtin/node")
 
 
-def templated_policy(given: ACLTemplatedPolicy) -> ACLPolicy:
-    """Return the policy that is generated from a template. An unknown template grants nothing."""
+def templated_policy(given: ACLTemplatedPolicy, namespace: str = "", has_namespaces: bool = False) -> ACLPolicy:
+    """Return the policy that is generated for a token or role in a namespace. An unknown template grants nothing."""
     template = TEMPLATES.get(given.template_name)
     name = given.template_variables.name if given.template_variables else ""
     rules = template.rules.replace(_NAME_VARIABLE, name) if template is not None else ""
+    if has_namespaces and not namespace and given.template_name in _READING_ALL_NAMESPACES:
+        rules += READ_ALL_SERVICES
     description = f"synthetic policy generated from templated policy: {given.template_name}"
-    return synthetic_policy(description, rules, given.datacenters)
+    return synthetic_policy(description, rules, given.datacenters, namespace)
 
 
 def check_templated_policy(given: ACLTemplatedPolicy, where: str) -> ACLTemplatedPolicy:

@@ -173,12 +173,17 @@ def intentions_to(name: ServiceName) -> Topic:
 # Access control. A reply depends on the rights of its token, besides its rows.
 
 RIGHTS: Topic = ("acl",)
-"""Touched by changes that may affect the rights of many tokens: policies, roles, a new default."""
+"""Touched by changes that may affect the rights of many tokens of `default`: policies, roles, a new default."""
 TOKENS: Topic = ("acl-tokens",)
 POLICIES: Topic = ("acl-policies",)
 ROLES: Topic = ("acl-roles",)
 AUTH_METHODS: Topic = ("acl-auth-methods",)
 BINDING_RULES: Topic = ("acl-binding-rules",)
+
+
+def rights_in(stored: str) -> Topic:
+    """Return the topic that is to the tokens of a namespace what `RIGHTS` is to those of `default`."""
+    return ("acl-rights", stored) if stored else RIGHTS
 
 
 def token_rights(secret: str) -> Topic:

@@ -2,9 +2,27 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, OwnNamespace, ReadableDuration, Wire
+from model.codec.wire import (
+    HIDDEN,
+    NAMESPACE_REFERENCE,
+    OMIT,
+    WIRE_OMIT,
+    Name,
+    NamespaceReference,
+    OwnNamespace,
+    ReadableDuration,
+    RequestNamespace,
+    Wire,
+)
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
+
+
+class ACLAuthMethodNamespaceRule(Wire, frozen=True):
+    """The namespace for the tokens of logins that match a selector."""
+
+    bind_namespace: Annotated[str, OMIT] = ""
+    selector: Annotated[str, OMIT] = ""
 
 
 class ACLAuthMethod(Wire, frozen=True):
@@ -20,12 +38,14 @@ class ACLAuthMethod(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     namespace: OwnNamespace = ""
+    namespace_rules: Annotated[list[ACLAuthMethodNamespaceRule] | None, NAMESPACE_REFERENCE, OMIT, WIRE_OMIT] = None
 
 
 class ACLAuthMethodBatchDeleteRequest(Wire, frozen=True):
     """Command that deletes auth methods."""
 
     auth_method_names: list[str] | None = None
+    namespace: RequestNamespace = ""
 
 
 class ACLAuthMethodBatchSetRequest(Wire, frozen=True):
@@ -40,6 +60,7 @@ class ACLAuthMethodDeleteRequest(Wire, frozen=True):
     auth_method_name: str = ""
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLAuthMethodGetRequest(Query, frozen=True):
@@ -87,6 +108,7 @@ class ACLAuthMethodSetRequest(Wire, frozen=True):
     auth_method: ACLAuthMethod = ACLAuthMethod()
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLAuthorizationRequest(Wire, frozen=True):
@@ -95,6 +117,7 @@ class ACLAuthorizationRequest(Wire, frozen=True):
     access: str = ""
     resource: str = ""
     segment: str = ""
+    namespace: NamespaceReference = ""
 
 
 class ACLAuthorizationResponse(Wire, frozen=True):
@@ -104,6 +127,7 @@ class ACLAuthorizationResponse(Wire, frozen=True):
     allow: bool = False
     resource: str = ""
     segment: Annotated[str, OMIT] = ""
+    namespace: NamespaceReference = ""
 
 
 class ACLTemplatedPolicyVariables(Wire, frozen=True):
@@ -154,6 +178,7 @@ class ACLBindingRuleDeleteRequest(Wire, frozen=True):
     binding_rule_id: str = ""
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLBindingRuleGetRequest(Query, frozen=True):
@@ -188,6 +213,7 @@ class ACLBindingRuleSetRequest(Wire, frozen=True):
     binding_rule: ACLBindingRule = ACLBindingRule()
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLBootstrapRecord(Wire, frozen=True):
@@ -218,6 +244,7 @@ class ACLLoginParams(Wire, frozen=True):
     auth_method: str = ""
     bearer_token: str = ""
     meta: dict[str, str] | None = None
+    namespace: NamespaceReference = ""
 
 
 class ACLLoginRequest(Wire, frozen=True):
@@ -226,6 +253,7 @@ class ACLLoginRequest(Wire, frozen=True):
     auth: ACLLoginParams | None = None
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLOIDCAuthURLParams(Wire, frozen=True):
@@ -235,6 +263,7 @@ class ACLOIDCAuthURLParams(Wire, frozen=True):
     redirect_uri: Annotated[str, Name("RedirectURI")] = ""
     client_nonce: str = ""
     meta: dict[str, str] | None = None
+    namespace: NamespaceReference = ""
 
 
 class ACLOIDCAuthURLRequest(Wire, frozen=True):
@@ -242,6 +271,7 @@ class ACLOIDCAuthURLRequest(Wire, frozen=True):
 
     auth: ACLOIDCAuthURLParams | None = None
     datacenter: str = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLOIDCAuthURLResponse(Wire, frozen=True):
@@ -257,6 +287,7 @@ class ACLOIDCCallbackParams(Wire, frozen=True):
     state: str = ""
     code: str = ""
     client_nonce: str = ""
+    namespace: NamespaceReference = ""
 
 
 class ACLOIDCCallbackRequest(Wire, frozen=True):
@@ -264,6 +295,7 @@ class ACLOIDCCallbackRequest(Wire, frozen=True):
 
     auth: ACLOIDCCallbackParams | None = None
     datacenter: str = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLLogoutRequest(Wire, frozen=True):
@@ -326,6 +358,7 @@ class ACLPolicyDeleteRequest(Wire, frozen=True):
     datacenter: str = ""
     policy_id: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLPolicyGetRequest(Query, frozen=True):
@@ -373,6 +406,7 @@ class ACLPolicySetRequest(Wire, frozen=True):
     datacenter: str = ""
     policy: ACLPolicy = ACLPolicy()
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLReplicationStatus(Wire, frozen=True):
@@ -438,6 +472,7 @@ class ACLRoleDeleteRequest(Wire, frozen=True):
     datacenter: str = ""
     role_id: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLRoleGetRequest(Query, frozen=True):
@@ -473,6 +508,7 @@ class ACLRoleSetRequest(Wire, frozen=True):
     datacenter: str = ""
     role: ACLRole = ACLRole()
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLServiceIdentity(Wire, frozen=True):
@@ -504,6 +540,7 @@ class ACLToken(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     namespace: OwnNamespace = ""
+    auth_method_namespace: NamespaceReference = ""
 
 
 class ACLOIDCToken(ACLToken, frozen=True):
@@ -556,6 +593,7 @@ class ACLTokenDeleteRequest(Wire, frozen=True):
     datacenter: str = ""
     token_id: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ACLTokenGetRequest(Query, frozen=True):
@@ -577,6 +615,7 @@ class ACLTokenListRequest(Query, frozen=True):
     policy: str = ""
     role: str = ""
     service_name: str = ""
+    auth_method_namespace: RequestNamespace = ""
 
 
 class ACLTokenListResponse(Meta, frozen=True):
@@ -605,10 +644,15 @@ class ACLTokenListStub(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     namespace: OwnNamespace = ""
+    auth_method_namespace: NamespaceReference = ""
 
 
 class ACLTokenResponse(Meta, frozen=True):
-    """Reply of `ACL.TokenRead`."""
+    """Reply of `ACL.TokenRead`.
+
+    An agent or datacenter that does not know namespaces would apply any token to `default`. So a token of another
+    namespace, and the defaults of any namespace, come in fields that such a caller ignores.
+    """
 
     agent_acl_default_policy: str = ""
     agent_acl_down_policy: str = ""
@@ -620,6 +664,15 @@ class ACLTokenResponse(Meta, frozen=True):
     resolved_by_agent: str = ""
     source_datacenter: str = ""
     token: ACLToken | None = None
+    namespaced_token: Annotated[ACLToken | None, WIRE_OMIT] = None
+    default_policies: Annotated[list[ACLPolicy] | None, WIRE_OMIT] = None
+    default_roles: Annotated[list[ACLRole] | None, WIRE_OMIT] = None
+    has_namespaces: Annotated[bool, WIRE_OMIT] = False
+
+    @property
+    def found_token(self) -> ACLToken | None:
+        """The token, whatever its namespace."""
+        return self.token or self.namespaced_token
 
 
 class ACLTokenSetRequest(Wire, frozen=True):
@@ -629,6 +682,7 @@ class ACLTokenSetRequest(Wire, frozen=True):
     create: bool = False
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class RemoteACLAuthorizationRequest(Query, frozen=True):

@@ -10,11 +10,12 @@ from typing import NamedTuple
 
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID
-from model.acl.rules import empty_rules, merge_rules
+from model.acl.rules import empty_rules
 from model.errors import ACLNotFound, RpcError
 from model.structs.acl import ACLTokenGetRequest, ACLTokenResponse
-from server.acl.resolver import TokenAuthorizer, applicable_rules
+from server.acl.resolver import authorizer_of
 from server.acl.settings import AclSettings
+from server.acl.token_authorizer import TokenAuthorizer
 
 log = logging.getLogger("lictor.acl")
 
@@ -104,9 +105,8 @@ class RemoteTokens:
                 return self._apply_down_policy(secret, cached, error)
             reply = ACLTokenResponse()
         allow = self._settings.default_allow
-        if reply.token is not None:
-            rules = merge_rules(applicable_rules(reply.expanded_policies or (), self._datacenter))
-            return CachedToken(TokenAuthorizer(reply.token.accessor_id, rules, allow), self._clock(), True)
+        if reply.found_token is not None:
+            return CachedToken(authorizer_of(reply, self._datacenter, allow), self._clock(), True)
         if secret in ("", ANONYMOUS_SECRET):
             return CachedToken(TokenAuthorizer(ANONYMOUS_ID, empty_rules(), allow), self._clock(), True)
         return CachedToken(None, self._clock())
@@ -120,7 +120,8 @@ class RemoteTokens:
         if policy in ("extend-cache", "async-cache") and cached is not None:
             return cached._replace(at=now)
         accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else "unknown"
-        return CachedToken(TokenAuthorizer(accessor, empty_rules(), policy == "allow"), now)
+        home = cached.authorizer.home if cached is not None and cached.authorizer is not None else ""
+        return CachedToken(TokenAuthorizer(accessor, empty_rules(), policy == "allow", home), now)
 
     def _store(self, secret: str, token: CachedToken) -> None:
         """Cache a result, evicting the oldest of its kind."""

@@ -6,25 +6,17 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from eventloop.offload import Unanswered, run_or_offload
-from model.acl.authorizer import ANONYMOUS_SECRET, Access, Resource
-from model.acl.decisions import RuleEvaluator
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, service_policy
-from model.acl.rules import (
-    NAMED_RESOURCES,
-    Level,
-    Rules,
-    RulesError,
-    empty_rules,
-    merge_rules,
-    parse_rules,
-    parse_stored_rules,
-)
+from model.acl.namespace_rules import effective_rules, in_every_namespace
+from model.acl.rules import Level, Rules, RulesError, merge_rules, parse_rules, parse_stored_rules
 from model.acl.templates import templated_policy
-from model.errors import ACLNotFound, PermissionDenied, RpcError
+from model.errors import ACLNotFound, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
-from model.structs.acl import ACLPolicy, ACLReplicationStatus, ACLRole, ACLToken
+from model.structs.acl import ACLPolicy, ACLReplicationStatus, ACLRole, ACLToken, ACLTokenResponse
 from server.acl.settings import AclSettings
+from server.acl.token_authorizer import TokenAuthorizer
 from server.state.acl import Acl, is_expired
 
 if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
@@ -37,13 +29,9 @@ _MAX_CACHED_POLICIES = 512
 
 MANAGEMENT_SECRET_KEY = "server-management-token"
 """The system metadata key of the secret for the servers' own calls."""
-MANAGEMENT = parse_rules(MANAGEMENT_RULES)
-
-_CLUSTER_RESOURCES: tuple[Resource, ...] = ("keyring", "operator", "mesh", "peering")
-"""Cluster-wide resources that affect access to rows; permissions for "acl" are always checked."""
+MANAGEMENT = in_every_namespace(parse_rules(MANAGEMENT_RULES), Level.WRITE)
 
 _NOT_BOOTSTRAPPED = "ACL system must be bootstrapped before making any requests that require authorization: "
-_WHY_ANONYMOUS = "The anonymous token is used implicitly when a request does not specify a token."
 
 _parse = lru_cache(_MAX_CACHED_POLICIES)(parse_stored_rules)
 _LONG_RULES = 16 << 10
@@ -63,87 +51,9 @@ class ConfiguredToken(NamedTuple):
     accessor: str
     rules: Rules
 
-    def authorizer(self, default_allow: bool) -> "TokenAuthorizer":
+    def authorizer(self, default_allow: bool) -> TokenAuthorizer:
         """Return the token's authorizer."""
-        return TokenAuthorizer(self.accessor, self.rules, default_allow)
-
-
-class TokenAuthorizer:
-    """The permissions of one token; implements `server.query.authorizer.Authorizer`."""
-
-    __slots__ = ("_allow", "_decisions", "accessor", "allows_all")
-
-    home = ""
-
-    def within(self, namespace: str) -> "TokenAuthorizer":
-        """Return the permissions in a namespace."""
-        if not namespace or self.allows_all:
-            return self
-        return TokenAuthorizer(self.accessor, empty_rules(), self._allow)
-
-    def __init__(self, accessor: str, rules: Rules, default_allow: bool) -> None:
-        self.accessor = accessor
-        self._allow = default_allow
-        self._decisions = RuleEvaluator(rules)
-        all_named = all(self.allowed_every(kind, "write") for kind in (*NAMED_RESOURCES, "intention"))
-        self.allows_all = all_named and all(self.allowed(kind, "write") for kind in _CLUSTER_RESOURCES)
-
-    def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
-        """Return whether access is allowed; without a matching rule the default applies, except for "acl"."""
-        decided = self._decisions.decide(resource, access, name)
-        if decided is None:
-            return self._allow and resource != "acl"
-        return decided
-
-    def allowed_every(self, resource: Resource, access: Access) -> bool:
-        """Return whether access to all resources of a kind is allowed."""
-        decided = self._decisions.decide_all(resource, access)
-        return self._allow if decided is None else decided
-
-    def allowed_some(self, resource: Resource, access: Access) -> bool:
-        """Return whether access to any resource of a kind is allowed."""
-        decided = self._decisions.decide_any(resource, access)
-        return self._allow if decided is None else decided
-
-    def key_read(self, key: str) -> bool:
-        """Return whether a key may be read."""
-        return self.allowed("key", "read", key)
-
-    def key_read_below(self, prefix: str) -> bool:
-        """Return whether every key with a prefix may be read."""
-        decided = self._decisions.decide_prefix(prefix, Level.READ)
-        return self._allow if decided is None else decided
-
-    def node_read(self, node: str) -> bool:
-        """Return whether a node may be read."""
-        return self.allowed("node", "read", node)
-
-    def service_read(self, service: str) -> bool:
-        """Return whether a service may be read."""
-        return self.allowed("service", "read", service)
-
-    def session_read(self, node: str) -> bool:
-        """Return whether the sessions of a node may be read."""
-        return self.allowed("session", "read", node)
-
-    def require(self, resource: Resource, access: Access, name: str = "") -> None:
-        """Raise RpcError with Consul's text unless access is allowed."""
-        if not self.allowed(resource, access, name):
-            raise self.permission_error(resource, access, name)
-
-    def require_every(self, resource: Resource, access: Access) -> None:
-        """Raise RpcError unless access to all resources of a kind is allowed."""
-        if not self.allowed_every(resource, access):
-            raise self.permission_error(resource, access, f"all {resource}s")
-
-    def permission_error(self, resource: Resource, access: Access, name: str) -> RpcError:
-        """Return the error that names the missing permission."""
-        permission = f"{resource}:{access.removesuffix('-prefix')}"
-        target = f" on {go_quote(name)}" if name else ""
-        lacks = f"lacks permission '{permission}'{target}"
-        if self.accessor == ANONYMOUS_ID:
-            return PermissionDenied(f"anonymous token {lacks}. {_WHY_ANONYMOUS}")
-        return PermissionDenied(f"token with AccessorID '{self.accessor}' {lacks}")
+        return TokenAuthorizer(self.accessor, self.rules, default_allow, has_namespaces=True)
 
 
 class RemoteTokenSource(Protocol):
@@ -180,6 +90,7 @@ class Resolver:
         """The progress of that replication while this server leads."""
         self.remote_tokens = remote_tokens
         """Resolves tokens that are not in the state, in a secondary datacenter."""
+        self._management = ConfiguredToken("server-management", MANAGEMENT).authorizer(settings.default_allow)
         self._authorizers: dict[str, tuple[ACLToken, TokenAuthorizer]] = {}
         self._authorizers_version: tuple[Acl | None, int] = (None, -1)
         self._long_rules_version: tuple[Acl | None, int] = (None, -1)
@@ -208,10 +119,14 @@ class Resolver:
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         if token is None and secret in ("", ANONYMOUS_SECRET):
             return ACLToken(accessor_id=ANONYMOUS_ID, secret_id=ANONYMOUS_SECRET)
-        if token is None or is_expired(token, self._now()):
+        if token is None or not self.is_valid(token):
             is_bootstrapped = self.is_secondary or self._acl().bootstrap_index()
             raise ACLNotFound().prefixed("" if is_bootstrapped else _NOT_BOOTSTRAPPED)
         return token
+
+    def is_valid(self, token: ACLToken) -> bool:
+        """Return whether a stored token still works: it has not expired, and its namespace is not being deleted."""
+        return not is_expired(token, self._now()) and self._acl().is_active(token.namespace)
 
     def authorizer(self, secret: str) -> TokenAuthorizer:
         """Return the authorizer of a secret. Raises RpcError when no token has it, or the token has expired."""
@@ -220,7 +135,7 @@ class Resolver:
             return configured.authorizer(self.settings.default_allow)
         store = self._store()
         if secret and secret == store.metadata.value(MANAGEMENT_SECRET_KEY):
-            return TokenAuthorizer("server-management", MANAGEMENT, self.settings.default_allow)
+            return self._management
         acl = store.acl
         if self._authorizers_version != (acl, acl.version):
             self._authorizers.clear()
@@ -232,7 +147,7 @@ class Resolver:
             assert self.remote_tokens is not None
             return self.remote_tokens.authorizer(secret)
         token = self.token(secret)
-        authorizer = TokenAuthorizer(token.accessor_id, merge_rules(self._rules(token)), self.settings.default_allow)
+        authorizer = authorizer_of(self.expand(token), self._datacenter, self.settings.default_allow)
         if len(self._authorizers) >= _MAX_CACHED_TOKENS:
             self._authorizers.clear()
         self._authorizers[secret] = (token, authorizer)
@@ -275,7 +190,9 @@ class Resolver:
     async def parse_long_rules(self, secret: str) -> None:
         """Parse the long rules of a token without blocking the event loop; `authorizer` reports invalid ones."""
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
-        for policy in self.policies(token) if token is not None else ():
+        if token is None:
+            return
+        for policy in (*self.policies(token), *self.policies(self._acl().namespace_defaults(token.namespace))):
             if len(policy.rules) > _LONG_RULES and policy.rules not in _parsed_long_rules:
                 with contextlib.suppress(RulesError, Unanswered):
                     rules = await run_or_offload(partial(parse_stored_rules, policy.rules))
@@ -302,41 +219,64 @@ class Resolver:
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         return token is None or token.expiration_time is None
 
-    def _rules(self, token: ACLToken) -> Iterator[Rules]:
-        yield from applicable_rules(self.policies(token), self._datacenter)
+    def expand(self, token: ACLToken) -> ACLTokenResponse:
+        """Return a token with all policies and roles that decide its permissions."""
+        defaults = self._acl().namespace_defaults(token.namespace)
+        return ACLTokenResponse(
+            token=None if token.namespace else token,
+            namespaced_token=token if token.namespace else None,
+            expanded_policies=self.policies(token) or None,
+            expanded_roles=self.roles(token) or None,
+            default_policies=self.policies(defaults) or None,
+            default_roles=self.roles(defaults) or None,
+            namespace_default_policy_ids=[link.id for link in defaults.policies or ()] or None,
+            namespace_default_role_ids=[link.id for link in defaults.roles or ()] or None,
+            has_namespaces=self._store().namespaces.enabled,
+        )
 
     def policies(self, token: ACLToken) -> list[ACLPolicy]:
         """Return the policies of a token, its roles and their identities, each once.
 
         Those that apply in other datacenters only are included.
         """
-        acl = self._acl()
+        acl, namespace, has_namespaces = self._acl(), token.namespace, self._store().namespaces.enabled
         roles = self.roles(token)
         holders: list[ACLToken | ACLRole] = [token, *roles]
         links = [link.id for holder in holders for link in holder.policies or ()]
-        linked = [acl.policies.get(policy_id) for policy_id in dict.fromkeys(links)]
+        linked = [acl.policies.find(policy_id, namespace) for policy_id in dict.fromkeys(links)]
         policies = [policy for policy in linked if policy is not None]
         for holder in holders:
-            policies += map(service_policy, holder.service_identities or ())
-        for holder in holders:
-            policies += map(node_policy, holder.node_identities or ())
-        templated = [templated_policy(one) for holder in holders for one in holder.templated_policies or ()]
+            policies += (service_policy(identity, namespace) for identity in holder.service_identities or ())
+        for holder in () if namespace else holders:
+            policies += (node_policy(identity, has_namespaces) for identity in holder.node_identities or ())
+        given = (one for holder in holders for one in holder.templated_policies or ())
+        templated = [templated_policy(one, namespace, has_namespaces) for one in given]
         # A template's rules may be those of an identity, or be given twice, for different datacenters.
         different = {(policy.id, *(policy.datacenters or ())): policy for policy in templated}
         return [*{policy.id: policy for policy in policies}.values(), *different.values()]
 
     def roles(self, token: ACLToken) -> list[ACLRole]:
         """Return the roles of a token."""
-        linked = (self._acl().role(link.id)[0] for link in token.roles or ())
+        linked = (self._acl().role(link.id, namespace=token.namespace)[0] for link in token.roles or ())
         return [role for role in linked if role is not None]
 
 
-def applicable_rules(policies: Iterable[ACLPolicy], datacenter: str) -> Iterator[Rules]:
-    """Iterate over the rules of the policies that apply in a datacenter. Raises RpcError."""
+def authorizer_of(token: ACLTokenResponse, datacenter: str, default_allow: bool) -> TokenAuthorizer:
+    """Return the permissions of an expanded token in a datacenter. Raises RpcError."""
+    row, has_namespaces = token.found_token, token.has_namespaces
+    assert row is not None
+    rules = merge_rules(_applicable_rules(token.expanded_policies or (), datacenter, has_namespaces))
+    defaults = None
+    if token.default_policies:
+        defaults = merge_rules(_applicable_rules(token.default_policies, datacenter, has_namespaces))
+    return TokenAuthorizer(row.accessor_id, rules, default_allow, row.namespace, defaults, has_namespaces)
+
+
+def _applicable_rules(policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool) -> Iterator[Rules]:
     for policy in policies:
         if policy.datacenters and datacenter not in policy.datacenters:
             continue
         try:
-            yield _cached_rules(policy.rules)
+            yield effective_rules(policy, _cached_rules(policy.rules), has_namespaces)
         except RulesError as error:  # Written by a version that accepted it.
             raise RpcError(f"failed to parse the rules of policy {go_quote(policy.name)}: {error}") from None

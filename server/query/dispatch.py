@@ -178,7 +178,7 @@ def _is_for_primary(context: Dispatcher, method: str, args: Wire) -> bool:
     elif isinstance(args, ACLTokenDeleteRequest):
         accessor = args.token_id
     if accessor:
-        token, _ = context.fsm.store.acl.token(accessor)
+        token = context.fsm.store.acl.tokens.get(accessor)
         return token is None or not token.local
     return method in _PRIMARY_ACL_METHODS
 

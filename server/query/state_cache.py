@@ -30,7 +30,7 @@ from eventloop.tasks import Tasks
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
-from model.store.topics import RIGHTS, Topic, token_rights
+from model.store.topics import Topic
 from model.store.watches import ChangesDuringRead, Watch
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
@@ -92,7 +92,7 @@ class StateReply(Watch):
         self, query: "StateQuery", result: Any, topics: Collection[Topic], looked_up: list[IndexRead] | None
     ) -> None:
         super().__init__()
-        self.track(*topics, RIGHTS, token_rights(query.args.token))
+        self.track(*topics, *query.cache.context.fsm.store.acl.rights_topics(query.args.token))
         self.query = query
         self.state = NEW
         if isinstance(result, Meta) and not result.index:

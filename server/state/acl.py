@@ -1,11 +1,11 @@
 """The tables of the ACL system: tokens, policies, roles, auth methods and binding rules.
 
 Links are stored by ID; readers get them with current names, and without links to deleted rows. Every change of a
-token's permissions touches `topics.token_rights` or, when it can concern many tokens, `topics.RIGHTS`.
+token's permissions touches `topics.token_rights` or, when it can concern many tokens, `topics.rights_in`. Links never
+leave their namespace.
 """
 
-from collections.abc import Callable, Hashable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -14,8 +14,9 @@ from model.errors import BootstrapNotAllowed, MalformedId, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
 from model.names import AclName
+from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
 from model.store import topics
-from model.store.tables import Indexes, Journal, SecondaryIndex, Table
+from model.store.tables import Indexes, Journal, SecondaryIndex
 from model.store.topics import Topic
 from model.store.watches import Watch
 from model.structs.acl import (
@@ -38,68 +39,60 @@ from model.structs.acl import (
     ACLTokenBatchSetRequest,
     ACLTokenBootstrapRequest,
 )
+from model.structs.namespace import Namespace
 from model.uuids import UUID, UUID_LENGTH
+from server.state.acl_table import AclRow, AclTable, Key, Row
+
+if TYPE_CHECKING:  # Client agents import this module, too.
+    from server.state.namespaces import Namespaces
 
 BOOTSTRAP = "acl-token-bootstrap"
 """The name of the bootstrap's index row, as Consul's snapshots have it."""
 
 WRONG_RESET_INDEX = "Invalid bootstrap reset index"
 
-Key = TypeVar("Key", bound=Hashable)
-Row = TypeVar("Row", bound=ACLToken | ACLPolicy | ACLRole | ACLAuthMethod | ACLBindingRule)
 Named = TypeVar("Named", ACLPolicy, ACLRole)
-
-
-class AclTable(Table[Key, Row]):
-    """One table of the ACL system.
-
-    `part` names its index row, as Consul's snapshots do. Each change touches the topics in `touches`, and a read of
-    its rows tracks those in `tracks`, which include the tables that their links point to.
-    """
-
-    def __init__(
-        self, journal: Journal, key_of: Callable[[Row], Key], part: str, touches: list[Topic], tracks: list[Topic]
-    ) -> None:
-        super().__init__(journal, key_of)
-        self.part = part
-        self.touches = touches
-        self.tracks = tracks
+NameKey = tuple[str, AclName]
+"""A namespace, and a name in it."""
+_NO_DEFAULTS = ACLToken()
 
 
 class Acl:
-    """The tables of the ACL system. `version` grows with every change, for caches derived from these rows."""
+    """The tables of the ACL system. `version` grows with every change, for caches derived from these rows.
 
-    def __init__(self, journal: Journal, indexes: Indexes) -> None:
+    IDs and secrets are unique in the cluster, names in their namespace. A read's `namespace` is in stored form, or "*".
+    """
+
+    def __init__(self, journal: Journal, indexes: Indexes, namespaces: "Namespaces") -> None:
         self._journal = journal
         self._indexes = indexes
+        self._namespaces = namespaces
         self.version = 0
         self.tokens: AclTable[str, ACLToken] = AclTable(
-            journal,
-            lambda row: row.accessor_id,
-            "acl-tokens",
-            [topics.TOKENS],
-            [topics.TOKENS, topics.POLICIES, topics.ROLES],
+            journal, indexes, lambda row: row.accessor_id, "acl-tokens", (topics.TOKENS, topics.POLICIES, topics.ROLES)
         )
         self.policies: AclTable[str, ACLPolicy] = AclTable(
-            journal, lambda row: row.id, "acl-policies", [topics.POLICIES, topics.RIGHTS], [topics.POLICIES]
+            journal, indexes, lambda row: row.id, "acl-policies", (topics.POLICIES,)
         )
         self.roles: AclTable[str, ACLRole] = AclTable(
-            journal, lambda row: row.id, "acl-roles", [topics.ROLES, topics.RIGHTS], [topics.ROLES, topics.POLICIES]
+            journal, indexes, lambda row: row.id, "acl-roles", (topics.ROLES, topics.POLICIES)
         )
-        self.methods: AclTable[AclName, ACLAuthMethod] = AclTable(
-            journal, lambda row: AclName(row.name), "acl-auth-methods", [topics.AUTH_METHODS], [topics.AUTH_METHODS]
+        self.methods: AclTable[NameKey, ACLAuthMethod] = AclTable(
+            journal, indexes, _name_key, "acl-auth-methods", (topics.AUTH_METHODS,)
         )
         self.rules: AclTable[str, ACLBindingRule] = AclTable(
-            journal, lambda row: row.id, "acl-binding-rules", [topics.BINDING_RULES], [topics.BINDING_RULES]
+            journal, indexes, lambda row: row.id, "acl-binding-rules", (topics.BINDING_RULES,)
         )
         self.tokens_by_secret = self.tokens.add_index(lambda row: (row.secret_id,))
-        self._tokens_by_method = self.tokens.add_index(
-            lambda row: (AclName(row.auth_method),) if row.auth_method else ()
-        )
+        self._tokens_by_method = self.tokens.add_index(lambda row: (method_key(row),) if row.auth_method else ())
         self._expiring_tokens = self.tokens.add_index(lambda row: (True,) if row.expiration_time is not None else ())
-        self._policies_by_name = self.policies.add_index(lambda row: (AclName(row.name),))
-        self._roles_by_name = self.roles.add_index(lambda row: (AclName(row.name),))
-        self._rules_by_method = self.rules.add_index(lambda row: (AclName(row.auth_method),))
+        self._policies_by_name = self.policies.add_index(lambda row: (_name_key(row),))
+        self._roles_by_name = self.roles.add_index(lambda row: (_name_key(row),))
+        self._roles_by_policy = self.roles.add_index(lambda row: {link.id for link in row.policies or ()})
+        self._rules_by_method = self.rules.add_index(lambda row: (method_key(row),))
+        self._namespaces_by_default = namespaces.rows.add_index(_default_ids)
+        namespaces.on_change.append(self._namespace_changed)
+        namespaces.purges.insert(0, self.purge)
 
     def commands(self) -> list[Command]:
         """The commands that write and delete each table's rows, and the bootstrap."""
@@ -124,7 +117,7 @@ class Acl:
             def load(row: Any) -> None:
                 table.put(row)
                 self.version += 1
-                self._indexes.raise_to(row.modify_index, table.part)
+                self._indexes.raise_to(row.modify_index, *table.parts(row.namespace))
 
             return Record(kind, cls, table.snapshot, load)
 
@@ -141,26 +134,59 @@ class Acl:
         ]
 
     def _put(self, index: int, table: AclTable[Any, Row], row: Row) -> None:
-        old = table.get(table.key_of(row))
-        table.put(msgspec.structs.replace(row, create_index=old.create_index if old else index, modify_index=index))
-        self._mark_changed(index, table)
+        self._namespaces.require_writable(row.namespace)
+        table.write(index, row)
+        self._mark_changed(row)
 
     def _delete(self, index: int, table: AclTable[Key, Row], key: Key) -> Row | None:
-        old = table.delete(key)
+        old = table.remove(index, key)
         if old is not None:
-            self._mark_changed(index, table)
+            self._mark_changed(old)
         return old
 
-    def _mark_changed(self, index: int, table: AclTable[Any, Any]) -> None:
+    def _mark_changed(self, row: AclRow) -> None:
+        """Touch the topics of all tokens whose permissions depend on a row."""
         self.version += 1
-        self._indexes.set(index, table.part)
-        self._journal.touch(*table.touches)
+        if isinstance(row, ACLToken):
+            self._journal.touch(topics.token_rights(row.secret_id))
+            self._journal.touch(*topics.touched_in(row.namespace, topics.token(row.accessor_id)))
+        elif isinstance(row, ACLPolicy | ACLRole):
+            self._journal.touch(topics.rights_in(row.namespace))
+            for linked_id in (row.id, *self._roles_by_policy.keys.get(row.id, ())):
+                names = self._namespaces_by_default.keys.get(linked_id, ())
+                self._journal.touch(*(topics.rights_in(stored(name)) for name in names))
 
-    def _track(self, table: AclTable[Any, Any], watch: Watch | None) -> int:
-        """Track a read of a table on the watch, and return the index to wait from."""
-        if watch is not None:
-            watch.track(*table.tracks)
-        return self._indexes.get(table.part)
+    def rights_topics(self, secret: str) -> tuple[Topic, Topic]:
+        """Return the topics that are touched when the permissions of a token change."""
+        token = self.tokens_by_secret.first(secret)
+        return topics.rights_in(token.namespace if token else ""), topics.token_rights(secret)
+
+    # Namespaces
+
+    def _namespace_changed(self, name: str) -> None:
+        self.version += 1
+        self._journal.touch(topics.rights_in(stored(name)))
+
+    def is_active(self, namespace: str) -> bool:
+        """Return whether the tokens of a namespace work: it exists, and is not being deleted."""
+        return not namespace or ((row := self._namespaces.rows.get(namespace)) is not None and row.deleted_at is None)
+
+    def namespace_defaults(self, namespace: str) -> ACLToken:
+        """Return the default policies and roles of a namespace, as the links of a token in `default`."""
+        row = self._namespaces.rows.get(spelled(namespace))
+        if row is None or row.acls is None:
+            return _NO_DEFAULTS
+        return self._resolve_links(ACLToken(policies=row.acls.policy_defaults, roles=row.acls.role_defaults))
+
+    def purge(self, index: int, namespace: str, limit: int) -> int:
+        """Delete at most `limit` rows of a namespace, tokens first, and return how many."""
+        tables: tuple[AclTable[Any, Any], ...] = (self.tokens, self.rules, self.methods, self.roles, self.policies)
+        deleted = 0
+        for table in tables:
+            for key in table.first_keys(namespace, limit - deleted):
+                self._delete(index, table, key)
+                deleted += 1
+        return deleted
 
     # Tokens
 
@@ -189,25 +215,22 @@ class Acl:
             raise RpcError("missing value for field AccessorID")
         if any(row.accessor_id != token.accessor_id for row in self.tokens_by_secret.find(token.secret_id)):
             raise RpcError("the token's SecretID is in use by another one")
-        if token.auth_method and not from_replication and AclName(token.auth_method) not in self.methods:
+        self._namespaces.require_writable(token.namespace)
+        if token.auth_method and not from_replication and method_key(token) not in self.methods:
             raise RpcError(f"No such ACL auth method with name {go_quote(token.auth_method)}")
         old = self.tokens.get(token.accessor_id)
-        policies = _validate_links(token.policies, self.policies, "policy", allow_missing_links)
-        roles = _validate_links(token.roles, self.roles, "role", allow_missing_links)
+        policies = _validate_links(token.policies, self.policies, token.namespace, "policy", allow_missing_links)
+        roles = _validate_links(token.roles, self.roles, token.namespace, "role", allow_missing_links)
         if old is not None:
             self._journal.touch(topics.token_rights(old.secret_id))
+            if from_replication and old.namespace != token.namespace:  # Deleted there, and its accessor used again.
+                self._delete(index, self.tokens, old.accessor_id)
         self._put(index, self.tokens, msgspec.structs.replace(token, policies=policies, roles=roles))
-        self._journal.touch(topics.token_rights(token.secret_id), topics.token(token.accessor_id))
 
     def delete_tokens(self, index: int, request: ACLTokenBatchDeleteRequest) -> None:
         """Delete tokens, ignoring those that do not exist."""
         for accessor in request.token_ids or ():
-            self._delete_token(index, accessor)
-
-    def _delete_token(self, index: int, accessor: str) -> None:
-        old = self._delete(index, self.tokens, accessor)
-        if old is not None:
-            self._journal.touch(topics.token_rights(old.secret_id), topics.token(accessor))
+            self._delete(index, self.tokens, accessor)
 
     def bootstrap(self, index: int, request: ACLTokenBootstrapRequest) -> ACLToken:
         """Write the first management token, once; again only with the index of the last bootstrap. Raises RpcError."""
@@ -231,24 +254,24 @@ class Acl:
         matches = self.tokens_by_secret.find(secret)
         return self._resolve_links(matches[0]) if matches else None
 
-    def token(self, accessor: str, watch: Watch | None = None) -> tuple[ACLToken | None, int]:
+    def token(self, accessor: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLToken | None, int]:
         """Return a token by its accessor, and the index to wait from."""
         if watch is not None:
-            watch.track(topics.token(accessor), topics.POLICIES, topics.ROLES)
-        row = self.tokens.get(accessor)
-        return (self._resolve_links(row) if row else None), self._indexes.get(self.tokens.part)
+            watch.track(*topics.tracked_in(namespace, topics.token(accessor), topics.POLICIES, topics.ROLES))
+        row = self.tokens.find(accessor, namespace)
+        return (self._resolve_links(row) if row else None), self.tokens.track(namespace, None)
 
-    def all_tokens(self, watch: Watch | None = None) -> tuple[list[ACLToken], int]:
+    def all_tokens(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLToken], int]:
         """Return all tokens, sorted by accessor, and the index to wait from."""
-        return [self._resolve_links(row) for row in self.tokens], self._track(self.tokens, watch)
+        return [self._resolve_links(row) for row in self.tokens.rows_in(namespace)], self.tokens.track(namespace, watch)
 
     def expired_tokens(self, now: int) -> list[ACLToken]:
         """Return the tokens that have expired at `now` (nanoseconds since the epoch)."""
         return [row for row in self._expiring_tokens.find(True) if is_expired(row, now)]
 
     def _resolve_links(self, token: ACLToken) -> ACLToken:
-        policies = _current_links(token.policies, self.policies)
-        roles = _current_links(token.roles, self.roles)
+        policies = _current_links(token.policies, self.policies, token.namespace)
+        roles = _current_links(token.roles, self.roles, token.namespace)
         if policies is token.policies and roles is token.roles:
             return token
         return msgspec.structs.replace(token, policies=policies, roles=roles)
@@ -266,18 +289,20 @@ class Acl:
         for policy_id in request.policy_ids or ():
             self._delete(index, self.policies, policy_id)
 
-    def policy(self, policy_id: str, watch: Watch | None = None) -> tuple[ACLPolicy | None, int]:
+    def policy(self, policy_id: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLPolicy | None, int]:
         """Return a policy by its ID, and the index to wait from."""
-        return self.policies.get(policy_id), self._track(self.policies, watch)
+        return self.policies.find(policy_id, namespace), self.policies.track(namespace, watch)
 
-    def policy_by_name(self, name: str, watch: Watch | None = None) -> tuple[ACLPolicy | None, int]:
+    def policy_by_name(
+        self, name: str, watch: Watch | None = None, namespace: str = ""
+    ) -> tuple[ACLPolicy | None, int]:
         """Return a policy by its name, ignoring case, and the index to wait from."""
-        matches = self._policies_by_name.find(AclName(name))
-        return (matches[0] if matches else None), self._track(self.policies, watch)
+        matches = self._policies_by_name.find((namespace, AclName(name)))
+        return (matches[0] if matches else None), self.policies.track(namespace, watch)
 
-    def all_policies(self, watch: Watch | None = None) -> tuple[list[ACLPolicy], int]:
+    def all_policies(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLPolicy], int]:
         """Return all policies, sorted by ID, and the index to wait from."""
-        return self.policies.rows(), self._track(self.policies, watch)
+        return self.policies.rows_in(namespace), self.policies.track(namespace, watch)
 
     # Roles
 
@@ -285,7 +310,9 @@ class Acl:
         """Write roles. Raises RpcError."""
         for role in request.roles or ():
             _require_free_name(role, self._roles_by_name, "role")
-            policies = _validate_links(role.policies, self.policies, "policy", request.allow_missing_links)
+            policies = _validate_links(
+                role.policies, self.policies, role.namespace, "policy", request.allow_missing_links
+            )
             self._put(index, self.roles, msgspec.structs.replace(role, policies=policies))
 
     def delete_roles(self, index: int, request: ACLRoleBatchDeleteRequest) -> None:
@@ -293,22 +320,24 @@ class Acl:
         for role_id in request.role_ids or ():
             self._delete(index, self.roles, role_id)
 
-    def role(self, role_id: str, watch: Watch | None = None) -> tuple[ACLRole | None, int]:
+    def role(self, role_id: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLRole | None, int]:
         """Return a role by its ID, and the index to wait from."""
-        row = self.roles.get(role_id)
-        return (self._resolve_role_links(row) if row else None), self._track(self.roles, watch)
+        row = self.roles.find(role_id, namespace)
+        return (self._resolve_role_links(row) if row else None), self.roles.track(namespace, watch)
 
-    def role_by_name(self, name: str, watch: Watch | None = None) -> tuple[ACLRole | None, int]:
+    def role_by_name(self, name: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLRole | None, int]:
         """Return a role by its name, ignoring case, and the index to wait from."""
-        matches = self._roles_by_name.find(AclName(name))
-        return (self._resolve_role_links(matches[0]) if matches else None), self._track(self.roles, watch)
+        matches = self._roles_by_name.find((namespace, AclName(name)))
+        return (self._resolve_role_links(matches[0]) if matches else None), self.roles.track(namespace, watch)
 
-    def all_roles(self, watch: Watch | None = None) -> tuple[list[ACLRole], int]:
+    def all_roles(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLRole], int]:
         """Return all roles, sorted by ID, and the index to wait from."""
-        return [self._resolve_role_links(row) for row in self.roles], self._track(self.roles, watch)
+        return [self._resolve_role_links(row) for row in self.roles.rows_in(namespace)], self.roles.track(
+            namespace, watch
+        )
 
     def _resolve_role_links(self, role: ACLRole) -> ACLRole:
-        policies = _current_links(role.policies, self.policies)
+        policies = _current_links(role.policies, self.policies, role.namespace)
         return role if policies is role.policies else msgspec.structs.replace(role, policies=policies)
 
     # Auth methods and binding rules
@@ -320,25 +349,25 @@ class Acl:
 
     def delete_methods(self, index: int, request: ACLAuthMethodBatchDeleteRequest) -> None:
         """Delete auth methods, and with each its binding rules and the tokens that it issued."""
-        for name in map(AclName, request.auth_method_names or ()):
-            if self._delete(index, self.methods, name) is not None:
-                for token in self._tokens_by_method.find(name):
-                    self._delete_token(index, token.accessor_id)
-                for rule in self._rules_by_method.find(name):
+        for key in ((request.namespace, AclName(name)) for name in request.auth_method_names or ()):
+            if self._delete(index, self.methods, key) is not None:
+                for token in self._tokens_by_method.find(key):
+                    self._delete(index, self.tokens, token.accessor_id)
+                for rule in self._rules_by_method.find(key):
                     self._delete(index, self.rules, rule.id)
 
-    def method(self, name: str, watch: Watch | None = None) -> tuple[ACLAuthMethod | None, int]:
+    def method(self, name: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLAuthMethod | None, int]:
         """Return an auth method by its name, ignoring case, and the index to wait from."""
-        return self.methods.get(AclName(name)), self._track(self.methods, watch)
+        return self.methods.get((namespace, AclName(name))), self.methods.track(namespace, watch)
 
-    def all_methods(self, watch: Watch | None = None) -> tuple[list[ACLAuthMethod], int]:
+    def all_methods(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLAuthMethod], int]:
         """Return all auth methods, sorted by name, and the index to wait from."""
-        return self.methods.rows(), self._track(self.methods, watch)
+        return self.methods.rows_in(namespace), self.methods.track(namespace, watch)
 
     def put_rules(self, index: int, request: ACLBindingRuleBatchSetRequest) -> None:
         """Write binding rules. Raises RpcError when a rule's auth method does not exist."""
         for rule in request.binding_rules or ():
-            if AclName(rule.auth_method) not in self.methods:
+            if method_key(rule) not in self.methods:
                 missing = go_quote(rule.auth_method)
                 raise RpcError(f"failed inserting acl binding rule: auth method {missing} not found")
             self._put(index, self.rules, rule)
@@ -348,14 +377,37 @@ class Acl:
         for rule_id in request.binding_rule_ids or ():
             self._delete(index, self.rules, rule_id)
 
-    def binding_rule(self, rule_id: str, watch: Watch | None = None) -> tuple[ACLBindingRule | None, int]:
+    def binding_rule(
+        self, rule_id: str, watch: Watch | None = None, namespace: str = ""
+    ) -> tuple[ACLBindingRule | None, int]:
         """Return a binding rule by its ID, and the index to wait from."""
-        return self.rules.get(rule_id), self._track(self.rules, watch)
+        return self.rules.find(rule_id, namespace), self.rules.track(namespace, watch)
 
-    def binding_rules(self, method: str = "", watch: Watch | None = None) -> tuple[list[ACLBindingRule], int]:
+    def binding_rules(
+        self, method: str = "", watch: Watch | None = None, namespace: str = ""
+    ) -> tuple[list[ACLBindingRule], int]:
         """Return the binding rules of an auth method, or all, sorted by ID, and the index to wait from."""
-        rules = self._rules_by_method.find(AclName(method)) if method else self.rules.rows()
-        return rules, self._track(self.rules, watch)
+        if method and namespace != ANY_NAMESPACE:
+            rules = self._rules_by_method.find((namespace, AclName(method)))
+        else:
+            rules = self.rules.rows_in(namespace)
+            rules = [rule for rule in rules if AclName(rule.auth_method) == AclName(method)] if method else rules
+        return rules, self.rules.track(namespace, watch)
+
+
+def method_key(row: ACLToken | ACLBindingRule) -> NameKey:
+    """Return the key of the auth method that issued a token, or that a binding rule belongs to."""
+    named = row.auth_method_namespace if isinstance(row, ACLToken) else ""
+    return resolve(named, row.namespace), AclName(row.auth_method)
+
+
+def _name_key(row: ACLPolicy | ACLRole | ACLAuthMethod) -> NameKey:
+    return row.namespace, AclName(row.name)
+
+
+def _default_ids(row: Namespace) -> set[str]:
+    links = (*(row.acls.policy_defaults or ()), *(row.acls.role_defaults or ())) if row.acls else ()
+    return {link.id for link in links}
 
 
 def check_uuid(identifier: str, kind: str) -> None:
@@ -378,12 +430,12 @@ def _has_privileges(token: ACLToken) -> bool:
 
 
 def _validate_links(
-    links: list[ACLLink] | None, table: Table[str, Named], kind: str, allow_missing: bool
+    links: list[ACLLink] | None, table: AclTable[str, Named], namespace: str, kind: str, allow_missing: bool
 ) -> list[ACLLink] | None:
     """Return links as they are stored: without duplicates, each to an existing row. Raises RpcError."""
     links_by_id: dict[str, ACLLink] = {}
     for link in links or ():
-        row = table.get(link.id)
+        row = table.find(link.id, namespace)
         if row is not None:
             links_by_id[link.id] = msgspec.structs.replace(link, name=row.name)
         elif allow_missing:
@@ -394,17 +446,17 @@ def _validate_links(
     return list(links_by_id.values()) or None
 
 
-def _current_links(links: list[ACLLink] | None, table: Table[str, Named]) -> list[ACLLink] | None:
+def _current_links(links: list[ACLLink] | None, table: AclTable[str, Named], namespace: str) -> list[ACLLink] | None:
     """Return links with current names, without those to deleted rows; the same list when nothing differs."""
     if not links:
         return links
-    rows = [(link, table.get(link.id)) for link in links]
+    rows = [(link, table.find(link.id, namespace)) for link in links]
     if all(row is not None and row.name == link.name for link, row in rows):
         return links
     current = [msgspec.structs.replace(link, name=row.name) for link, row in rows if row is not None]
     return current or None
 
 
-def _require_free_name(row: Named, by_name: SecondaryIndex[AclName, Named], kind: str) -> None:
-    if any(other.id != row.id for other in by_name.find(AclName(row.name))):
+def _require_free_name(row: Named, by_name: SecondaryIndex[NameKey, Named], kind: str) -> None:
+    if any(other.id != row.id for other in by_name.find(_name_key(row))):
         raise RpcError(f"Invalid {kind.title()}: A {kind} with name {go_quote(row.name)} already exists")

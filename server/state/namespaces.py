@@ -29,6 +29,8 @@ class Namespaces:
         self._marked = self.rows.add_index(lambda row: () if row.deleted_at is None else (True,))
         self.purges: list[Purge] = []
         """The parts of the state that have rows in namespaces, in the order in which they are emptied."""
+        self.on_change: list[Callable[[str], None]] = []
+        """Called with the spelled name of a namespace whose row was written or deleted."""
 
     def commands(self) -> list[Command]:
         """The command that writes and deletes namespaces."""
@@ -115,3 +117,5 @@ class Namespaces:
     def _mark_changed(self, index: int, name: str) -> None:
         self._indexes.set(index, INDEX)
         self._journal.touch(topics.NAMESPACES, topics.namespace(name))
+        for notify in self.on_change:
+            notify(name)

@@ -48,7 +48,7 @@ class Store:
         self.coordinates = Coordinates(journal, indexes, self.catalog.has_node)
         self.queries = Queries(journal, indexes, lambda session_id: session_id in self.sessions.rows)
         self.autopilot = Autopilot(journal)
-        self.acl = Acl(journal, indexes)
+        self.acl = Acl(journal, indexes, self.namespaces)
         self.config_entries = ConfigEntries(journal, indexes, self.namespaces, self.catalog.release)
         self.connect_ca = ConnectCa(journal, indexes)
         self.peerings = Peerings(journal, indexes)

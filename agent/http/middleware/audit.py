@@ -145,7 +145,7 @@ class Auditor:
             allow_stale=True,
         )
         async with asyncio.timeout(LOOKUP_TIMEOUT):
-            token: ACLToken | None = (await self._agent.delegate.call("ACL.TokenRead", request)).token
+            token: ACLToken | None = (await self._agent.delegate.call("ACL.TokenRead", request)).found_token
         return token
 
 

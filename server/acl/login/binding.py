@@ -5,6 +5,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from model.acl.namespace_rules import check_policy_rules
+from model.acl.rules import RulesError
 from model.acl.templates import TEMPLATES, check_variable
 from model.codec.wire import Wire
 from model.errors import RpcError
@@ -27,7 +29,7 @@ _NAMES = {
     POLICY: _POLICY_NAME,
     TEMPLATED_POLICY: _POLICY_NAME,
 }
-_PLACEHOLDER = "fake"
+PLACEHOLDER = "fake"
 """The value of all variables while a rule is validated."""
 
 
@@ -53,11 +55,13 @@ def check_rule(rule: ACLBindingRule, shape: Shape) -> None:
     if not rule.bind_name:
         raise InvalidRule("Invalid Binding Rule: no BindName is set")
     try:
-        sample = interpolate(rule.bind_name, dict.fromkeys(shape.variables, _PLACEHOLDER))
+        sample = interpolate(rule.bind_name, dict.fromkeys(shape.variables, PLACEHOLDER))
     except hil.HilError as error:
         raise InvalidRule(f"Invalid Binding Rule: invalid BindName: {error}") from None
     if not _is_valid(rule.bind_type, sample):
         raise InvalidRule("Invalid Binding Rule: invalid BindName")
+    if rule.namespace and rule.bind_type == NODE:
+        raise InvalidRule(f'Invalid Binding Rule: BindType "{NODE}" is only allowed in the namespace "default"')
     _check_variables(rule, shape)
 
 
@@ -71,10 +75,15 @@ def _check_variables(rule: ACLBindingRule, shape: Shape) -> None:
     if rule.bind_name not in TEMPLATES:
         raise InvalidRule(f'Invalid Binding Rule: BindName: no such templated policy: "{rule.bind_name}"')
     try:
-        sample = interpolate(given, dict.fromkeys(shape.variables, _PLACEHOLDER))
+        sample = interpolate(given, dict.fromkeys(shape.variables, PLACEHOLDER))
         check_variable(TEMPLATES[rule.bind_name], sample, "BindVars.Name")
     except (hil.HilError, RpcError) as error:
         raise InvalidRule(f"Invalid Binding Rule: invalid BindVars: {error}") from None
+    if rule.namespace:
+        try:
+            check_policy_rules(TEMPLATES[rule.bind_name].rules, rule.namespace)
+        except RulesError as error:
+            raise InvalidRule(f"Invalid Binding Rule: BindName {rule.bind_name}: {error}") from None
 
 
 def compute_bindings(rules: Iterable[ACLBindingRule], identity: Identity) -> list[Binding]:
@@ -108,13 +117,13 @@ def _matches(selector: str, identity: Identity) -> bool:
     if not selector:
         return True
     try:
-        return _compile_selector(selector, type(identity.fields))(identity.fields)
+        return compile_selector(selector, type(identity.fields))(identity.fields)
     except FilterError:
         return False
 
 
 @functools.lru_cache(maxsize=8192)
-def _compile_selector(selector: str, fields: type[Wire]) -> Callable[[Any], bool]:
+def compile_selector(selector: str, fields: type[Wire]) -> Callable[[Any], bool]:
     """Compile a selector. Raises FilterError.
 
     Cached, as each login evaluates all selectors, and there may be one per service.

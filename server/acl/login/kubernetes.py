@@ -32,21 +32,37 @@ class KubernetesConfig(Wire, frozen=True):
     service_account_jwt: str = ""
 
 
+class _ConfigWithNamespaces(KubernetesConfig, frozen=True):
+    """The settings as they can be written once there are namespaces."""
+
+    map_namespaces: bool = False
+    consul_namespace_prefix: str = ""
+    consul_namespace_overrides: dict[str, str] | None = None
+
+
+class NamespaceMapping(NamedTuple):
+    """The namespace for a token, by that of its service account: from `overrides`, or else with a `prefix`."""
+
+    prefix: str
+    overrides: dict[str, str]
+
+
 class KubernetesSettings(NamedTuple):
     """The validated settings: the API's URL, the CAs that verify it, and the token for requests."""
 
     url: str
     authorities: str
     token: str
+    mapping: NamespaceMapping | None = None
 
     def __repr__(self) -> str:
         return f"KubernetesSettings({self.url!r})"  # The token is a secret.
 
 
-def read_settings(config: dict[str, Any] | None) -> KubernetesSettings:
+def read_settings(config: dict[str, Any] | None, has_namespaces: bool = True) -> KubernetesSettings:
     """Read and check the settings of an auth method. Raises InvalidSettings."""
     try:
-        config_fields = decode_settings(KubernetesConfig, config)
+        config_fields = decode_settings(_ConfigWithNamespaces if has_namespaces else KubernetesConfig, config)
     except WeakError as error:
         raise InvalidSettings(f"error decoding config: {error}") from None
     if not config_fields.host:
@@ -69,7 +85,12 @@ def read_settings(config: dict[str, Any] | None) -> KubernetesSettings:
     problem = find_url_problem(url) or ("it has a user" if "@" in url else "")
     if problem:
         raise InvalidSettings(f"Config.Host is invalid: {problem}")
-    return KubernetesSettings(url.rstrip("/"), config_fields.ca_cert, config_fields.service_account_jwt)
+    mapping = None
+    if isinstance(config_fields, _ConfigWithNamespaces) and config_fields.map_namespaces:
+        mapping = NamespaceMapping(
+            config_fields.consul_namespace_prefix, config_fields.consul_namespace_overrides or {}
+        )
+    return KubernetesSettings(url.rstrip("/"), config_fields.ca_cert, config_fields.service_account_jwt, mapping)
 
 
 def _headers(settings: KubernetesSettings) -> tuple[tuple[str, str], ...]:

@@ -5,6 +5,7 @@ It caches the keys of JWT issuers by auth method, until its settings change.
 """
 
 import asyncio
+import hmac
 import logging
 import secrets
 import time
@@ -58,12 +59,12 @@ class BrowserLogin(NamedTuple):
     logout_url: str
 
 
-def check_settings(kind: str, config: dict[str, Any] | None) -> Shape:
+def check_settings(kind: str, config: dict[str, Any] | None, has_namespaces: bool = True) -> Shape:
     """Return the shape of an auth method's identities. Raises InvalidSettings for a bad type or bad settings."""
     if kind == JWT:
         return jwt_settings.read_settings(config).shape
     if kind == KUBERNETES:
-        kubernetes.read_settings(config)
+        kubernetes.read_settings(config, has_namespaces)
         return kubernetes.SHAPE
     if kind == AWS_IAM:
         return aws_settings.read_settings(config).shape
@@ -85,9 +86,13 @@ class Verifier:
         self._now = now
         self._clock = clock
         self._slots = asyncio.Semaphore(MAX_REQUESTS)
-        self._sources: OrderedDict[str, tuple[JwtSettings, KeySource]] = OrderedDict()
+        self._sources: OrderedDict[tuple[str, str], tuple[JwtSettings, KeySource]] = OrderedDict()
         self._secret = secrets.token_bytes(32)
         """Seals the state of logins at OpenID providers."""
+
+    def _secret_for(self, method: ACLAuthMethod) -> bytes:
+        """Return the secret for a method's namespace, so that a login cannot end in another one than it began in."""
+        return hmac.digest(self._secret, method.namespace.encode(), "sha256")
 
     async def _fetch(self, request: HttpRequest) -> HttpResponse:
         async with self._slots:
@@ -125,7 +130,7 @@ class Verifier:
     async def _verify(self, method: ACLAuthMethod, bearer_token: str) -> Identity:
         if method.type == JWT:
             settings = jwt_settings.read_settings(method.config)
-            return claims.map_claims(settings, await self._claims(method.name, settings, bearer_token))
+            return claims.map_claims(settings, await self._claims(method, settings, bearer_token))
         if method.type == KUBERNETES:
             return await self._verify_kubernetes(kubernetes.read_settings(method.config), bearer_token)
         if method.type == AWS_IAM:
@@ -137,23 +142,25 @@ class Verifier:
     async def authorization_url(self, method: ACLAuthMethod, login: LoginAttempt) -> str:
         """Return the login URL of an auth method's OpenID provider. Raises LoginRefused, or InvalidSettings."""
         settings, provider = await self._provider(method)
-        return oidc.authorization_url(settings, provider, login, self._secret, secrets.token_bytes(16), self._now())
+        secret = self._secret_for(method)
+        return oidc.authorization_url(settings, provider, login, secret, secrets.token_bytes(16), self._now())
 
     async def verify_code(self, method: ACLAuthMethod, state: str, code: str, client_nonce: str) -> BrowserLogin:
         """Return the login of a user who came back from an OpenID provider.
 
         Raises LoginRefused, or InvalidSettings when the auth method cannot be used.
         """
-        login = oidc.open_state(method.name, state, client_nonce, self._secret, self._now())
+        secret = self._secret_for(method)
+        login = oidc.open_state(method.name, state, client_nonce, secret, self._now())
         try:
             async with asyncio.timeout(LOGIN_TIMEOUT):
                 settings, provider = await self._provider(method)
                 request = await asyncio.to_thread(  # Signing with a large key takes a while.
-                    oidc.token_request, settings, provider, login, state, code, self._secret, self._now()
+                    oidc.token_request, settings, provider, login, state, code, secret, self._now()
                 )
                 id_token, access_token = oidc.parse_tokens(await self._fetch(request))
-                token_claims = await self._claims(method.name, settings.token, id_token)
-                oidc.check_claims(settings, token_claims, state, self._secret)
+                token_claims = await self._claims(method, settings.token, id_token)
+                oidc.check_claims(settings, token_claims, state, secret)
                 if provider.user_info and access_token:
                     response = await self._fetch(oidc.user_info_request(settings, provider, access_token))
                     token_claims = oidc.merge_user_info(token_claims, response)
@@ -170,14 +177,14 @@ class Verifier:
         if method.type != OIDC:
             raise LoginRefused(f'auth method "{method.name}" is of type {method.type}, not {OIDC}')
         settings = oidc_settings.read_settings(method.config)
-        issuer_keys, _ = await self._key_source(method.name, settings.token).current()
+        issuer_keys, _ = await self._key_source(method, settings.token).current()
         return settings, oidc.parse_provider(issuer_keys.document)
 
-    async def _claims(self, name: str, settings: JwtSettings, bearer_token: str) -> dict[str, Any]:
+    async def _claims(self, method: ACLAuthMethod, settings: JwtSettings, bearer_token: str) -> dict[str, Any]:
         if settings.keys:
             return jwt.verify_by_keys(settings, bearer_token, self._now())
         token = jwt.parse_remote(bearer_token)
-        source = self._key_source(name, settings)
+        source = self._key_source(method, settings)
         began = self._clock()
         issuer_keys, requested_at = await _wait_for_keys(settings, source.current())
         verified = self._verify_token(settings, token, issuer_keys)
@@ -192,14 +199,15 @@ class Verifier:
             return jwt.verify_by_key_set(settings, token, issuer_keys.keys, self._now())
         return jwt.verify_discovered(settings, issuer_keys.issuer, token, issuer_keys.keys, self._now())
 
-    def _key_source(self, name: str, settings: JwtSettings) -> KeySource:
+    def _key_source(self, method: ACLAuthMethod, settings: JwtSettings) -> KeySource:
         """Return the keys of an auth method; the least recently used ones are evicted."""
-        entry = self._sources.get(name)
+        key = method.namespace, method.name
+        entry = self._sources.get(key)
         if entry is None or entry[0] != settings:
-            entry = self._sources[name] = settings, KeySource(settings, self._fetch, self._clock)
+            entry = self._sources[key] = settings, KeySource(settings, self._fetch, self._clock)
             while len(self._sources) > MAX_SOURCES:
                 self._sources.popitem(last=False)
-        self._sources.move_to_end(name)
+        self._sources.move_to_end(key)
         return entry[1]
 
     async def _verify_kubernetes(self, settings: kubernetes.KubernetesSettings, bearer_token: str) -> Identity:

@@ -35,8 +35,14 @@ from server.acl.login.errors import InvalidRule, InvalidSettings
 from server.acl.login.oidc_settings import OIDC, hide_private_key
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.acl.tokens import HIDDEN_SECRET
-from server.endpoints.acl.validation import check_logins_enabled, generate_id, is_uuid
-from server.query.authorizer import authorizer
+from server.endpoints.acl.validation import (
+    check_logins_enabled,
+    generate_id,
+    is_uuid,
+    readable_rows,
+    require_acl,
+    require_writable,
+)
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose, serialize_writes
@@ -50,9 +56,8 @@ _STUB_FIELDS = ACLAuthMethodListStub.__struct_fields__
 def read_method(context: Context, args: ACLAuthMethodGetRequest, watch: Watch | None) -> ACLAuthMethodResponse:
     """Return one auth method by its name. Its private key is hidden whenever token secrets are."""
     check_logins_enabled(context)
-    authz = authorizer(context, args)
-    authz.require("acl", "read")
-    method, index = context.fsm.store.acl.method(args.auth_method_name, watch)
+    namespace, authz = require_acl(context, args, "read", args.namespace)
+    method, index = context.fsm.store.acl.method(args.auth_method_name, watch, namespace)
     if method is not None and method.type == OIDC and not authz.allowed("acl", "write"):
         method = msgspec.structs.replace(method, config=hide_private_key(method.config, HIDDEN_SECRET))
     return ACLAuthMethodResponse(auth_method=method, index=index)
@@ -62,18 +67,19 @@ def read_method(context: Context, args: ACLAuthMethodGetRequest, watch: Watch | 
 def list_methods(context: Context, args: ACLAuthMethodListRequest, watch: Watch | None) -> ACLAuthMethodListResponse:
     """Return all auth methods by name, without their settings."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "read")
-    methods, index = context.fsm.store.acl.all_methods(watch)
+    call = require_acl(context, args, "read", args.namespace, may_be_any=True)
+    rows, index = context.fsm.store.acl.all_methods(watch, call.namespace)
+    methods = readable_rows(call, rows)
     stubs = [ACLAuthMethodListStub(**{name: getattr(method, name) for name in _STUB_FIELDS}) for method in methods]
-    return ACLAuthMethodListResponse(auth_methods=stubs, index=index)
+    return ACLAuthMethodListResponse(auth_methods=stubs, index=index, results_filtered_by_acls=len(stubs) < len(rows))
 
 
 @write("ACL.AuthMethodSet")
 async def set_method(context: Context, args: ACLAuthMethodSetRequest) -> ACLAuthMethod:
     """Create or replace an auth method, and return it as it is stored. The provider of its keys is queried once."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "write")
-    method = _validate_method(context, args.auth_method)
+    namespace = require_writable(context, args, args.auth_method.namespace or args.namespace)
+    method = _validate_method(context, msgspec.structs.replace(args.auth_method, namespace=namespace))
     try:
         await context.credentials.check_reachable(method.type, method.config)
     except InvalidSettings as error:
@@ -84,7 +90,7 @@ async def set_method(context: Context, args: ACLAuthMethodSetRequest) -> ACLAuth
             await propose(context, CommandType.ACL_AUTH_METHOD, ACLAuthMethodBatchSetRequest(auth_methods=[method]))
         except RpcError as error:
             raise error.prefixed("Failed to apply auth method upsert request: ") from None
-    return context.fsm.store.acl.method(method.name)[0] or method
+    return context.fsm.store.acl.method(method.name, namespace=namespace)[0] or method
 
 
 def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
@@ -93,7 +99,7 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
         raise RpcError("Invalid Auth Method: no Name is set")
     if not _METHOD_NAME.fullmatch(method.name):
         raise RpcError("Invalid Auth Method: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
-    existing, _ = context.fsm.store.acl.method(method.name)
+    existing, _ = context.fsm.store.acl.method(method.name, namespace=method.namespace)
     if existing is not None:
         if method.type not in ("", existing.type):
             raise RpcError("the Type field of an Auth Method is immutable")
@@ -106,10 +112,12 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
         raise RpcError("Invalid Auth Method: TokenLocality should be one of 'local' or 'global'")
     if method.token_locality == "global" and context.acl.is_secondary:
         raise RpcError("Invalid Auth Method: TokenLocality 'global' can only be used in the primary datacenter")
+    from server.acl.login.namespace_binding import check_namespace_binding
     from server.acl.login.verifier import check_settings
 
+    has_namespaces = context.fsm.store.namespaces.enabled
     try:
-        check_settings(method.type, method.config)
+        check_namespace_binding(method, check_settings(method.type, method.config, has_namespaces), has_namespaces)
     except InvalidSettings as error:
         raise RpcError(f"Invalid Auth Method: {error}") from None
     require_known_fields(context, method)
@@ -121,11 +129,11 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
 async def delete_method(context: Context, args: ACLAuthMethodDeleteRequest) -> bool:
     """Delete an auth method, its binding rules and the tokens of its logins; False when it does not exist."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "write")
-    existing, _ = context.fsm.store.acl.method(args.auth_method_name)
+    namespace, _ = require_acl(context, args, "write", args.namespace)
+    existing, _ = context.fsm.store.acl.method(args.auth_method_name, namespace=namespace)
     if existing is None:
         return False
-    request = ACLAuthMethodBatchDeleteRequest(auth_method_names=[existing.name])
+    request = ACLAuthMethodBatchDeleteRequest(auth_method_names=[existing.name], namespace=namespace)
     await propose(context, CommandType.ACL_AUTH_METHOD_DELETE, request)
     return True
 
@@ -134,9 +142,9 @@ async def delete_method(context: Context, args: ACLAuthMethodDeleteRequest) -> b
 def read_rule(context: Context, args: ACLBindingRuleGetRequest, watch: Watch | None) -> ACLBindingRuleResponse:
     """Return one binding rule by its ID."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "read")
+    namespace, _ = require_acl(context, args, "read", args.namespace)
     check_uuid(args.binding_rule_id, "binding rule")
-    rule, index = context.fsm.store.acl.binding_rule(args.binding_rule_id, watch)
+    rule, index = context.fsm.store.acl.binding_rule(args.binding_rule_id, watch, namespace)
     return ACLBindingRuleResponse(binding_rule=rule, index=index)
 
 
@@ -144,9 +152,11 @@ def read_rule(context: Context, args: ACLBindingRuleGetRequest, watch: Watch | N
 def list_rules(context: Context, args: ACLBindingRuleListRequest, watch: Watch | None) -> ACLBindingRuleListResponse:
     """Return all binding rules, or those of an auth method."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "read")
-    rules, index = context.fsm.store.acl.binding_rules(args.auth_method, watch)
-    return ACLBindingRuleListResponse(binding_rules=rules, index=index)
+    call = require_acl(context, args, "read", args.namespace, may_be_any=True)
+    rows, index = context.fsm.store.acl.binding_rules(args.auth_method, watch, call.namespace)
+    rules = readable_rows(call, rows)
+    is_filtered = len(rules) < len(rows) and not args.auth_method  # It must not confirm a guessed name.
+    return ACLBindingRuleListResponse(binding_rules=rules, index=index, results_filtered_by_acls=is_filtered)
 
 
 @write("ACL.BindingRuleSet")
@@ -154,13 +164,13 @@ def list_rules(context: Context, args: ACLBindingRuleListRequest, watch: Watch |
 async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindingRule:
     """Create or replace a binding rule, and return it as it is stored."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "write")
+    namespace = require_writable(context, args, args.binding_rule.namespace or args.namespace)
     acl = context.fsm.store.acl
-    rule = args.binding_rule
+    rule = msgspec.structs.replace(args.binding_rule, namespace=namespace)
     if rule.id:
         if not is_uuid(rule.id):
             raise RpcError("Binding Rule ID invalid UUID")
-        existing, _ = acl.binding_rule(rule.id)
+        existing, _ = acl.binding_rule(rule.id, namespace=namespace)
         if existing is None:
             raise RpcError(f"cannot find binding rule {rule.id}")
         if rule.auth_method not in ("", existing.auth_method):
@@ -170,7 +180,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
         rule = msgspec.structs.replace(rule, id=generate_id(context, acl.rules))
     if not rule.auth_method:
         raise RpcError("Invalid Binding Rule: no AuthMethod is set")
-    method, _ = acl.method(rule.auth_method)
+    method, _ = acl.method(rule.auth_method, namespace=namespace)
     if method is None:
         raise RpcError(f"cannot find auth method with name {go_quote(rule.auth_method)}")
     from server.acl.login.verifier import check_settings
@@ -186,7 +196,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
         await propose(context, CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[rule]))
     except RpcError as error:
         raise error.prefixed("Failed to apply binding rule upsert request: ") from None
-    return acl.binding_rule(rule.id)[0] or rule
+    return acl.binding_rule(rule.id, namespace=namespace)[0] or rule
 
 
 @write("ACL.BindingRuleDelete")
@@ -194,9 +204,9 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
 async def delete_rule(context: Context, args: ACLBindingRuleDeleteRequest) -> bool:
     """Delete a binding rule; False when it does not exist."""
     check_logins_enabled(context)
-    authorizer(context, args).require("acl", "write")
+    namespace, _ = require_acl(context, args, "write", args.namespace)
     check_uuid(args.binding_rule_id, "binding rule")
-    existing, _ = context.fsm.store.acl.binding_rule(args.binding_rule_id)
+    existing, _ = context.fsm.store.acl.binding_rule(args.binding_rule_id, namespace=namespace)
     if existing is None:
         return False
     request = ACLBindingRuleBatchDeleteRequest(binding_rule_ids=[existing.id])

@@ -8,9 +8,10 @@ from typing import Any
 import msgspec
 
 from model.commands import CommandType
-from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, PermissionDenied, RpcError
+from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, NamespacesDisabled, PermissionDenied, RpcError
 from model.go.json import encode_json
 from model.go.text import go_quote
+from model.namespaces import check_name, spelled, stored
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthMethod,
@@ -59,7 +60,7 @@ async def login(context: Context, args: ACLLoginRequest) -> ACLToken:
         raise InvalidLogin("Missing auth parameters")
     if args.token:
         raise RpcError("do not provide a token when logging in")
-    method = _find_method(context, auth.auth_method)
+    method = _find_method(context, auth.auth_method, auth.namespace or args.namespace)
     description = _token_description(auth.meta)
     try:
         identity = await context.credentials.verify(method, auth.bearer_token)
@@ -71,23 +72,30 @@ async def login(context: Context, args: ACLLoginRequest) -> ACLToken:
 async def _create_login_token(
     context: Context, method: ACLAuthMethod, identity: Identity, description: str
 ) -> ACLToken:
-    """Create the token for a verified identity."""
+    """Create the token for a verified identity; its roles and policies are those of the token's namespace."""
+    from server.acl.login.namespace_binding import token_namespace
+
     try:
         # The method and its rules may have changed during the verification.
         method = _current_method(context, method)
-        rules, _ = context.fsm.store.acl.binding_rules(method.name)
+        rules, _ = context.fsm.store.acl.binding_rules(method.name, namespace=method.namespace)
         # The Kubernetes controller writes one for each service: parsing thousands of selectors takes a while.
-        granted_bindings = _existing_bindings(
-            context.fsm.store.acl, await asyncio.to_thread(compute_bindings, rules, identity)
+        bindings, namespace = await asyncio.to_thread(
+            lambda: (compute_bindings(rules, identity), token_namespace(method, identity))
         )
     except (LoginRefused, InvalidSettings) as error:
         raise RpcError(str(error)) from None
+    if bindings:
+        context.fsm.store.namespaces.require_writable(namespace)
+    granted_bindings = _existing_bindings(context.fsm.store.acl, bindings, namespace)
     if not granted_bindings:
         raise PermissionDenied()
     token = ACLToken(
         description=description,
         local=method.token_locality != "global",
+        namespace=namespace,
         auth_method=method.name,
+        auth_method_namespace=spelled(method.namespace) if method.namespace != namespace else "",
         expiration_ttl=method.max_token_ttl,
         policies=[ACLLink(name=binding.name) for binding in granted_bindings if binding.kind == POLICY] or None,
         roles=[ACLLink(name=binding.name) for binding in granted_bindings if binding.kind == ROLE] or None,
@@ -115,8 +123,17 @@ async def _create_login_token(
     return created
 
 
-def _find_method(context: Context, name: str) -> ACLAuthMethod:
-    method, _ = context.fsm.store.acl.method(name)
+def _login_namespace(context: Context, named: str) -> str:
+    """Return the stored form of the namespace that a login names; there is no token to take it from."""
+    namespace = stored(named)
+    check_name(namespace)
+    if namespace and not context.fsm.store.namespaces.enabled:
+        raise NamespacesDisabled("log in without a namespace")
+    return namespace
+
+
+def _find_method(context: Context, name: str, named_namespace: str) -> ACLAuthMethod:
+    method, _ = context.fsm.store.acl.method(name, namespace=_login_namespace(context, named_namespace))
     if method is None:
         raise AuthMethodNotFound.with_text(f"{AuthMethodNotFound.TEXT} {go_quote(name)} not found")
     return method
@@ -124,19 +141,19 @@ def _find_method(context: Context, name: str) -> ACLAuthMethod:
 
 def _current_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
     """Return the current auth method, if its type and settings are those that verified the credential."""
-    current = _find_method(context, method.name)
+    current = _find_method(context, method.name, method.namespace)
     if (current.type, current.config, current.create_index) != (method.type, method.config, method.create_index):
         raise RpcError(f"the auth method {go_quote(method.name)} has changed during the login: log in again")
     return current
 
 
-def _existing_bindings(acl: Acl, granted_bindings: list[Binding]) -> list[Binding]:
+def _existing_bindings(acl: Acl, granted_bindings: list[Binding], namespace: str) -> list[Binding]:
     """Return the bindings without roles that do not exist."""
-    look_up: dict[str, Callable[[str], tuple[Any, int]]] = {ROLE: acl.role_by_name, POLICY: acl.policy_by_name}
+    look_up: dict[str, Callable[..., tuple[Any, int]]] = {ROLE: acl.role_by_name, POLICY: acl.policy_by_name}
     return [
         binding
         for binding in granted_bindings
-        if binding.kind not in look_up or look_up[binding.kind](binding.name)[0] is not None
+        if binding.kind not in look_up or look_up[binding.kind](binding.name, namespace=namespace)[0] is not None
     ]
 
 
@@ -153,9 +170,9 @@ def _token_description(meta: dict[str, str] | None, prefix: str = _LOGIN_DESCRIP
 def oidc_methods(context: Context, args: ACLAuthMethodListRequest, watch: Watch | None) -> ACLAuthMethodListResponse:
     """Return the auth methods for interactive logins, for a page that has no token yet: only their names."""
     check_logins_enabled(context)
-    methods, index = context.fsm.store.acl.all_methods(watch)
+    methods, index = context.fsm.store.acl.all_methods(watch, _login_namespace(context, args.namespace))
     names = [
-        ACLAuthMethodListStub(name=method.name, display_name=method.display_name, type=OIDC)
+        ACLAuthMethodListStub(name=method.name, display_name=method.display_name, type=OIDC, namespace=method.namespace)
         for method in methods
         if method.type == OIDC
     ]
@@ -173,8 +190,9 @@ async def oidc_auth_url(context: Context, args: ACLOIDCAuthURLRequest) -> ACLOID
         if not value:
             raise RpcError(f"Invalid OIDC request: Missing {name}")
     started_login = LoginAttempt(auth.auth_method, auth.redirect_uri, auth.client_nonce, auth.meta)
+    method = _find_method(context, auth.auth_method, auth.namespace or args.namespace)
     try:
-        url = await context.credentials.authorization_url(_find_method(context, auth.auth_method), started_login)
+        url = await context.credentials.authorization_url(method, started_login)
     except (LoginRefused, InvalidSettings) as error:
         raise RpcError(str(error)) from None
     return ACLOIDCAuthURLResponse(auth_url=url)
@@ -189,7 +207,7 @@ async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLOI
     auth = args.auth
     if auth is None:
         raise RpcError("Invalid OIDC request: Missing auth parameters")
-    method = _find_method(context, auth.auth_method)
+    method = _find_method(context, auth.auth_method, auth.namespace or args.namespace)
     try:
         identity, meta, logout_url = await context.credentials.verify_code(
             method, auth.state, auth.code, auth.client_nonce

@@ -10,6 +10,7 @@ from model.acl.authorizer import Access, Resource
 from model.acl.decisions import ACCESSES
 from model.acl.hashes import policy_hash
 from model.acl.identities import BUILTIN_POLICIES
+from model.acl.namespace_rules import check_policy_rules
 from model.acl.rules import RulesError, parse_rules
 from model.commands import CommandType
 from model.errors import InvalidAccessLevel, InvalidACLResource, RpcError
@@ -35,81 +36,88 @@ from server.endpoints.acl.validation import (
     assign_id,
     check_enabled,
     check_policy_name,
+    readable_rows,
     require_acl,
+    require_batch_read,
+    require_writable,
+    token_of_default,
 )
-from server.query.authorizer import authorizer
+from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import local, read, write
 from server.query.writes import propose, serialize_writes
 from server.state.acl import check_uuid
 
 _STUB_FIELDS = ACLPolicyListStub.__struct_fields__
+_NAMESPACE_ACCESSES: dict[Resource, tuple[Access, ...]] = {"namespace": ("read", "write")}
 
 
 @read("ACL.PolicyRead")
 def read_policy(context: Context, args: ACLPolicyGetRequest, watch: Watch | None) -> ACLPolicyResponse:
     """Return one policy, by ID or name."""
-    require_acl(context, args, "read")
+    namespace, _ = require_acl(context, args, "read", args.namespace)
     acl = context.fsm.store.acl
     if args.policy_id:
         check_uuid(args.policy_id, "policy")
-        policy, index = acl.policy(args.policy_id, watch)
+        policy, index = acl.policy(args.policy_id, watch, namespace)
     else:
-        policy, index = acl.policy_by_name(args.policy_name, watch)
+        policy, index = acl.policy_by_name(args.policy_name, watch, namespace)
     return ACLPolicyResponse(policy=policy, index=index)
 
 
 @read("ACL.PolicyList")
 def list_policies(context: Context, args: ACLPolicyListRequest, watch: Watch | None) -> ACLPolicyListResponse:
     """Return all policies, without their rules, by name."""
-    require_acl(context, args, "read")
-    policies, index = context.fsm.store.acl.all_policies(watch)
+    call = require_acl(context, args, "read", args.namespace, may_be_any=True)
+    rows, index = context.fsm.store.acl.all_policies(watch, call.namespace)
+    policies = sorted(readable_rows(call, rows), key=lambda policy: (policy.namespace, policy.name))
     stubs = [ACLPolicyListStub(**{name: getattr(policy, name) for name in _STUB_FIELDS}) for policy in policies]
-    return ACLPolicyListResponse(policies=sorted(stubs, key=lambda stub: stub.name) or None, index=index)
+    return ACLPolicyListResponse(policies=stubs or None, index=index, results_filtered_by_acls=len(stubs) < len(rows))
 
 
 @read("ACL.PolicyBatchRead")
 def read_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
     """Return the policies with these IDs that exist."""
-    require_acl(context, args, "read")
+    call = require_batch_read(context, args)
     acl = context.fsm.store.acl
-    policies = [acl.policy(policy_id, watch) for policy_id in args.policy_ids or ()]
+    policies = [acl.policy(policy_id, watch, call.namespace) for policy_id in args.policy_ids or ()]
     index = max((policy_index for _, policy_index in policies), default=0)
-    return ACLPolicyBatchResponse(policies=[policy for policy, _ in policies if policy is not None], index=index)
+    return ACLPolicyBatchResponse(policies=readable_rows(call, (policy for policy, _ in policies)), index=index)
 
 
 @read("ACL.PolicyResolve")
 def resolve_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
     """Return the policies with these IDs that belong to the request's token."""
-    check_enabled(context)
-    token = context.acl.token(args.token)
+    token = token_of_default(context, args)
     requested_ids = frozenset(args.policy_ids or ())
     policies = [policy for policy in context.acl.policies(token) if policy.id in requested_ids]
-    _, index = context.fsm.store.acl.all_policies(watch)
-    return ACLPolicyBatchResponse(policies=policies, index=index)
+    return ACLPolicyBatchResponse(policies=policies, index=context.fsm.store.acl.policies.track("", watch))
 
 
 @write("ACL.PolicySet")
 @serialize_writes
 async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
     """Create or replace a policy, and return it as it is stored."""
-    require_acl(context, args, "write")
+    namespace = require_writable(context, args, args.policy.namespace or args.namespace)
     acl = context.fsm.store.acl
-    policy = args.policy
+    policy = msgspec.structs.replace(args.policy, namespace=namespace)
     check_policy_name(policy.name)
-    policy = assign_id(context, policy, acl.policies, acl.policy_by_name(policy.name)[0], "policy")
+    policy = assign_id(context, policy, acl.policies, acl.policy_by_name(policy.name, None, namespace)[0], "policy")
     if policy.id in BUILTIN_POLICIES and (existing := acl.policies.get(policy.id)) is not None:
         if policy.datacenters:
             raise RpcError(f"Changing the Datacenters of the {existing.name} policy is not permitted")
         if policy.rules != existing.rules:
             raise RpcError(f"Changing the Rules for the builtin {existing.name} policy is not permitted")
     try:
-        await run_or_offload(partial(parse_rules, policy.rules))
+        if context.fsm.store.namespaces.enabled:
+            await run_or_offload(partial(check_policy_rules, policy.rules, namespace))
+        else:
+            await run_or_offload(partial(parse_rules, policy.rules))
     except RulesError as error:
         raise RpcError(str(error)) from None
     policy = msgspec.structs.replace(policy, hash=policy_hash(policy))
     await propose(context, CommandType.ACL_POLICY, ACLPolicyBatchSetRequest(policies=[policy]))
-    stored, _ = context.fsm.store.acl.policy(policy.id)
+    stored, _ = context.fsm.store.acl.policy(policy.id, namespace=namespace)
     return stored or policy
 
 
@@ -117,9 +125,9 @@ async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
 @serialize_writes
 async def delete_policy(context: Context, args: ACLPolicyDeleteRequest) -> str:
     """Delete a policy; returns its name, "" when it does not exist."""
-    require_acl(context, args, "write")
+    namespace, _ = require_acl(context, args, "write", args.namespace)
     check_uuid(args.policy_id, "policy")
-    policy, _ = context.fsm.store.acl.policy(args.policy_id)
+    policy, _ = context.fsm.store.acl.policy(args.policy_id, namespace=namespace)
     if policy is None:
         return ""
     if policy.id in BUILTIN_POLICIES:
@@ -132,16 +140,16 @@ async def delete_policy(context: Context, args: ACLPolicyDeleteRequest) -> str:
 async def authorize(context: Context, args: RemoteACLAuthorizationRequest) -> list[ACLAuthorizationResponse]:
     """Return for each access whether the token allows it. Raises RpcError for an invalid access."""
     check_enabled(context)
-    authz = authorizer(context, args)
+    authorizer(context, args)  # Also without requests, an unknown token is refused.
+    accesses = {**ACCESSES, **_NAMESPACE_ACCESSES} if context.fsm.store.namespaces.enabled else ACCESSES
     decisions = []
     for request in args.requests or ():
         resource, access = cast(Resource, request.resource), cast(Access, request.access)
-        if resource not in ACCESSES:
+        if resource not in accesses:
             raise InvalidACLResource(go_quote(resource))
-        if access not in ACCESSES[resource]:
+        if access not in accesses[resource]:
             raise InvalidAccessLevel.with_text(f"{InvalidAccessLevel.TEXT} {resource} resource: {access}")
+        _, authz = scope(context, args, request.namespace or args.namespace, may_be_any=True)
         allow = authz.allowed(resource, access, request.segment)
-        decisions.append(
-            ACLAuthorizationResponse(resource=resource, access=access, segment=request.segment, allow=allow)
-        )
+        decisions.append(ACLAuthorizationResponse(**msgspec.structs.asdict(request), allow=allow))
     return decisions

@@ -23,12 +23,16 @@ from model.structs.acl import (
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.acl.validation import (
     assign_id,
-    check_enabled,
+    check_confined,
     check_role_name,
     normalize_links,
     normalize_node_identities,
     normalize_service_identities,
+    readable_rows,
     require_acl,
+    require_batch_read,
+    require_writable,
+    token_of_default,
 )
 from server.query.context import Context
 from server.query.registry import read, write
@@ -39,65 +43,66 @@ from server.state.acl import check_uuid
 @read("ACL.RoleRead")
 def read_role(context: Context, args: ACLRoleGetRequest, watch: Watch | None) -> ACLRoleResponse:
     """Return one role, by ID or name."""
-    require_acl(context, args, "read")
+    namespace, _ = require_acl(context, args, "read", args.namespace)
     acl = context.fsm.store.acl
     if args.role_id:
         check_uuid(args.role_id, "role")
-        role, index = acl.role(args.role_id, watch)
+        role, index = acl.role(args.role_id, watch, namespace)
     else:
-        role, index = acl.role_by_name(args.role_name, watch)
+        role, index = acl.role_by_name(args.role_name, watch, namespace)
     return ACLRoleResponse(role=role, index=index)
 
 
 @read("ACL.RoleList")
 def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) -> ACLRoleListResponse:
     """Return all roles, or those with a policy, by name."""
-    require_acl(context, args, "read")
+    call = require_acl(context, args, "read", args.namespace, may_be_any=True)
     if args.policy:
         check_uuid(args.policy, "role")
-    roles, index = context.fsm.store.acl.all_roles(watch)
+    rows, index = context.fsm.store.acl.all_roles(watch, call.namespace)
+    roles = sorted(readable_rows(call, rows), key=lambda role: (role.namespace, role.name))
+    is_filtered = len(roles) < len(rows)
     if args.policy:
         roles = [role for role in roles if any(link.id == args.policy for link in role.policies or ())]
-    return ACLRoleListResponse(roles=sorted(roles, key=lambda role: role.name) or None, index=index)
+    return ACLRoleListResponse(roles=roles or None, index=index, results_filtered_by_acls=is_filtered)
 
 
 @read("ACL.RoleBatchRead")
 def read_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
     """Return the roles with these IDs that exist."""
-    require_acl(context, args, "read")
+    call = require_batch_read(context, args)
     acl = context.fsm.store.acl
-    roles = [acl.role(role_id, watch) for role_id in args.role_ids or ()]
+    roles = [acl.role(role_id, watch, call.namespace) for role_id in args.role_ids or ()]
     index = max((role_index for _, role_index in roles), default=0)
-    return ACLRoleBatchResponse(roles=[role for role, _ in roles if role is not None], index=index)
+    return ACLRoleBatchResponse(roles=readable_rows(call, (role for role, _ in roles)), index=index)
 
 
 @read("ACL.RoleResolve")
 def resolve_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
     """Return the roles with these IDs that belong to the request's token."""
-    check_enabled(context)
-    token = context.acl.token(args.token)
+    token = token_of_default(context, args)
     requested_ids = frozenset(args.role_ids or ())
     roles = [role for role in context.acl.roles(token) if role.id in requested_ids]
-    _, index = context.fsm.store.acl.all_roles(watch)
-    return ACLRoleBatchResponse(roles=roles, index=index)
+    return ACLRoleBatchResponse(roles=roles, index=context.fsm.store.acl.roles.track("", watch))
 
 
 @write("ACL.RoleSet")
 @serialize_writes
 async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
     """Create or replace a role, and return it as it is stored."""
-    require_acl(context, args, "write")
+    namespace = require_writable(context, args, args.role.namespace or args.namespace)
     acl = context.fsm.store.acl
-    role = args.role
+    role = msgspec.structs.replace(args.role, namespace=namespace)
     check_role_name(role.name)
-    role = assign_id(context, role, acl.roles, acl.role_by_name(role.name)[0], "role")
+    role = assign_id(context, role, acl.roles, acl.role_by_name(role.name, None, namespace)[0], "role")
     services = normalize_service_identities(role.service_identities, "role")
     nodes = normalize_node_identities(role.node_identities, "role")
     templated = templated_policies(role.templated_policies)
+    check_confined(role)
     require_known_fields(context, role)
     role = msgspec.structs.replace(
         role,
-        policies=normalize_links(role.policies, acl, "policy"),
+        policies=normalize_links(role.policies, acl, "policy", namespace),
         service_identities=sorted(services, key=lambda identity: identity.service_name) if services else None,
         node_identities=sorted(nodes, key=lambda identity: (identity.node_name, identity.datacenter))
         if nodes
@@ -109,7 +114,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
         await propose(context, CommandType.ACL_ROLE, ACLRoleBatchSetRequest(roles=[role]))
     except RpcError as error:
         raise error.prefixed("Failed to apply role upsert request: ") from None
-    stored, _ = context.fsm.store.acl.role(role.id)
+    stored, _ = context.fsm.store.acl.role(role.id, namespace=namespace)
     return stored or role
 
 
@@ -117,9 +122,9 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
 @serialize_writes
 async def delete_role(context: Context, args: ACLRoleDeleteRequest) -> str:
     """Delete a role; returns its name, "" when it does not exist."""
-    require_acl(context, args, "write")
+    namespace, _ = require_acl(context, args, "write", args.namespace)
     check_uuid(args.role_id, "role")
-    role, _ = context.fsm.store.acl.role(args.role_id)
+    role, _ = context.fsm.store.acl.role(args.role_id, namespace=namespace)
     if role is None:
         return ""
     await propose(context, CommandType.ACL_ROLE_DELETE, ACLRoleBatchDeleteRequest(role_ids=[role.id]))

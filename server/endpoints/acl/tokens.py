@@ -10,10 +10,12 @@ from model.acl.hashes import token_hash
 from model.acl.identities import ANONYMOUS_ID, RESERVED_PREFIX, management_token
 from model.acl.templates import templated_policies
 from model.commands import CommandType
-from model.errors import TOKEN_NOT_FOUND, ACLNotFound, BootstrapNotAllowed, RpcError
+from model.errors import TOKEN_NOT_FOUND, ACLNotFound, BootstrapNotAllowed, PermissionDenied, RpcError
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
 from model.names import AclName
+from model.namespaces import ANY_NAMESPACE, check_name, resolve
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLInitialTokenBootstrapRequest,
@@ -36,6 +38,7 @@ from model.structs.catalog_rpc import DCSpecificRequest
 from model.uuids import uuid_problem
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.acl.validation import (
+    check_confined,
     check_enabled,
     check_links,
     generate_id,
@@ -44,13 +47,16 @@ from server.endpoints.acl.validation import (
     normalize_links,
     normalize_node_identities,
     normalize_service_identities,
+    readable_rows,
     require_acl,
+    require_batch_read,
+    require_writable,
 )
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import confirm_leadership, propose
-from server.state.acl import check_uuid, is_expired
+from server.state.acl import check_uuid, is_expired, method_key
 
 log = logging.getLogger("lictor.acl")
 
@@ -66,30 +72,27 @@ def read_token(context: Context, args: ACLTokenGetRequest, watch: Watch | None) 
     redacted = False
     if args.token_id_type == "secret":
         token = acl.token_by_secret(args.token_id)
-        index = acl.token(token.accessor_id if token else "", watch)[1]
+        namespace = token.namespace if token else ""
+        index = acl.token(token.accessor_id if token else "", watch, namespace)[1]
     else:
-        authz = authorizer(context, args)
-        authz.require("acl", "read")
+        namespace, authz = require_acl(context, args, "read", args.namespace)
         check_uuid(args.token_id, "token")
-        token, index = acl.token(args.token_id, watch)
+        token, index = acl.token(args.token_id, watch, namespace)
         redacted = not authz.allowed("acl", "write")
-    if token is not None and is_expired(token, context.now_nanoseconds()):
-        token = None
-    reply = ACLTokenResponse(index=index, redacted=redacted, source_datacenter=context.datacenter)
-    if token is None:
-        return reply
-    visible_token = _redact(token) if redacted else token
-    if not args.expanded:
-        return msgspec.structs.replace(reply, token=visible_token)
-    return msgspec.structs.replace(
-        reply,
-        token=visible_token,
-        expanded_policies=context.acl.policies(token) or None,
-        expanded_roles=context.acl.roles(token) or None,
-        agent_acl_default_policy=context.acl.settings.default_policy,
-        agent_acl_down_policy=context.acl.settings.down_policy,
-        resolved_by_agent=context.node_name,
-    )
+    if watch is not None:
+        watch.track(topics.rights_in(namespace))
+    reply = ACLTokenResponse()
+    if token is not None and context.acl.is_valid(token):
+        token = _redact(token) if redacted else token
+        reply = ACLTokenResponse(namespaced_token=token) if namespace else ACLTokenResponse(token=token)
+        if args.expanded:
+            reply = msgspec.structs.replace(
+                context.acl.expand(token),
+                agent_acl_default_policy=context.acl.settings.default_policy,
+                agent_acl_down_policy=context.acl.settings.down_policy,
+                resolved_by_agent=context.node_name,
+            )
+    return msgspec.structs.replace(reply, index=index, redacted=redacted, source_datacenter=context.datacenter)
 
 
 def _redact(token: ACLToken) -> ACLToken:
@@ -99,13 +102,15 @@ def _redact(token: ACLToken) -> ACLToken:
 @read("ACL.TokenList")
 def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None) -> ACLTokenListResponse:
     """Return all tokens, or those of a policy, a role or an auth method; secrets need write permission."""
-    authz = require_acl(context, args, "read")
+    call = require_acl(context, args, "read", args.namespace, may_be_any=True)
     if sum(1 for criterion in (args.policy, args.role, args.service_name, args.auth_method) if criterion) > 1:
         raise RpcError("can only filter by one of policy, role, serviceName, or methodName at a time")
     for identifier in (args.policy, args.role):
         if identifier:
             check_uuid(identifier, "token")
-    tokens, index = context.fsm.store.acl.all_tokens(watch)
+    check_name(args.auth_method_namespace)
+    rows, index = context.fsm.store.acl.all_tokens(watch, call.namespace)
+    tokens = readable_rows(call, rows)
     now = context.now_nanoseconds()
     matches = [
         token
@@ -115,9 +120,20 @@ def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None
         and (not args.policy or any(link.id == args.policy for link in token.policies or ()))
         and (not args.role or any(link.id == args.role for link in token.roles or ()))
         and (not args.service_name or _has_service_identity(token, args.service_name))
-        and (not args.auth_method or AclName(token.auth_method) == AclName(args.auth_method))
+        and (not args.auth_method or _is_of_method(token, args))
     ]
-    return ACLTokenListResponse(tokens=[_to_stub(token, authz) for token in matches], index=index)
+    stubs = [_to_stub(token, call.authz) for token in matches]
+    return ACLTokenListResponse(tokens=stubs, index=index, results_filtered_by_acls=len(tokens) < len(rows))
+
+
+def _is_of_method(token: ACLToken, args: ACLTokenListRequest) -> bool:
+    """Return whether the requested auth method issued a token; unless its namespace is named, any with that name."""
+    namespace, name = method_key(token)
+    return name == AclName(args.auth_method) and namespace == resolve(args.auth_method_namespace, namespace)
+
+
+def _shows_secret(token: ACLToken, authz: Authorizer) -> bool:
+    return authz.within(token.namespace).allowed("acl", "write")
 
 
 def _has_service_identity(token: ACLToken, service: str) -> bool:
@@ -126,7 +142,7 @@ def _has_service_identity(token: ACLToken, service: str) -> bool:
 
 def _to_stub(token: ACLToken, authz: Authorizer) -> ACLTokenListStub:
     fields: dict[str, Any] = {name: getattr(token, name) for name in _STUB_FIELDS}
-    if not authz.allowed("acl", "write"):
+    if not _shows_secret(token, authz):
         fields["secret_id"] = HIDDEN_SECRET
     return ACLTokenListStub(**fields)
 
@@ -134,13 +150,13 @@ def _to_stub(token: ACLToken, authz: Authorizer) -> ACLTokenListStub:
 @read("ACL.TokenBatchRead")
 def read_tokens(context: Context, args: ACLTokenBatchGetRequest, watch: Watch | None) -> ACLTokenBatchResponse:
     """Return the tokens with these accessors that exist."""
-    authz = require_acl(context, args, "read")
-    redacted = not authz.allowed("acl", "write")
+    call = require_batch_read(context, args)
     acl = context.fsm.store.acl
-    rows = [acl.token(accessor, watch) for accessor in args.accessor_ids or ()]
+    rows = [acl.token(accessor, watch, call.namespace) for accessor in args.accessor_ids or ()]
     now = context.now_nanoseconds()
-    present = [token for token, _ in rows if token is not None and not is_expired(token, now)]
-    tokens = [_redact(token) if redacted else token for token in present]
+    present = [token for token in readable_rows(call, (token for token, _ in rows)) if not is_expired(token, now)]
+    tokens = [token if _shows_secret(token, call.authz) else _redact(token) for token in present]
+    redacted = tokens != present if call.namespace == ANY_NAMESPACE else not call.authz.allowed("acl", "write")
     index = max((token_index for _, token_index in rows), default=0)
     return ACLTokenBatchResponse(tokens=tokens, redacted=redacted, index=index)
 
@@ -148,14 +164,19 @@ def read_tokens(context: Context, args: ACLTokenBatchGetRequest, watch: Watch | 
 @write("ACL.TokenSet")
 async def set_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
     """Create a token, or replace its permissions; returns it as it is stored."""
-    require_acl(context, args, "write")
-    token = args.acl_token
+    namespace = require_writable(context, args, args.acl_token.namespace or args.namespace)
+    token = msgspec.structs.replace(args.acl_token, namespace=namespace)
     for name, legacy in (("Rules", token.rules), ("Type", token.type)):
         if legacy:  # Only older agents send them. Dropping them would change the token's permissions.
             raise RpcError(f"Invalid Token: {name} is a field of legacy tokens, link Policies instead")
-    if args.create or not token.accessor_id:
-        return await create_token(context, token)
-    return await _update(context, token)
+    if token.accessor_id and not args.create:
+        return await _update(context, token)
+    if namespace and (token.accessor_id or token.secret_id) and not authorizer(context, args).allowed("acl", "write"):
+        # All namespaces share these IDs: the caller could probe for those of others, or take them first.
+        raise PermissionDenied(
+            "choosing an AccessorID or a SecretID needs permission 'acl:write' in namespace \"default\""
+        )
+    return await create_token(context, token)
 
 
 async def create_token(context: Context, token: ACLToken, from_login: bool = False) -> ACLToken:
@@ -168,7 +189,7 @@ async def create_token(context: Context, token: ACLToken, from_login: bool = Fal
     for name, custom_id in (("AccessorID", accessor), ("SecretID", secret)):
         if custom_id:
             _check_custom_id(context, name, custom_id)
-    if token.auth_method and not from_login:
+    if (token.auth_method or token.auth_method_namespace) and not from_login:
         raise RpcError("AuthMethod field is disallowed outside of login")
     now = context.now_nanoseconds()
     token = msgspec.structs.replace(
@@ -231,21 +252,30 @@ def _apply_update(context: Context, token: ACLToken) -> ACLToken:
     acl = context.fsm.store.acl
     if not is_uuid(token.accessor_id):
         raise RpcError("AccessorID is not a valid UUID")
-    stored, _ = acl.token(token.accessor_id)
+    stored, _ = acl.token(token.accessor_id, namespace=token.namespace)
     if stored is None or is_expired(stored, context.now_nanoseconds()):
         raise RpcError(f'Cannot find token "{token.accessor_id}"')
     if token.secret_id not in ("", stored.secret_id):
         raise RpcError("Changing a token's SecretID is not permitted")
     if token.local != stored.local:
         raise RpcError(f"Cannot toggle local mode of {token.accessor_id}")
-    if token.auth_method not in ("", stored.auth_method):
+    method_namespace, _ = method_key(stored)
+    is_same_namespace = resolve(token.auth_method_namespace, method_namespace) == method_namespace
+    if token.auth_method not in ("", stored.auth_method) or not is_same_namespace:
         raise RpcError(f"Cannot change AuthMethod of {token.accessor_id}")
     if token.expiration_ttl or (token.expiration_time is not None and token.expiration_time != stored.expiration_time):
         raise RpcError(f"Cannot change expiration time of {token.accessor_id}")
     return msgspec.structs.replace(token, **{name: getattr(stored, name) for name in _IMMUTABLE_FIELDS})
 
 
-_IMMUTABLE_FIELDS = ("secret_id", "auth_method", "create_time", "expiration_time", "modify_index")
+_IMMUTABLE_FIELDS = (
+    "secret_id",
+    "auth_method",
+    "auth_method_namespace",
+    "create_time",
+    "expiration_time",
+    "modify_index",
+)
 """The fields that an update preserves; the index ensures that it applies to the same state of the token."""
 
 
@@ -262,16 +292,17 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
             name = identity.service_name
             raise RpcError(f'Service identity "{name}" cannot specify a list of datacenters on a local token')
     templated = templated_policies(token.templated_policies)
+    check_confined(token)
     require_known_fields(context, token)
     for policy in templated or ():
         if token.local and policy.datacenters:
             raise RpcError(f"Templated policy {policy.template_name} cannot have Datacenters on a local token")
-    check_links(token.policies, acl, "policy")
-    check_links(token.roles, acl, "role")
+    check_links(token.policies, acl, "policy", token.namespace)
+    check_links(token.roles, acl, "role", token.namespace)
     token = msgspec.structs.replace(
         token,
-        policies=normalize_links(token.policies, acl, "policy"),
-        roles=normalize_links(token.roles, acl, "role"),
+        policies=normalize_links(token.policies, acl, "policy", token.namespace),
+        roles=normalize_links(token.roles, acl, "role", token.namespace),
         service_identities=services,
         node_identities=normalize_node_identities(token.node_identities, "token"),
         templated_policies=templated,
@@ -285,15 +316,15 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
         raise error.prefixed("Failed to apply token write request: ") from None
     if not written:
         return None
-    stored, _ = context.fsm.store.acl.token(token.accessor_id)
+    stored, _ = context.fsm.store.acl.token(token.accessor_id, namespace=token.namespace)
     return stored or token
 
 
 @write("ACL.TokenClone")
 async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
     """Create another token with the same permissions."""
-    require_acl(context, args, "write")
-    original, _ = context.fsm.store.acl.token(args.acl_token.accessor_id)
+    namespace = require_writable(context, args, args.acl_token.namespace or args.namespace)
+    original, _ = context.fsm.store.acl.token(args.acl_token.accessor_id, namespace=namespace)
     if original is None or is_expired(original, context.now_nanoseconds()):
         raise ACLNotFound.with_text(TOKEN_NOT_FOUND)
     if original.accessor_id == ANONYMOUS_ID:
@@ -315,13 +346,13 @@ async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
 @write("ACL.TokenDelete")
 async def delete_token(context: Context, args: ACLTokenDeleteRequest) -> str:
     """Delete a token; returns its accessor, "" when it does not exist."""
-    require_acl(context, args, "write")
+    namespace, _ = require_acl(context, args, "write", args.namespace)
     if args.token_id == ANONYMOUS_ID:
         raise RpcError("Delete operation not permitted on the anonymous token")
     if not is_uuid(args.token_id):
         raise RpcError("Accessor ID is missing or an invalid UUID")
     await confirm_leadership(context)
-    token, _ = context.fsm.store.acl.token(args.token_id)
+    token, _ = context.fsm.store.acl.token(args.token_id, namespace=namespace)
     if token is None:
         return ""
     if args.token == token.secret_id:

@@ -1,25 +1,34 @@
 """Validation of names, IDs and links for access control. Pure; the errors are Consul's."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
 
 from model.acl.authorizer import Access
 from model.acl.identities import RESERVED_PREFIX
-from model.errors import ACLDisabled, RpcError
+from model.acl.namespace_rules import check_policy_rules
+from model.acl.rules import RulesError
+from model.acl.templates import templated_policy
+from model.budget import charge
+from model.errors import ACLDisabled, ACLNotFound, RpcError
 from model.go.text import go_quote
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE
 from model.store.tables import SecondaryIndex, Table
 from model.structs.acl import (
     ACLLink,
     ACLNodeIdentity,
+    ACLRole,
     ACLServiceIdentity,
+    ACLToken,
 )
+from model.structs.base import Query
 from model.uuids import UUID
-from server.query.authorizer import Authorizer, CallArgs, authorizer
+from server.query.authorizer import CallArgs, Scope, scope
 from server.query.context import Context
 from server.state.acl import Acl, Named, check_uuid
+from server.state.acl_table import AclTable, Row
 
 _POLICY_NAME = re.compile(r"[A-Za-z0-9\-_]+(/[A-Za-z0-9\-_]*)?", re.ASCII)
 _MAX_POLICY_NAME = 128
@@ -35,12 +44,49 @@ def check_enabled(context: Context) -> None:
         raise ACLDisabled()
 
 
-def require_acl(context: Context, args: CallArgs, access: Access) -> Authorizer:
-    """Return the permissions of a call. Raises RpcError unless access control is enabled and the call has `access`."""
+def require_acl(context: Context, args: CallArgs, access: Access, named: str, may_be_any: bool = False) -> Scope:
+    """Return the scope of a call that has `named` a namespace.
+
+    Raises RpcError unless access control is enabled and the call has `access` there; for "*", in any namespace.
+    """
     check_enabled(context)
-    authz = authorizer(context, args)
-    authz.require("acl", access)
-    return authz
+    result = scope(context, args, named, may_be_any)
+    if result.namespace != ANY_NAMESPACE or not result.authz.allowed_anywhere("acl", access):
+        result.authz.require("acl", access)
+    return result
+
+
+def require_writable(context: Context, args: CallArgs, named: str) -> str:
+    """Return the namespace in which a call writes a row. Raises RpcError unless it may, and the namespace exists."""
+    namespace, _ = require_acl(context, args, "write", named)
+    context.fsm.store.namespaces.require_writable(namespace)
+    return namespace
+
+
+def readable_rows(call: Scope, rows: Iterable[Row | None]) -> list[Row]:
+    """Return the rows that exist and that a call may read; `require_acl` has checked all but those of "*"."""
+    present = [row for row in rows if row is not None]
+    if call.namespace != ANY_NAMESPACE:
+        return present
+    charge(len(present))
+    return [row for row in present if call.authz.within(row.namespace).allowed("acl", "read")]
+
+
+def require_batch_read(context: Context, args: Query) -> Scope:
+    """Return the scope of a read for replication. Raises RpcError.
+
+    It is never taken from the token: a datacenter that does not know namespaces would store the rows in `default`.
+    """
+    return require_acl(context, args, "read", args.namespace or DEFAULT_NAMESPACE, may_be_any=True)
+
+
+def token_of_default(context: Context, args: CallArgs) -> ACLToken:
+    """Return the token of a call that only agents without namespaces make. Raises RpcError for one in a namespace."""
+    check_enabled(context)
+    token = context.acl.token(args.token)
+    if token.namespace:
+        raise ACLNotFound()
+    return token
 
 
 def check_logins_enabled(context: Context) -> None:
@@ -89,7 +135,7 @@ def generate_id(context: Context, existing: Table[str, Any] | SecondaryIndex[str
             return candidate
 
 
-def assign_id(context: Context, row: Named, table: Table[str, Named], same_name: Named | None, kind: str) -> Named:
+def assign_id(context: Context, row: Named, table: AclTable[str, Named], same_name: Named | None, kind: str) -> Named:
     """Return a new policy or role with a generated ID, and one that replaces another unchanged.
 
     Raises RpcError if its ID is unknown, or if `same_name`, the stored row with its name, is another one.
@@ -101,7 +147,7 @@ def assign_id(context: Context, row: Named, table: Table[str, Named], same_name:
         return msgspec.structs.replace(row, id=generate_id(context, table))
     if not is_uuid(row.id):
         raise RpcError(f"{title} ID invalid UUID")
-    if row.id not in table:
+    if table.find(row.id, row.namespace) is None:
         raise RpcError(f"cannot find {kind} {row.id}")
     if same_name is not None and same_name.id != row.id:
         raise RpcError(f"Invalid {title}: A {kind} with name {name} already exists")
@@ -148,12 +194,25 @@ def normalize_node_identities(
     return list(merged.values()) or None
 
 
+def check_confined(holder: ACLToken | ACLRole) -> None:
+    """Raise RpcError if the identities or templated policies of a token or role would reach beyond its namespace."""
+    if not holder.namespace:
+        return
+    if holder.node_identities:
+        raise RpcError(f'Node identities are not allowed in the namespace "{holder.namespace}": only in "default"')
+    for given in holder.templated_policies or ():
+        try:
+            check_policy_rules(templated_policy(given, holder.namespace).rules, holder.namespace)
+        except RulesError as error:
+            raise RpcError(f"Templated policy {given.template_name}: {error}") from None
+
+
 def _is_valid_name(name: str) -> bool:
     return len(name) <= MAX_IDENTITY_NAME and _IDENTITY_NAME.fullmatch(name) is not None
 
 
-def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str) -> None:
-    """Raise RpcError when a link by ID refers to no "policy" or "role"."""
+def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str, namespace: str = "") -> None:
+    """Raise RpcError when a link by ID refers to no "policy" or "role" in a namespace."""
     for link in links or ():
         if not link.id:
             continue
@@ -161,11 +220,13 @@ def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str) -> None:
             check_uuid(link.id, kind)
         except RpcError as error:
             raise error.prefixed(f"Error looking up {kind} for ID: {go_quote(link.id)}: ") from None
-        if (acl.policy(link.id) if kind == "policy" else acl.role(link.id))[0] is None:
+        if (acl.policies if kind == "policy" else acl.roles).find(link.id, namespace) is None:
             raise RpcError(f"No such ACL {kind} with ID {go_quote(link.id)}")
 
 
-def normalize_links(raw_links: Sequence[ACLLink] | None, acl: Acl, kind: str) -> list[ACLLink] | None:
+def normalize_links(
+    raw_links: Sequence[ACLLink] | None, acl: Acl, kind: str, namespace: str = ""
+) -> list[ACLLink] | None:
     """Return links to a "policy" or "role" by ID, without duplicates; names are resolved. Raises RpcError.
 
     Whether an ID exists is checked when the command is applied.
@@ -173,7 +234,7 @@ def normalize_links(raw_links: Sequence[ACLLink] | None, acl: Acl, kind: str) ->
     normalized: dict[str, ACLLink] = {}
     for link in raw_links or ():
         if not link.id:
-            row = (acl.policy_by_name(link.name) if kind == "policy" else acl.role_by_name(link.name))[0]
+            row = (acl.policy_by_name if kind == "policy" else acl.role_by_name)(link.name, namespace=namespace)[0]
             if row is None:
                 raise RpcError(f"No such ACL {kind} with name {go_quote(link.name)}")
             link = msgspec.structs.replace(link, id=row.id)

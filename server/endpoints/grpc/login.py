@@ -4,8 +4,11 @@ import asyncio
 from collections import Counter
 from typing import NamedTuple
 
+import msgspec
+
 from model.codec.protobuf import Inline, Message
-from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, RpcError, WriteFailed
+from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, InvalidNamespace, RpcError, WriteFailed
+from model.namespaces import partition_problem
 from model.structs.acl import ACLLoginParams, ACLLoginRequest, ACLLogoutRequest, ACLToken
 from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
@@ -24,10 +27,12 @@ class _Login(NamedTuple):
     auth_method: str = ""
     bearer_token: str = ""
     meta: dict[str, str] | None = None
+    namespace: str = ""
+    partition: str = ""
     datacenter: str = ""
 
 
-_LOGIN_REQUEST = Message(_Login, auth_method=1, bearer_token=2, meta=3, datacenter=6)
+_LOGIN_REQUEST = Message(_Login, auth_method=1, bearer_token=2, meta=3, namespace=4, partition=5, datacenter=6)
 _LOGIN_RESPONSE = Message(ACLToken, token=(1, Inline(accessor_id=1, secret_id=2)))
 _LOGOUT_REQUEST = Message(ACLLogoutRequest, token=1, datacenter=2)
 
@@ -61,6 +66,10 @@ async def _login(context: Context, args: _Login) -> ACLToken:
     if len(args.bearer_token) > MAX_CREDENTIAL:
         raise CallError(Code.INVALID_ARGUMENT, f"bearer_token is longer than {MAX_CREDENTIAL} bytes")
     auth = ACLLoginParams(auth_method=args.auth_method, bearer_token=args.bearer_token, meta=args.meta)
+    if context.fsm.store.namespaces.enabled:  # Until then both fields are ignored, as Consul does.
+        if problem := partition_problem(args.partition):
+            raise CallError(Code.INVALID_ARGUMENT, problem)
+        auth = msgspec.structs.replace(auth, namespace=args.namespace)
     try:
         token: ACLToken = await context.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=args.datacenter))
     except RpcError as error:
@@ -72,7 +81,7 @@ async def _login(context: Context, args: _Login) -> ACLToken:
 def _login_error(error: RpcError) -> CallError:
     if isinstance(error, AuthMethodNotFound):
         return CallError(Code.INVALID_ARGUMENT, error.own_text.removeprefix(f"{ACLNotFound.TEXT}: "))
-    if isinstance(error, InvalidLogin):
+    if isinstance(error, InvalidLogin | InvalidNamespace):
         return call_error(error, Code.INVALID_ARGUMENT)
     # All other errors are reasons for refusing the credential.
     return call_error(error, Code.UNAVAILABLE if isinstance(error, WriteFailed) else Code.UNAUTHENTICATED)

@@ -11,7 +11,6 @@ from typing import TypeVar
 from eventloop.backoff import pause_before_retry
 from model.codec.protobuf import Message
 from model.errors import ACLNotFound, NoLeader, RpcError
-from model.store import topics
 from model.store.watches import Watch
 from model.structs.base import Query
 from rpc.grpc.server import Call, Method, coroutine
@@ -47,7 +46,7 @@ def stream(context: Context, name: str, args: Message[A], reply: Message[T], rea
                 await context.acl.prepare(token)
                 authorizer(context, Query(token=token))
                 store, watch = context.fsm.store, Watch()
-                watch.track(topics.RIGHTS, topics.token_rights(token))
+                watch.track(*store.acl.rights_topics(token))
                 response = reply.encode(read(request, watch))
                 if response != last_response:
                     call.send(response)

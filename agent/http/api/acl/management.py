@@ -271,13 +271,13 @@ async def _read_token(request: ApiRequest, identifier: str, kind: str) -> Any:
     expanded = request.has("expanded") and kind == "accessor"
     args = ACLTokenGetRequest(token_id=identifier, token_id_type=kind, expanded=expanded, **read_options(request))
     reply = await request.call("ACL.TokenRead", args)
-    if reply.token is None:
+    if reply.found_token is None:
         raise ACLNotFound.with_text(TOKEN_NOT_FOUND)
-    return read_response(request, _expand_token(reply) if args.expanded else reply.token, reply)
+    return read_response(request, _expand_token(reply) if args.expanded else reply.found_token, reply)
 
 
 def _expand_token(reply: ACLTokenResponse) -> dict[str, Any]:
-    body: dict[str, Any] = to_json(reply.token)
+    body: dict[str, Any] = to_json(reply.found_token)
     return {
         **body,
         "ExpandedPolicies": to_json(reply.expanded_policies),
