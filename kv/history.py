@@ -101,6 +101,7 @@ class KvHistory:
         """Forget the changes in a namespace; return how many there were."""
         dropped = [record for record in self._records if _namespace_of(record) == namespace]
         if dropped:
+            self._journal.touch(topics.within(namespace, topics.KEY_HISTORY))
             kept = deque(record for record in self._records if _namespace_of(record) != namespace)
             self._replace(kept, self.size - sum(map(_size_of, dropped)), self.oldest_index, dropped)
         return len(dropped)

@@ -1,5 +1,6 @@
 """Sessions: the checks that they depend on, and the locks that they release when they end."""
 
+import math
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
@@ -44,7 +45,7 @@ class NamespaceLookup(Protocol):
     def require_writable(self, namespace: str) -> None:
         """Raise RpcError unless a namespace may be written."""
 
-    def were_enabled_at(self, index: int) -> bool:
+    def were_enabled_at(self, index: float) -> bool:
         """Return whether namespaces were enabled when a command was applied."""
 
 
@@ -132,12 +133,12 @@ class Sessions:
         index = self._indexes.get(_parts(namespace)[0]) or self._indexes.get(NAMESPACE_EXTINCTION)
         return max(index, self._indexes.get(SESSIONS)) if namespace == ANY_NAMESPACE else index
 
-    def checks_of(self, session: Session, index: int) -> list[CheckReference]:
-        """Return the checks that a session depends on if it is created at an index.
+    def checks_of(self, session: Session) -> list[CheckReference]:
+        """Return the checks that a session depends on; one that is not created yet has no index.
 
         The namespace of a service's check means nothing in a session that is older than namespaces.
         """
-        is_heeded = self._namespaces.were_enabled_at(index)
+        is_heeded = self._namespaces.were_enabled_at(session.create_index or math.inf)
         checks = [CheckReference(name, "") for name in (*(session.checks or ()), *(session.node_checks or ()))]
         for check in session.service_checks or ():
             checks.append(CheckReference(check.id, resolve(check.namespace, session.namespace) if is_heeded else ""))
@@ -153,7 +154,8 @@ class Sessions:
         if not self._health.has_node(session.node):
             raise RpcError("Missing node registration")
         self._namespaces.require_writable(session.namespace)
-        for check_id, namespace in self.checks_of(session, index):
+        row = msgspec.structs.replace(session, behavior=behavior, create_index=index, modify_index=index)
+        for check_id, namespace in self.checks_of(row):
             if not check_id:
                 raise RpcError("failed check lookup: index error: object is missing a value for this index")
             check = self._health.find_check(session.node, check_id, namespace)
@@ -161,7 +163,6 @@ class Sessions:
                 raise RpcError(f"Missing check '{check_id}' registration")
             if check.status == CRITICAL:
                 raise RpcError(f"Check '{check_id}' is in {check.status} state")
-        row = msgspec.structs.replace(session, behavior=behavior, create_index=index, modify_index=index)
         self.rows.put(row)
         self._touch(index, row)
         return row.id
@@ -185,7 +186,7 @@ class Sessions:
     def destroy_for_check(self, index: int, node: str, check_id: str, namespace: str = "") -> None:
         """Destroy the sessions that depend on a check, which turned critical or was removed."""
         for row in self._by_check.find(check_key(node, check_id)):
-            if CheckReference(check_id, namespace) in self.checks_of(row, row.create_index):
+            if CheckReference(check_id, namespace) in self.checks_of(row):
                 self.destroy(index, row.id)
 
     def purge(self, index: int, namespace: str, limit: int) -> int:

@@ -223,7 +223,7 @@ class ApiRequest:
         if not any(map(_has_any_permission, candidates)):
             raise PermissionDenied("the token has no permissions, so a large body is not read")
 
-    async def _structured_body(self, limit: int, setting: str = "") -> bytes:
+    async def structured_body(self, limit: int = MAX_BODY, setting: str = "") -> bytes:
         """Read a body that is about to be decoded. If it names a namespace, they may just have been enabled."""
         raw = await self.raw_body(limit, setting)
         if NAMESPACES_IN_JSON.get() is False and _TENANT_FIELD.search(raw):
@@ -232,7 +232,7 @@ class ApiRequest:
 
     async def parse_body(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
         """Parse the body with `parse`, which must have no side effects, without blocking the event loop."""
-        raw = await self._structured_body(limit, setting)
+        raw = await self.structured_body(limit, setting)
         return await _run_or_offload_large(raw, lambda: parse(raw))
 
     async def body(
@@ -246,7 +246,7 @@ class ApiRequest:
         **options: Any,
     ) -> W:
         """Decode the body into a struct. Raises HttpError `status` with Go's text after `prefix`."""
-        raw = await self._structured_body(limit)
+        raw = await self.structured_body(limit)
         if may_be_empty and not raw:
             return cls()
         try:

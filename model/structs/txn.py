@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, RequestNamespace, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import HealthCheck, Node, NodeService
 from model.structs.intentions import Intention, IntentionMutation
@@ -76,6 +76,7 @@ class TxnRequest(Wire, frozen=True):
     """As in `KVSRequest`, for all keys that it locks."""
     ops: list[TxnOp] | None = None
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class TxnReadRequest(Query, frozen=True):

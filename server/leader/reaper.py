@@ -13,6 +13,7 @@ from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import CRITICAL, NODE_MAINTENANCE, SERF_HEALTH
 from model.names import SERVERS_SERVICE, NodeName
+from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.operator import Retention
@@ -37,11 +38,13 @@ def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> i
         checks = [agent] if agent is not None else catalog.instance_checks(node, "")
         return settings.dead_node_timeout if checks and all(map(_is_critical, checks)) else 0
 
+    own = catalog.within(check.namespace)
+
     def find_service(service_id: str) -> NodeService | None:
-        instance = catalog.instance(node, service_id)
+        instance = own.instance(node, service_id)
         return instance.service if instance is not None else None
 
-    state = NodeState((NodeName(node),), lambda check_id: catalog.check(node, check_id) is not None, find_service)
+    state = NodeState((NodeName(node),), lambda check_id: own.check(node, check_id) is not None, find_service)
     service = find_service(check.service_id)
     if (
         agent is not None
@@ -62,8 +65,8 @@ class Reaper:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._dead_since: dict[tuple[str, str, str], float] = {}
-        """By node, service and check; the last two are "" for a dead node."""
+        self._dead_since: dict[tuple[str, str, str, str], float] = {}
+        """By node, namespace, service and check; the last three are "" for a dead node."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -79,27 +82,32 @@ class Reaper:
         store = self._context.fsm.store
         settings = store.metadata.retention()
         is_enabled = settings.dead_node_timeout or settings.dead_service_timeout
-        critical = store.catalog.checks_in_state(CRITICAL)[0] if is_enabled else []
+        critical = store.catalog.within(ANY_NAMESPACE).checks_in_state(CRITICAL)[0] if is_enabled else []
         dead_since = {}
         for number, listed in enumerate(critical, 1):
-            check = store.catalog.check(listed.node, listed.check_id)  # It may have changed during this sweep.
+            # It may have changed during this sweep.
+            check = store.catalog.find_check(listed.node, listed.check_id, listed.namespace)
             if check is not None and _is_critical(check) and (timeout := find_timeout(store.catalog, check, settings)):
-                subject = check.node, check.service_id, check.check_id if check.service_id else ""
+                subject = check.node, check.namespace, check.service_id, check.check_id if check.service_id else ""
                 dead_since[subject] = self._dead_since.get(subject, now)
                 if now - dead_since[subject] >= timeout / SECOND:
-                    await self._remove(check.node, check.service_id)
+                    await self._remove(check.node, check.service_id, check.namespace)
                     del dead_since[subject]
             if not number % _CHECKS_PER_TURN:
                 await asyncio.sleep(0)
         self._dead_since = dead_since
 
-    async def _remove(self, node: str, service_id: str) -> None:
+    async def _remove(self, node: str, service_id: str, namespace: str) -> None:
         context = self._context
         if service_id:
-            log.info("deregistering dead service: node=%s service=%s", node, service_id)
+            log.info(
+                "deregistering dead service: node=%s service=%s namespace=%s", node, service_id, spelled(namespace)
+            )
         else:
             log.info("deregistering dead node: node=%s", node)
             if context.fsm.store.catalog.check(node, SERF_HEALTH) is not None:
                 context.force_leave(node, prune=True)
-        request = DeregisterRequest(datacenter=context.datacenter, node=node, service_id=service_id)
+        request = DeregisterRequest(
+            datacenter=context.datacenter, node=node, service_id=service_id, namespace=namespace
+        )
         await propose(context, CommandType.DEREGISTER, request)

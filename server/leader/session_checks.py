@@ -6,6 +6,7 @@ They monitor consul-esm when it runs without a local agent.
 import logging
 
 from model.errors import RpcError
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
 from model.store.watches import Watch
 from server.endpoints.kv.session_checks import has_session, update_check
@@ -29,7 +30,7 @@ class SessionChecks:
         watches = self._context.fsm.store.watches
         while True:
             watch = Watch()
-            watch.track(topics.SESSIONS)
+            watch.track(*topics.tracked_in(ANY_NAMESPACE, topics.SESSIONS))
             try:
                 await self.update_all()
                 await watch.wait(watches, PERIOD)
@@ -39,7 +40,10 @@ class SessionChecks:
 
     async def update_all(self) -> None:
         """Update all such checks."""
-        checks = self._context.fsm.store.catalog.checks_by_session
-        for name in checks.values():
-            for check in checks.find(name):
-                await update_check(self._context, check, has_session(self._context, check))
+        catalog = self._context.fsm.store.catalog
+        for checks in [
+            part.checks_by_session for part in (catalog, *catalog.others.values()) if part.checks_by_session
+        ]:
+            for name in checks.values():
+                for check in checks.find(name):
+                    await update_check(self._context, check, has_session(self._context, check))

@@ -7,7 +7,7 @@ from model.errors import NamespacesDisabled, RpcError
 from model.namespaces import check_name, stored
 from server.query.context import Context
 
-__all__ = ["Authorizer", "CallArgs", "Scope", "authorizer", "find_home", "scope"]
+__all__ = ["Authorizer", "CallArgs", "Scope", "authorizer", "find_home", "is_foreign", "scope"]
 
 
 class CallArgs(Protocol):
@@ -62,3 +62,8 @@ def scope(context: Context, args: CallArgs, named: str, may_be_any: bool = False
     if not context.fsm.store.namespaces.enabled:
         raise NamespacesDisabled("create one with `lictor namespace create`")
     return Scope(namespace, authz.within(namespace))
+
+
+def is_foreign(namespace: str, authz: Authorizer) -> bool:
+    """Return whether a namespace is not the token's own. Errors and flags must then not tell what exists in it."""
+    return namespace != authz.home

@@ -6,7 +6,7 @@ then the reply's length, order, timing or `X-Consul-Results-Filtered-By-ACLs` wo
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from mesh.services.central_defaults import defaults_name, resolve_defaults, upstreams_of, with_defaults
 from model.budget import charge
@@ -16,10 +16,11 @@ from model.filter import BAD_FILTER, FilterError, compile_filter
 from model.kinds import PROXY_KINDS
 from model.store.watches import Watch
 from model.structs.base import Meta
-from model.structs.catalog import NodeService
+from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import QuerySource, ServiceSpecificRequest
 from model.structs.coordinate import estimate_round_trip
-from server.query.authorizer import Authorizer
+from server.query.authorizer import Authorizer, is_foreign, scope
+from server.query.context import Context
 from server.state.catalog_tables import CatalogTables, Instance
 from server.state.store import Store
 
@@ -67,9 +68,43 @@ class Selection(NamedTuple):
         return self.reply(rows, hidden)
 
 
+class CatalogArgs(Protocol):
+    """The arguments of a read of the catalog, as far as they choose the tables."""
+
+    @property
+    def token(self) -> str: ...
+
+    @property
+    def namespace(self) -> str: ...
+
+    @property
+    def peer_name(self) -> str: ...
+
+
+def open_catalog(context: Context, args: CatalogArgs, may_be_any: bool = True) -> tuple[CatalogTables, Authorizer]:
+    """Return the tables that a read is about, and the caller's permissions in their namespace. Raises RpcError."""
+    namespace, authz = scope(context, args, args.namespace, may_be_any)
+    return context.fsm.store.catalog.for_peer(args.peer_name).within(namespace), authz
+
+
+def may_hide_services(catalog: CatalogTables, authz: Authorizer) -> bool:
+    """Return whether a list of another's namespace counts as filtered, whatever it has: see `is_foreign`."""
+    return is_foreign(catalog.namespace, authz) and not authz.allowed_every("service", "read")
+
+
 def instance_read_check(authz: Authorizer) -> Callable[[Instance], bool]:
     """Return a function that checks whether a token may read an instance: both its node and its service."""
-    return lambda row: authz.node_read(row.node) and authz.service_read(row.service.service)
+
+    def can_read(row: Instance) -> bool:
+        own = authz.within(row.service.namespace)
+        return own.node_read(row.node) and own.service_read(row.service.service)
+
+    return can_read
+
+
+def can_read_check(authz: Authorizer, check: HealthCheck) -> bool:
+    """Return whether a token that may read a node may also read one of the checks on it."""
+    return not check.service_name or authz.within(check.namespace).service_read(check.service_name)
 
 
 def _apply_filter(expression: str, cls: type[W], rows: list[W]) -> list[W]:

@@ -10,7 +10,7 @@ from model.store import topics
 from model.store.tables import Indexes, Journal
 from model.store.topics import Topic
 from model.store.watches import Watch
-from model.structs.catalog import CheckServiceNode, HealthCheck
+from model.structs.catalog import HealthCheck, ServiceRef
 from server.state.catalog_tables import ANY_CHANGE, CatalogTables, Instance, tags_by_name
 
 Row = TypeVar("Row")
@@ -54,6 +54,9 @@ class AllNamespaces(CatalogTables):
         rows, index = self.all_instances(watch)
         return tags_by_name((row.service.service, row.service.tags) for row in rows), index
 
+    def service_refs(self, watch: Watch | None = None) -> tuple[list[ServiceRef], int]:
+        return self._join(self._root.service_refs(), lambda part: part.service_refs()[0], watch, topics.SERVICES)
+
     def service_instances(self, name: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         key = ServiceName(name)
         own = self._root.service_instances(name)
@@ -80,6 +83,3 @@ class AllNamespaces(CatalogTables):
     def checks_in_state(self, state: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         own = self._root.checks_in_state(state)
         return self._join(own, lambda part: part._own_checks_in_state(state), watch, topics.CHECKS)
-
-    def with_checks(self, instances: Iterable[Instance]) -> list[CheckServiceNode]:
-        return self._root.with_checks(instances)

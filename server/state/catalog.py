@@ -123,6 +123,12 @@ class Catalog(CatalogTables):
         """Return a check in any namespace."""
         return self.within(namespace).check(node, check_id)
 
+    def namespace_of_check(self, node: str, check_id: str, namespace: str) -> str:
+        """Return where the check is stored that an ID means in a namespace, which shares the node's own checks."""
+        shared = self.check(node, check_id) if namespace else None
+        is_shared = shared is not None and not shared.service_id and not self.find_check(node, check_id, namespace)
+        return "" if is_shared else namespace
+
     def purge(self, index: int, namespace: str, limit: int) -> int:
         """Remove some instances of a namespace, or else its tables; return how many instances."""
         part = self._part(namespace)

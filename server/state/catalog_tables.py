@@ -24,7 +24,7 @@ from model.store.row_keys import (
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
 from model.store.topics import Topic
 from model.store.watches import Watch
-from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, Weights
+from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, ServiceRef, Weights
 
 LOCAL = "peer.~:"
 """The prefix of index rows about this cluster's own nodes, as opposed to imported ones."""
@@ -216,6 +216,11 @@ class CatalogTables:
             services = ((row.service.service, row.service.tags) for row in self.instances)
             self._service_names = index, tags_by_name(services)
         return self._service_names[1], index
+
+    def service_refs(self, watch: Watch | None = None) -> tuple[list[ServiceRef], int]:
+        """Return all services in order."""
+        names, index = self.service_names(watch)
+        return [ServiceRef(name, self.namespace) for name in names], index
 
     def service_instances(self, name: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all instances of a service."""

@@ -49,7 +49,7 @@ class Namespaces:
         """Whether namespaces are enabled."""
         return DEFAULT_NAMESPACE in self.rows
 
-    def were_enabled_at(self, index: int) -> bool:
+    def were_enabled_at(self, index: float) -> bool:
         """Return whether namespaces were enabled when the command with this index was applied."""
         row = self.rows.get(DEFAULT_NAMESPACE)
         return row is not None and row.create_index < index

@@ -1,7 +1,10 @@
 """Namespaces for tests that work on a state machine."""
 
+import contextlib
+
 from model.commands import CommandType, encode_command
 from model.go.time import GoTime
+from model.namespaces import NAMESPACES_IN_JSON
 from model.structs.namespace import Namespace, NamespaceRequest
 
 
@@ -19,3 +22,13 @@ def mark_command(name: str) -> bytes:
 def purge_command(name: str, limit: int = 1000) -> bytes:
     """One step of the deletion of a namespace; its result is None after the last."""
     return encode_command(CommandType.NAMESPACE, NamespaceRequest(op="purge", row=Namespace(name=name), limit=limit))
+
+
+@contextlib.contextmanager
+def namespaces_in_json(enabled: bool):
+    """Encode and decode as the HTTP API does while namespaces are enabled, or are not."""
+    outer = NAMESPACES_IN_JSON.set(enabled)
+    try:
+        yield
+    finally:
+        NAMESPACES_IN_JSON.reset(outer)

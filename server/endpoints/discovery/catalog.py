@@ -7,6 +7,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.ip import is_same_ip
+from model.namespaces import ANY_NAMESPACE
 from model.store.watches import Watch
 from model.structs.base import Empty, Meta
 from model.structs.catalog import (
@@ -15,7 +16,6 @@ from model.structs.catalog import (
     NodeServiceList,
     NodeServices,
     ServiceNode,
-    ServiceRef,
 )
 from model.structs.catalog_rpc import (
     DatacentersRequest,
@@ -36,12 +36,18 @@ from server.endpoints.discovery.catalog_rights import (
     require_check_write,
     require_node_write,
     require_service_write,
+    require_some_write,
     stored_node_name,
 )
-from server.endpoints.discovery.registration import check_metadata, modifies_node, prepare_registration
+from server.endpoints.discovery.registration import (
+    check_metadata,
+    modifies_node,
+    place_registration,
+    prepare_registration,
+)
 from server.endpoints.kv.session_checks import require_known_check
 from server.endpoints.mesh.gateways import connect_instances, services_behind
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.reads import Refusal
 from server.query.registry import local, read, write
@@ -50,7 +56,9 @@ from server.query.selection import (
     instance_read_check,
     matches_meta,
     matches_tags,
+    may_hide_services,
     node_matches_meta,
+    open_catalog,
     requested_tags,
     rows_with_central_defaults,
     with_central_defaults,
@@ -65,6 +73,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
     """Register a node with its services and checks."""
     authz = authorizer(context, args)
     request = prepare_registration(args, context.datacenter)
+    request = place_registration(request, lambda named: scope(context, args, named).namespace)
     if request.service is not None:
         try:
             check_metadata(request.node, request.service)
@@ -81,6 +90,8 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
     for check in request.checks or ():
         require_known_check(context, check)
         require_check_write(store, authz, check, request.service)
+    for row in filter(None, (request.service, *(request.checks or ()))):
+        store.namespaces.require_writable(row.namespace)
     await propose(context, CommandType.REGISTER, request)
     return Empty()
 
@@ -88,14 +99,19 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
 @write("Catalog.Deregister")
 async def deregister(context: Context, args: DeregisterRequest) -> Empty:
     """Deregister a node, a service or a check."""
-    authz = authorizer(context, args)
+    namespace, authz = scope(context, args, args.namespace)
     if not args.node:
         raise RpcError("Must provide node")
     if args.peer_name:
         raise RpcError("cannot deregister requests with PeerName in them")
+    store = context.fsm.store
+    if not args.service_id:
+        namespace = store.catalog.namespace_of_check(args.node, args.check_id, namespace)
+    request = msgspec.structs.replace(args, namespace=namespace, token="")
     if not authz.allows_all:
-        _check_deregister_rights(context.fsm.store, args, authz)
-    await propose(context, CommandType.DEREGISTER, msgspec.structs.replace(args, token=""))
+        _check_deregister_rights(store, request, require_some_write(authz, namespace))
+    store.namespaces.require_writable(namespace)
+    await propose(context, CommandType.DEREGISTER, request)
     return Empty()
 
 
@@ -105,14 +121,14 @@ def _check_deregister_rights(store: Store, args: DeregisterRequest, authz: Autho
         return
     service_id = args.service_id
     if not service_id and args.check_id:
-        check = store.catalog.check(args.node, args.check_id)
+        check = store.catalog.find_check(args.node, args.check_id, args.namespace)
         if check is None:
             raise RpcError(f"Unknown check ID '{args.check_id}'")
         service_id = check.service_id
     if not service_id:
         require_node_write(store, authz, args.node, "", is_removal=True)
         return
-    instance = store.catalog.instance(args.node, service_id)
+    instance = store.catalog.within(args.namespace).instance(args.node, service_id)
     if instance is None:
         raise RpcError(f"Unknown service ID '{service_id}'")
     authz.require("service", "write", instance.service.service)
@@ -127,8 +143,8 @@ async def list_datacenters(context: Context, args: DatacentersRequest) -> list[s
 @read("Catalog.ListNodes")
 def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return all nodes."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    rows, index = store.catalog.for_peer(args.peer_name).list_nodes(watch)
+    catalog, authz = open_catalog(context, args)
+    rows, index = catalog.list_nodes(watch)
     return Selection(
         authz,
         rows,
@@ -145,7 +161,7 @@ def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -
 @read("Catalog.ListServices")
 def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return the service names with their tags."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
+    catalog, authz = open_catalog(context, args, may_be_any=False)
 
     def reply(services: dict[str, list[str]], hidden: bool) -> IndexedServices:
         visible: dict[str, list[str] | None] = {name: list(tags) for name, tags in services.items()}
@@ -158,6 +174,7 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
             [*services.items()],
             lambda item: authz.service_read(item[0]),
             lambda visible, hidden: reply(dict(visible), hidden),
+            hides_name=may_hide_services(catalog, authz),
         )
     instances, index = catalog.all_instances(watch)
 
@@ -181,36 +198,37 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
         convert=to_service_nodes,
         kind=ServiceNode,
         expression=args.filter,
+        hides_name=may_hide_services(catalog, authz),
     )
 
 
 @read("Catalog.ServiceList")
 def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedServiceList:
     """Return the service names without tags."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    services, index = store.catalog.for_peer(args.peer_name).service_names(watch)
-    seen = [ServiceRef(name=name) for name in services if authz.service_read(name)]
-    return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(services))
+    catalog, authz = open_catalog(context, args)
+    services, index = catalog.service_refs(watch)
+    seen = [service for service in services if authz.within(service.namespace).service_read(service.name)]
+    hidden = len(seen) < len(services) or may_hide_services(catalog, authz)
+    return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=hidden)
 
 
 @read("Catalog.ServiceNodes")
 def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     """Return the instances of a service, or of its proxies."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    store, (catalog, authz) = context.fsm.store, open_catalog(context, args, may_be_any=not args.connect)
     if not args.service_name and not args.service_address:
         raise RpcError("Must provide service name")
-    catalog = store.catalog.for_peer(args.peer_name)
     rows: list[Instance]
     if args.connect and not authz.service_read(args.service_name):
         return Refusal(IndexedServiceNodes(service_nodes=[]))
     if args.connect:
-        rows, index = connect_instances(store, args.service_name, watch, args.peer_name)
+        rows, index = connect_instances(store, args.service_name, watch, args.peer_name, catalog.namespace)
     elif args.service_name:
         rows, index = catalog.service_instances(args.service_name, watch)
     else:
         rows, index = catalog.all_instances(watch)
     if args.merge_central_config:
-        index = max(index, store.config_entries.index)
+        index = max(index, store.config_entries.index_in(catalog.namespace))
     tags = [] if args.connect else requested_tags(args)
 
     def is_requested(row: Instance) -> bool:
@@ -242,7 +260,9 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
         expression=args.filter,
         near=args.source,
         node_of=lambda row: str(row.node),
-        hides_name=bool(args.service_name) and not authz.service_read(args.service_name),
+        hides_name=not authz.service_read(args.service_name)
+        if args.service_name
+        else may_hide_services(catalog, authz),
     )
 
 
@@ -255,10 +275,10 @@ def _select_node_services(
     """Select the services of a node; `reply` also gets the node, the index and whether something is hidden."""
     if not args.node:
         raise RpcError("Must provide node")
-    store, authz = context.fsm.store, authorizer(context, args)
-    node, services, index = store.catalog.for_peer(args.peer_name).node_services(args.node, watch)
+    store, (catalog, authz) = context.fsm.store, open_catalog(context, args)
+    node, services, index = catalog.node_services(args.node, watch)
     if args.merge_central_config:
-        index = max(index, store.config_entries.index)
+        index = max(index, store.config_entries.index_in(catalog.namespace))
     # Treat a missing node like a hidden one: the response must not reveal which nodes exist.
     hidden_node = not authz.node_read(node.node if node is not None else args.node)
 
@@ -268,13 +288,18 @@ def _select_node_services(
     return Selection(
         authz,
         [] if hidden_node else services,
-        lambda service: authz.service_read(service.service),
+        lambda service: authz.within(service.namespace).service_read(service.service),
         lambda selected, hidden: reply(None if hidden_node else node, selected, index, hidden),
         convert=add_defaults,
         kind=NodeService,
         expression=args.filter,
-        hides_name=hidden_node,
+        hides_name=hidden_node or may_hide_services(catalog, authz),
     )
+
+
+def _map_key(service: NodeService, args: NodeSpecificRequest) -> str:
+    """Return a service's key among those of a node: its ID, which several namespaces may have."""
+    return f"{service.namespace}/{service.id}" if service.namespace and args.namespace == ANY_NAMESPACE else service.id
 
 
 @read("Catalog.NodeServices")
@@ -283,7 +308,7 @@ def node_services(context: Context, args: NodeSpecificRequest, watch: Watch | No
 
     def reply(node: Node | None, services: list[NodeService], index: int, hidden: bool) -> IndexedNodeServices:
         result = (
-            NodeServices(node=node, services={service.id: service for service in services})
+            NodeServices(node=node, services={_map_key(service, args): service for service in services})
             if node is not None
             else None
         )
@@ -306,18 +331,18 @@ def node_service_list(context: Context, args: NodeSpecificRequest, watch: Watch 
 @read("Catalog.GatewayServices")
 def gateway_services(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedGatewayServices:
     """Return the services behind a gateway."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    namespace, authz = scope(context, args, args.namespace)
     if not args.service_name:
         raise RpcError("Must provide gateway name")
     authz.require("service", "read", args.service_name)
-    rows, index = services_behind(store, args.service_name, watch)
-    seen = [row for row in rows if authz.service_read(row.service.name)]
+    rows, index = services_behind(context.fsm.store, args.service_name, watch, namespace)
+    seen = [row for row in rows if authz.within(row.service.namespace).service_read(row.service.name)]
     return IndexedGatewayServices(services=seen, index=index, results_filtered_by_acls=len(seen) < len(rows))
 
 
 @read("Catalog.VirtualIPForService")
 def virtual_ip(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> str:
     """Return the virtual address of a service, or ""."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    namespace, authz = scope(context, args, args.namespace)
     authz.require("service", "read", args.service_name)
-    return store.virtual_ips.address(args.service_name, watch, args.peer_name)
+    return context.fsm.store.virtual_ips.address(args.service_name, watch, args.peer_name, namespace)

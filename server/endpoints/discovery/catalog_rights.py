@@ -9,7 +9,7 @@ from model.errors import PermissionDenied
 from model.kinds import CRITICAL, SERF_HEALTH
 from model.structs.catalog import HealthCheck, Node, NodeService, service_names
 from server.endpoints.mesh.code_rights import require_service_code
-from server.query.authorizer import Authorizer
+from server.query.authorizer import Authorizer, is_foreign
 from server.state.store import Store
 
 
@@ -43,18 +43,30 @@ def _has_failed(store: Store, node: Node) -> bool:
     return health is not None and health.status == CRITICAL and not health.service_id
 
 
+def require_some_write(authz: Authorizer, namespace: str) -> Authorizer:
+    """Return a token's permissions in a namespace. Raises RpcError in another's where it may write nothing.
+
+    Further checks name stored services in their errors.
+    """
+    authz = authz.within(namespace)
+    if is_foreign(namespace, authz) and not any(authz.allowed_some(kind, "write") for kind in ("service", "node")):
+        authz.require_every("service", "write")
+    return authz
+
+
 def require_service_write(store: Store, authz: Authorizer, node: str, service: NodeService) -> None:
     """Raise RpcError unless a token may register an instance, and write the one that has its ID now."""
     if authz.allows_all:
         return
+    authz, catalog = authz.within(service.namespace), store.catalog.within(service.namespace)
     for name in service_names(service):
         authz.require("service", "write", name)
-    existing = store.catalog.instance(node, service.id)
+    existing = catalog.instance(node, service.id)
     if existing is not None:
         authz.require("service", "write", existing.service.service)
     for name in service_names(service):
         if existing is None or name not in service_names(existing.service):
-            authz.require("service", "write", store.catalog.service_spelling(name))
+            authz.require("service", "write", catalog.service_spelling(name))
     require_service_code(store, authz, node, service)
 
 
@@ -67,15 +79,16 @@ def require_check_write(
     """
     if authz.allows_all:
         return
+    authz, catalog = require_some_write(authz, check.namespace), store.catalog.within(check.namespace)
 
     def service_name(service_id: str) -> str:
-        if registered is not None and registered.id == service_id:
+        if registered is not None and (registered.id, registered.namespace) == (service_id, check.namespace):
             return registered.service
-        instance = store.catalog.instance(check.node, service_id)
+        instance = catalog.instance(check.node, service_id)
         return instance.service.service if instance is not None else ""
 
     node = stored_node_name(store, check.node)
-    existing = store.catalog.check(node, check.check_id)
+    existing = catalog.check(node, check.check_id)
     if existing is not None:
         require_check_owner(authz, existing, node)
     if check.service_id:

@@ -18,15 +18,18 @@ from model.structs.catalog_rpc import (
 )
 from server.endpoints.discovery.health_filter import filter_by_health
 from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer
 from server.query.context import Context
 from server.query.reads import Refusal
 from server.query.registry import read
 from server.query.selection import (
     Selection,
+    can_read_check,
     instance_read_check,
     matches_tags,
+    may_hide_services,
     node_matches_meta,
+    open_catalog,
     requested_tags,
     rows_with_central_defaults,
 )
@@ -46,7 +49,7 @@ def _select_checks(
     checks, index = checks_and_index
 
     def may_see(check: HealthCheck) -> bool:
-        return authz.node_read(check.node) and (not check.service_name or authz.service_read(check.service_name))
+        return authz.node_read(check.node) and can_read_check(authz, check)
 
     return Selection(
         authz,
@@ -58,14 +61,14 @@ def _select_checks(
         expression=expression,
         near=source,
         node_of=lambda check: str(check.node),
-        hides_name=hides_name,
+        hides_name=hides_name or may_hide_services(catalog, authz),
     )
 
 
 @read("Health.ChecksInState")
 def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch | None) -> Selection:
     """Return the checks with a status, or all for "any"."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
+    catalog, authz = open_catalog(context, args)
     checks, index = catalog.checks_in_state(args.state, watch)
     if args.node_meta_filters:  # Then a change of a node may change the result, too.
         index = max(index, catalog.list_nodes(watch)[1])
@@ -75,7 +78,7 @@ def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch |
 @read("Health.NodeChecks")
 def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> Selection:
     """Return the checks of a node and of its services."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
+    catalog, authz = open_catalog(context, args)
     checks_and_index = catalog.node_checks(args.node, watch)
     return _select_checks(
         catalog, checks_and_index, args.filter, None, QuerySource(), authz, not authz.node_read(args.node)
@@ -85,7 +88,7 @@ def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None
 @read("Health.ServiceChecks")
 def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection:
     """Return the checks of a service's instances."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
+    catalog, authz = open_catalog(context, args)
     if not args.service_name:
         raise RpcError("Must provide service name")
     checks_and_index = catalog.service_checks(args.service_name, watch)
@@ -98,25 +101,25 @@ def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch 
 @read("Health.ServiceNodes")
 def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     """Return the instances of a service (or its proxies) with all their checks."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    store = context.fsm.store
+    catalog, authz = open_catalog(context, args, may_be_any=not (args.ingress or args.connect))
     if not args.service_name:
         raise RpcError("Must provide service name")
     if (args.ingress or args.connect) and not authz.service_read(args.service_name):
         return Refusal(IndexedCheckServiceNodes(nodes=[]))
-    catalog = store.catalog.for_peer(args.peer_name)
     rows: list[Instance]
     if args.ingress and args.peer_name:
         # Peers export no gateways. The name is not folded: with capitals, the index is that of an unknown service.
         rows, index = [], catalog.service_index(cast(ServiceName, args.service_name))
     elif args.ingress:
         find_gateways = api_gateway_instances if args.service_kind == EntryKind.API_GATEWAY else ingress_instances
-        rows, index = find_gateways(store, args.service_name, watch)
+        rows, index = find_gateways(store, args.service_name, watch, catalog.namespace)
     elif args.connect:
-        rows, index = connect_instances(store, args.service_name, watch, args.peer_name)
+        rows, index = connect_instances(store, args.service_name, watch, args.peer_name, catalog.namespace)
     else:
         rows, index = catalog.service_instances(args.service_name, watch)
     if args.merge_central_config:
-        index = max(index, store.config_entries.index)
+        index = max(index, store.config_entries.index_in(catalog.namespace))
     tags = [] if args.ingress or args.connect else requested_tags(args)
 
     def to_rows(selected: list[Instance]) -> list[CheckServiceNode]:
@@ -153,5 +156,5 @@ def filter_visible(rows: list[CheckServiceNode], authz: Authorizer) -> list[Chec
         if row.node is not None
         and row.service is not None
         and authz.node_read(row.node.node)
-        and authz.service_read(row.service.service)
+        and authz.within(row.service.namespace).service_read(row.service.service)
     ]

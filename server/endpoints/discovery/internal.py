@@ -8,7 +8,7 @@ from model.codec.wire import pack
 from model.errors import PermissionDenied, RpcError
 from model.kinds import CRITICAL, LINKING_KINDS, PASSING, WARNING
 from model.store.watches import Watch
-from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo
+from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo, ServiceRef
 from model.structs.catalog_rpc import (
     CatalogSummary,
     DCSpecificRequest,
@@ -23,10 +23,10 @@ from model.structs.catalog_rpc import (
     ServiceDumpRequest,
 )
 from server.endpoints.mesh.gateways import services_behind
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.registry import local, read
-from server.query.selection import Selection, instance_read_check
+from server.query.selection import Selection, can_read_check, instance_read_check, may_hide_services, open_catalog
 from server.state.catalog_tables import CatalogTables, Instance
 
 
@@ -37,9 +37,9 @@ def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[N
     hidden = False
     if not authz.allows_all:
         all_rows = len(services) + len(checks)
-        services = [service for service in services if authz.service_read(service.service)]
-        checks = [check for check in checks if not check.service_name or authz.service_read(check.service_name)]
-        hidden = len(services) + len(checks) < all_rows
+        services = [service for service in services if authz.within(service.namespace).service_read(service.service)]
+        checks = [check for check in checks if can_read_check(authz, check)]
+        hidden = len(services) + len(checks) < all_rows or may_hide_services(catalog, authz)
     info = NodeInfo(
         id=node.id,
         node=node.node,
@@ -55,8 +55,7 @@ def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[N
 @read("Internal.NodeInfo")
 def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedNodeDump:
     """Return one node with its services and checks."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    catalog = store.catalog.for_peer(args.peer_name)
+    catalog, authz = open_catalog(context, args)
     node, _, index = catalog.node_services(args.node, watch)
     if not authz.node_read(node.node if node is not None else args.node):
         return IndexedNodeDump(index=index, results_filtered_by_acls=True)
@@ -69,19 +68,20 @@ def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) 
 @read("Internal.NodeDump")
 def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return all nodes with their services and checks."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    _, index = store.catalog.all_instances(watch)
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
+    catalog = context.fsm.store.catalog.within(namespace)
+    _, index = catalog.all_instances(watch)
     some_hidden = False
 
     def to_node_infos(nodes: list[Node]) -> list[NodeInfo]:
         nonlocal some_hidden
-        infos = [_node_info(store.catalog, node, authz) for node in nodes]
+        infos = [_node_info(catalog, node, authz) for node in nodes]
         some_hidden = any(hidden for _, hidden in infos)
         return [info for info, _ in infos]
 
     return Selection(
         authz,
-        store.catalog.nodes.rows(),
+        catalog.nodes.rows(),
         lambda node: authz.node_read(node.node),
         lambda dump, hidden: IndexedNodeDump(dump=dump, index=index, results_filtered_by_acls=hidden or some_hidden),
         convert=to_node_infos,
@@ -93,34 +93,40 @@ def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) ->
 @read("Internal.ServiceDump")
 def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> Selection:
     """Return all instances, or those of one kind, with their nodes and checks."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    catalog = store.catalog.for_peer(args.peer_name)
+    store, (catalog, authz) = context.fsm.store, open_catalog(context, args)
     if args.use_service_kind:
         rows, index = catalog.instances_of_kind(args.service_kind, watch)
     else:
         rows, index = catalog.all_instances(watch)
 
     def to_rows(selected: list[Instance]) -> list[CheckServiceNode]:
-        selected.sort(key=lambda row: (row.service.service, row.node, row.service.id))
+        selected.sort(key=lambda row: (row.service.namespace, row.service.service, row.node, row.service.id))
         return catalog.with_checks(selected)
 
     def reply(seen: list[CheckServiceNode], hidden: bool) -> IndexedNodesWithGateways:
         if args.use_service_kind:
             return IndexedNodesWithGateways(nodes=seen, index=index, results_filtered_by_acls=hidden)
         gateways: list[GatewayService] = []
-        names = {row.service.service: None for row in seen if row.service and row.service.kind in LINKING_KINDS}
-        for name in names:
-            links, _ = services_behind(store, name, watch)
-            gateways.extend(link for link in links if authz.service_read(link.service.name))
+        services = (row.service for row in seen if row.service and row.service.kind in LINKING_KINDS)
+        for gateway in dict.fromkeys(ServiceRef(service.service, service.namespace) for service in services):
+            links, _ = services_behind(store, gateway.name, watch, gateway.namespace)
+            gateways += [link for link in links if authz.within(link.service.namespace).service_read(link.service.name)]
         return IndexedNodesWithGateways(
             nodes=seen,
             gateways=gateways,
-            index=max(index, store.gateways.list_services("", watch)[1]),
+            index=max(index, store.gateways.index_in(catalog.namespace, watch)),
             results_filtered_by_acls=hidden,
         )
 
     return Selection(
-        authz, rows, instance_read_check(authz), reply, convert=to_rows, kind=CheckServiceNode, expression=args.filter
+        authz,
+        rows,
+        instance_read_check(authz),
+        reply,
+        convert=to_rows,
+        kind=CheckServiceNode,
+        expression=args.filter,
+        hides_name=may_hide_services(catalog, authz),
     )
 
 
@@ -129,15 +135,15 @@ def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | N
     """Return counts of nodes, services and checks by health."""
     if not authorizer(context, args).allowed("operator", "read"):
         raise PermissionDenied("token with AccessorID '' lacks permission 'operator:read'")
-    catalog = context.fsm.store.catalog
+    catalog = context.fsm.store.catalog.within(scope(context, args, args.namespace, may_be_any=True).namespace)
     nodes = [_worst_status(check.status for check in catalog.instance_checks(node.node, "")) for node in catalog.nodes]
     services: dict[str, list[str]] = {}
-    for instance in catalog.with_checks(catalog.instances):
+    for instance in catalog.with_checks(catalog.all_instances()[0]):
         if instance.service is not None:
             worst = _worst_status(check.status for check in instance.checks or ())
             services.setdefault(instance.service.service, []).append(worst)
     checks: dict[str, list[str]] = {}
-    for check in catalog.checks:
+    for check in catalog.checks_in_state("any")[0]:
         checks.setdefault(check.name, []).append(check.status)
     return CatalogSummary(
         nodes=[_summary("", nodes)] if nodes else None,

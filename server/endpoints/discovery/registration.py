@@ -1,12 +1,16 @@
 """Validates registrations, and completes them before they go into the log."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import with_default_port
 from mesh.services.validation import service_problems
-from model.errors import RpcError
+from model.errors import InvalidNamespace, RpcError
+from model.go.text import go_quote
 from model.go.weak_decode import format_errors
+from model.namespaces import spelled, stored
 from model.structs.catalog import HealthCheck, HealthCheckDefinition, Node, NodeService, Weights, service_names
 from model.structs.catalog_rpc import RegisterRequest
 from model.uuids import uuid_problem
@@ -42,6 +46,39 @@ def prepare_registration(args: RegisterRequest, datacenter: str) -> RegisterRequ
         datacenter=args.datacenter or datacenter,
         token="",
     )
+
+
+def place_service(service: NodeService, named: str, find_namespace: Callable[[str], str]) -> NodeService:
+    """Return a service in the namespace that it names, or else in that which its request has `named`.
+
+    `find_namespace` returns the stored form of a named one, and raises RpcError.
+    """
+    namespace = find_namespace(service.namespace or named)
+    return service if namespace == service.namespace else msgspec.structs.replace(service, namespace=namespace)
+
+
+def place_check(check: HealthCheck, named: str, find_namespace: Callable[[str], str]) -> HealthCheck:
+    """Do the same as `place_service` for a check. Those of a node itself are shared, and stored in `default`."""
+    if not check.service_id and stored(check.namespace):
+        raise InvalidNamespace(f"check {go_quote(check.check_id)} has no ServiceID, and nodes are in no namespace")
+    namespace = find_namespace(check.namespace or named) if check.service_id else ""
+    return check if namespace == check.namespace else msgspec.structs.replace(check, namespace=namespace)
+
+
+def place_registration(request: RegisterRequest, find_namespace: Callable[[str], str]) -> RegisterRequest:
+    """Return a prepared registration with its rows in their namespaces; a check is in that of its service."""
+    service, named = request.service, request.namespace
+    if service is not None:
+        service = place_service(service, named, find_namespace)
+    checks = [
+        place_check(
+            check,
+            spelled(service.namespace) if service is not None and service.id == check.service_id else named,
+            find_namespace,
+        )
+        for check in request.checks or ()
+    ]
+    return msgspec.structs.replace(request, service=service, checks=checks or None, namespace="")
 
 
 def check_metadata(node: str, service: NodeService) -> None:

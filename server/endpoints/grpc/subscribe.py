@@ -11,8 +11,9 @@ from typing import NamedTuple
 import msgspec
 
 from model.codec.protobuf import OMIT_EMPTY, REJECT_UNKNOWN, UINT64, Inline, Message, ProtobufError, UnknownFieldError
-from model.errors import AccessDenied, RpcError
+from model.errors import AccessDenied, InvalidNamespace, NamespacesDisabled, RpcError
 from model.go.durations import SECOND
+from model.namespaces import ANY_NAMESPACE, partition_problem, stored
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_messages import INSTANCE, NODE, SERVICE
 from model.structs.catalog_rpc import ServiceSpecificRequest
@@ -100,7 +101,7 @@ _CHANGES = {
 
 
 def _parse_request(data: bytes) -> _Request:
-    """Return a valid request, with the service and the peer of its subject. Raises CallError."""
+    """Return a valid request, with the fields of its subject. Raises CallError."""
     try:
         request = _REQUEST.decode(data)
     except UnknownFieldError as error:
@@ -111,11 +112,15 @@ def _parse_request(data: bytes) -> _Request:
     except ProtobufError as error:
         raise CallError(Code.INVALID_ARGUMENT, f"the request cannot be read: {error}") from None
     if request.subject is not None:
-        request = request._replace(service=request.subject.service, peer=request.subject.peer)
+        request = request._replace(**request.subject._asdict())
     if request.topic not in (HEALTH, CONNECT):
         raise CallError(Code.INVALID_ARGUMENT, f"topic {request.topic} is not served: only the health of services is")
     if not request.service:
         raise CallError(Code.INVALID_ARGUMENT, "either WildcardSubject or NamedSubject.Key is required")
+    if problem := partition_problem(request.partition):
+        raise CallError(Code.INVALID_ARGUMENT, problem)
+    if request.namespace == ANY_NAMESPACE:
+        raise CallError(Code.INVALID_ARGUMENT, "a subscription is for one namespace")
     return request
 
 
@@ -126,6 +131,8 @@ def subscription_methods(context: Context) -> dict[str, Method]:
         try:
             await _Subscription(context, _parse_request(message), call).run()
         except RpcError as error:
+            if isinstance(error, InvalidNamespace | NamespacesDisabled):
+                raise CallError(Code.INVALID_ARGUMENT, error.text) from None
             raise CallError(Code.UNKNOWN if isinstance(error, AccessDenied) else Code.UNAVAILABLE, error.text) from None
 
     return {METHOD: coroutine(subscribe)}
@@ -142,6 +149,7 @@ class _Subscription:
             datacenter=request.datacenter or context.datacenter,
             peer_name=request.peer,
             token=request.token,
+            namespace=request.namespace if context.fsm.store.namespaces.enabled else stored(request.namespace),
             allow_stale=True,
             max_query_time=BLOCKING_WAIT,
         )
@@ -201,5 +209,6 @@ def _key(row: CheckServiceNode) -> _Key:
 def _encode_change(index: int, op: int, row: CheckServiceNode) -> bytes:
     if op == _DEREGISTERED:
         peer, node, service = _key(row)
-        row = CheckServiceNode(node=Node(node=node, peer_name=peer), service=NodeService(id=service, peer_name=peer))
+        instance = NodeService(id=service, peer_name=peer, namespace=row.service.namespace if row.service else "")
+        row = CheckServiceNode(node=Node(node=node, peer_name=peer), service=instance)
     return _CHANGES[op].encode(_Change(index, op, row))

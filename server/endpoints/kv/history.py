@@ -3,29 +3,30 @@
 from itertools import islice
 
 from kv.history import KvHistory
-from kv.keys import KEYS, TOMBSTONES
+from kv.keys import KvTable
 from model.errors import HistoryUnavailable
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyChanges, KeyChange, KeyHistoryRequest
 from server.endpoints.kv.keys import check_list_policy
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, scope
 from server.query.context import Context
 from server.query.registry import read
 
 
-def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> tuple[KvHistory, Authorizer]:
-    """Return the history and the caller's permissions. Raises RpcError."""
-    authz, history = authorizer(context, args), context.fsm.store.kv.history
+def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> tuple[KvTable, Authorizer]:
+    """Return the keys whose history is wanted, and the caller's permissions. Raises RpcError."""
+    namespace, authz = scope(context, args, args.namespace)
+    keys = context.fsm.store.kv.within(namespace)
     if args.recurse:
         check_list_policy(context, authz, args.key)
     else:
         authz.require("key", "read", args.key)
     if watch is not None:
-        watch.track(topics.KEY_HISTORY)
-    if not history.max_bytes:
+        watch.track(topics.KEY_HISTORY_SETTINGS, topics.within(namespace, topics.KEY_HISTORY))
+    if not keys.history.max_bytes:
         raise HistoryUnavailable("enable it with `lictor operator retention set -key-history=16MB`")
-    return history, authz
+    return keys, authz
 
 
 def _require_coverage(history: KvHistory, key: str) -> None:
@@ -36,8 +37,8 @@ def _require_coverage(history: KvHistory, key: str) -> None:
 @read("KVS.History")
 def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> IndexedKeyChanges:
     """Return the changes of a key or a prefix, the newest first. Only operators see who made them."""
-    store = context.fsm.store
-    history, authz = _open_history(context, args, watch)
+    keys, authz = _open_history(context, args, watch)
+    history = keys.history
     recorded_parts = []
     if args.recurse and not history.covers(args.key):
         # A prefix that the token may not read is shown only as far as the requested part.
@@ -47,24 +48,27 @@ def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None)
         _require_coverage(history, args.key)
     shows_callers = authz.allowed("operator", "read")
     changes = (
-        _describe(record.index, before.key, after, record.author or Author(), shows_callers)
-        for record, before, after in history.changes(args.key, args.recurse, args.since, store.kv.entries.get)
+        _describe(record.index, before, after, record.author or Author(), shows_callers)
+        for record, before, after in history.changes(
+            args.key, args.recurse, args.since, keys.entries.get, keys.namespace
+        )
         if authz.key_read(before.key)
     )
     return IndexedKeyChanges(
         changes=list(islice(changes, max(0, args.limit) or None)),
         oldest_index=history.oldest_index,
         only_prefixes=recorded_parts or None,
-        index=max(store.indexes.get(KEYS, TOMBSTONES), history.oldest_index),  # It may be emptied while no key changes.
+        index=max(keys.index, history.oldest_index),  # It may be emptied while no key changes.
         results_filtered_by_acls=args.recurse and not authz.key_read_below(args.key),
     )
 
 
-def _describe(index: int, key: str, after: DirEntry | None, author: Author, shows_caller: bool) -> KeyChange:
+def _describe(index: int, before: DirEntry, after: DirEntry | None, author: Author, shows_caller: bool) -> KeyChange:
     entry = after or DirEntry()
     return KeyChange(
         index=index,
-        key=key,
+        key=before.key,
+        namespace=before.namespace,
         operation="set" if after is not None else "expire" if author.is_expiry else "delete",
         value=entry.value,
         flags=entry.flags,
@@ -78,20 +82,20 @@ def _describe(index: int, key: str, after: DirEntry | None, author: Author, show
 @read("KVS.ListAt")
 def list_at(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> IndexedDirEntries:
     """Return a key, or those with a prefix, as they were right after the index `since`."""
-    store = context.fsm.store
-    history, authz = _open_history(context, args, watch)
+    keys, authz = _open_history(context, args, watch)
+    history, store = keys.history, context.fsm.store
     _require_coverage(history, args.key)
     if args.since < history.oldest_index:
         raise HistoryUnavailable(f"index {args.since} is before {history.oldest_index}, where it begins")
     latest = max(context.raft.applied_index + context.fsm.index_offset, store.indexes.highest())
     if args.since > latest:
         raise HistoryUnavailable(f"index {args.since} is in the future")
-    present = store.kv.with_prefix(args.key)[0] if args.recurse else [store.kv.get(args.key)[0] or DirEntry()]
+    present = keys.with_prefix(args.key)[0] if args.recurse else [keys.get(args.key)[0] or DirEntry()]
     entries = {entry.key: entry for entry in present}
-    for _, before, _ in history.changes(args.key, args.recurse, args.since, store.kv.entries.get):
+    for _, before, _ in history.changes(args.key, args.recurse, args.since, keys.entries.get, keys.namespace):
         entries[before.key] = before
     return IndexedDirEntries(
         entries=[entry for key, entry in sorted(entries.items()) if entry.create_index and authz.key_read(key)] or None,
-        index=store.indexes.get(KEYS, TOMBSTONES),
+        index=keys.index,
         results_filtered_by_acls=args.recurse and not authz.key_read_below(args.key),
     )

@@ -5,7 +5,6 @@ That session may depend on the check itself, so the check is made to pass before
 
 import msgspec
 
-from kv.sessions import check_ids_of
 from model.commands import CommandType
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import HealthCheck
@@ -34,8 +33,8 @@ async def update_check(context: Context, check: HealthCheck, passes: bool) -> No
 
 
 def has_session(context: Context, check: HealthCheck) -> bool:
-    """Return whether the node of a check has the session that it names."""
-    sessions, _ = context.fsm.store.sessions.for_node(check.node)
+    """Return whether the node of a check has the session that it names, in the check's namespace."""
+    sessions, _ = context.fsm.store.sessions.for_node(check.node, namespace=check.namespace)
     return any(session.name == check.definition.session_name for session in sessions)
 
 
@@ -53,5 +52,10 @@ async def restore_checks(context: Context, session: Session) -> None:
 
 def _checks_on(context: Context, session: Session) -> list[HealthCheck]:
     """Return the checks that a session depends on, and which depend on it."""
-    checks = (context.fsm.store.catalog.check(session.node, check_id) for check_id in check_ids_of(session))
+    store = context.fsm.store
+    checks = (
+        store.catalog.find_check(session.node, *reference)
+        for reference in store.sessions.checks_of(session)
+        if reference.namespace == session.namespace
+    )
     return [check for check in checks if check and session.name and check.definition.session_name == session.name]

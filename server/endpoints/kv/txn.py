@@ -1,6 +1,7 @@
 """Txn: transactions."""
 
 import contextlib
+from collections.abc import Callable
 from itertools import islice
 
 import msgspec
@@ -18,17 +19,24 @@ from model.structs.txn import (
     TxnResult,
     is_write,
 )
-from server.endpoints.discovery.catalog_rights import require_check_write, require_node_write, require_service_write
+from server.endpoints.discovery.catalog_rights import (
+    require_check_write,
+    require_node_write,
+    require_service_write,
+    require_some_write,
+)
 from server.endpoints.discovery.registration import (
     check_metadata,
     check_node,
+    place_check,
+    place_service,
     prepare_check,
     prepare_service,
     refuse_peer,
 )
 from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at
 from server.endpoints.kv.session_checks import require_known_check
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.reads import Refusal
 from server.query.registry import read, write
@@ -40,6 +48,28 @@ _NO_OPERATION = TxnOp()
 """An operation without effect or result."""
 
 
+def _place(store: Store, op: TxnOp, named: str, find_namespace: Callable[[str], str]) -> tuple[TxnOp, str]:
+    """Return an operation in its namespace, and that namespace; see `place_service`. Raises RpcError."""
+    replace = msgspec.structs.replace
+    if op.kv is not None:
+        namespace = find_namespace(op.kv.dir_ent.namespace or named)
+        if namespace != op.kv.dir_ent.namespace:
+            op = replace(op, kv=replace(op.kv, dir_ent=replace(op.kv.dir_ent, namespace=namespace)))
+        return op, namespace
+    if op.node is None and op.service is not None:
+        service = place_service(op.service.service, named, find_namespace)
+        return replace(op, service=replace(op.service, service=service)), service.namespace
+    if op.node is None and op.check is not None:
+        check = op.check.check
+        if op.check.verb in ("set", "cas"):
+            check = place_check(check, named, find_namespace)
+        else:  # Only its ID is known.
+            namespace = find_namespace(check.namespace or named)
+            check = replace(check, namespace=store.catalog.namespace_of_check(check.node, check.check_id, namespace))
+        return replace(op, check=replace(op.check, check=check)), check.namespace
+    return op, ""
+
+
 def _can_read_target(store: Store, op: TxnOp, authz: Authorizer) -> bool:
     """Return whether a token may read the target of an operation.
 
@@ -47,19 +77,23 @@ def _can_read_target(store: Store, op: TxnOp, authz: Authorizer) -> bool:
     """
     if op.kv is not None and op.kv.verb in ("get", "get-or-empty"):
         return authz.key_read(op.kv.dir_ent.key)
+    if op.kv is not None and op.kv.verb == "get-tree" and is_foreign(op.kv.dir_ent.namespace, authz):
+        return authz.allowed_some("key", "read")  # The limits on rows would reveal how many there are.
     if op.node is not None and op.node.verb == "get" and not op.node.node.id:
         return authz.node_read(op.node.node.node)
     if op.service is not None and op.service.verb == "get":
         requested = op.service.service
-        instance = store.catalog.instance(op.service.node, requested.id)
+        instance = store.catalog.within(requested.namespace).instance(op.service.node, requested.id)
         return authz.service_read(
             instance.service.service if instance is not None else requested.service or requested.id
         )
     if op.check is not None and op.check.verb == "get":
         check = op.check.check
-        existing_check = store.catalog.check(check.node, check.check_id)
+        existing_check = store.catalog.find_check(check.node, check.check_id, check.namespace)
         if existing_check is not None and existing_check.service_name:
             return authz.service_read(existing_check.service_name)
+        if existing_check is None and is_foreign(check.namespace, authz):
+            return authz.allowed_every("service", "read")
         return authz.node_read(check.node)
     return True
 
@@ -80,7 +114,9 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
             raise RpcError("Must provide key")
         if entry.expiration_time is not None:
             raise RpcError("keys cannot get a TTL in a transaction")
-        if verb == "lock" and not store.kv.may_lock(entry.key, store.clock()):
+        if verb == "lock" and is_foreign(entry.namespace, authz):
+            authz.require("key", "write", entry.key)
+        if verb == "lock" and not store.kv.within(entry.namespace).may_lock(entry.key, store.clock()):
             raise RpcError(f'failed to lock key "{entry.key}", lock is delayed')
         if verb == "delete-tree":
             authz.require("key", "write-prefix", entry.key)
@@ -107,7 +143,8 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
             check_metadata(op.service.node, service)
             require_service_write(store, authz, op.service.node, service)
         else:  # This ID may belong to a service with a different name.
-            existing = store.catalog.instance(op.service.node, service.id)
+            require_some_write(authz, service.namespace)
+            existing = store.catalog.within(service.namespace).instance(op.service.node, service.id)
             authz.require("service", "write", (existing.service if existing is not None else service).service)
         return msgspec.structs.replace(op, service=msgspec.structs.replace(op.service, service=service))
     elif op.check is not None and op.check.verb != "get":
@@ -121,15 +158,22 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
     elif op.session is not None:
         session = store.sessions.rows.get(op.session.session.id)
         if session is not None:
-            authz.require("session", "write", session.node)
+            authz.within(session.namespace).require("session", "write", session.node)
     return op
 
 
-def _prepare_all(context: Context, ops: list[TxnOp], authz: Authorizer) -> tuple[list[TxnOp], list[TxnError]]:
+def _prepare_all(
+    context: Context, args: TxnRequest | TxnReadRequest, authz: Authorizer
+) -> tuple[list[TxnOp], list[TxnError]]:
     prepared, errors = [], []
-    for position, op in enumerate(ops):
+    for position, op in enumerate(args.ops or ()):
         try:
-            prepared.append(_prepare_operation(context, op, authz))
+            op, namespace = _place(
+                context.fsm.store, op, args.namespace, lambda named: scope(context, args, named).namespace
+            )
+            prepared.append(_prepare_operation(context, op, authz.within(namespace)))
+            if namespace and is_write(op):
+                context.fsm.store.namespaces.require_writable(namespace)
         except RpcError as error:
             errors.append(TxnError(op_index=position, what=error.text))
     return prepared, errors
@@ -140,9 +184,8 @@ def _check_tree_reads(context: Context, ops: list[TxnOp]) -> list[TxnError]:
     remaining = MAX_ROWS_WITH_WRITES
     for position, op in enumerate(ops):
         if op.kv is not None and op.kv.verb == "get-tree":
-            remaining -= sum(
-                1 for _ in islice(context.fsm.store.kv.entries.with_prefix(op.kv.dir_ent.key), remaining + 1)
-            )
+            keys = context.fsm.store.kv.within(op.kv.dir_ent.namespace)
+            remaining -= sum(1 for _ in islice(keys.entries.with_prefix(op.kv.dir_ent.key), remaining + 1))
             if remaining < 0:
                 text = f"a transaction that writes may read at most {MAX_ROWS_WITH_WRITES} keys with get-tree"
                 return [TxnError(op_index=position, what=text)]
@@ -160,12 +203,12 @@ async def apply(context: Context, args: TxnRequest) -> TxnResponse:
 
 async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnResponse:
     authz = authorizer(context, args)
-    ops, errors = _prepare_all(context, args.ops or [], authz)
+    ops, errors = _prepare_all(context, args, authz)
     errors = errors or _check_tree_reads(context, ops)
     if errors:
         return TxnResponse(errors=errors)
     author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
-    command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged)
+    command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged, namespace="")
     result = await propose(context, CommandType.TXN, command)
     assert isinstance(result, TxnResponse)
     if result.results and not authz.allows_all:
@@ -176,14 +219,14 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
 
 def _can_read_result(row: TxnResult, authz: Authorizer) -> bool:
     if row.kv is not None:
-        return authz.key_read(row.kv.key)
+        return authz.within(row.kv.namespace).key_read(row.kv.key)
     if row.node is not None:
         return authz.node_read(row.node.node)
     if row.service is not None:
-        return authz.service_read(row.service.service)
+        return authz.within(row.service.namespace).service_read(row.service.service)
     if row.check is not None:
         name = row.check.service_name
-        return authz.service_read(name) if name else authz.node_read(row.check.node)
+        return authz.within(row.check.namespace).service_read(name) if name else authz.node_read(row.check.node)
     return True
 
 
@@ -191,7 +234,7 @@ def _can_read_result(row: TxnResult, authz: Authorizer) -> bool:
 def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None) -> TxnReadResponse | Refusal:
     """Run operations that only read. It never blocks: there is no common index for them."""
     authz = authorizer(context, args)
-    ops, errors = _prepare_all(context, args.ops or [], authz)
+    ops, errors = _prepare_all(context, args, authz)
     if errors:
         return Refusal(TxnReadResponse(errors=errors))
     if any(is_write(op) for op in ops):
@@ -199,7 +242,7 @@ def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None
     results, failed = txn.apply_operations(context.fsm.store, 0, ops, MAX_ROWS)
     if results is None or authz.allows_all:
         return TxnReadResponse(results=results, errors=failed)
-    trees = [op.kv.dir_ent.key for op in ops if op.kv is not None and op.kv.verb == "get-tree"]
-    hidden = _NO_OPERATION in ops or not all(authz.key_read_below(prefix) for prefix in trees)
+    trees = [op.kv.dir_ent for op in ops if op.kv is not None and op.kv.verb == "get-tree"]
+    hidden = _NO_OPERATION in ops or not all(authz.within(tree.namespace).key_read_below(tree.key) for tree in trees)
     seen = [row for row in results if _can_read_result(row, authz)]
     return TxnReadResponse(results=seen, results_filtered_by_acls=hidden)

@@ -2,10 +2,12 @@
 
 import ipaddress
 
+import msgspec
+
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
-from server.query.authorizer import authorizer
+from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import write
 from server.query.writes import propose
@@ -27,5 +29,6 @@ async def assign(context: Context, args: AssignVirtualIPsRequest) -> AssignVirtu
             address = "<nil>"
         if not isinstance(address, ipaddress.IPv4Address):
             raise RpcError(f'"{address}" is not a valid IPv4 address')
+    args = msgspec.structs.replace(args, namespace=scope(context, args, args.namespace).namespace)
     response: AssignVirtualIPsResponse = await propose(context, CommandType.MANUAL_VIRTUAL_IPS, args)
     return response

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from model.codec.wire import pack, unpack
 from model.go.durations import DurationError, format_duration, parse_duration
-from model.go.json import JsonError, decode_json, encode_json, from_json
+from model.go.json import JsonError, decode_json, encode_json, from_json, to_json
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.catalog import CheckServiceNode, HealthCheckDefinition, NodeService, ServiceDefinition
 from model.structs.catalog_rpc import RegisterRequest
@@ -19,6 +19,7 @@ from model.structs.intentions import Intention
 from model.structs.kv import DirEntry
 from model.structs.routing import ServiceSplit
 from model.structs.session import Session
+from tests.support.namespaces import namespaces_in_json
 
 
 def test_a_key_looks_as_consul_shows_it() -> None:
@@ -160,8 +161,24 @@ def test_unknown_namespaces_are_explained() -> None:
         ({"Service": {"Namespace": "x"}}, "Namespaces are a Consul Enterprise feature"),
         ({"Bogus": "x"}, 'json: unknown field "Bogus"'),
     ):
-        with pytest.raises(JsonError, match=text):
+        with namespaces_in_json(False), pytest.raises(JsonError, match=text):
             from_json(RegisterRequest, raw)
+
+
+def test_a_namespace_is_not_ignored_where_other_unknown_fields_are() -> None:
+    with namespaces_in_json(False):
+        assert from_json(NodeService, {"Namespace": "default"}, unknown="ignore") == NodeService()
+        with pytest.raises(JsonError, match="Namespace"):
+            from_json(NodeService, {"Namespace": "shop"}, unknown="ignore")
+
+
+def test_rows_show_the_default_namespace_only_while_namespaces_are_enabled() -> None:
+    assert "Namespace" not in to_json(NodeService())
+    assert to_json(NodeService(namespace="shop")).items() >= {"Namespace": "shop", "Partition": "default"}.items()
+    with namespaces_in_json(True):
+        assert from_json(NodeService, to_json(NodeService())).namespace == "default"
+        with pytest.raises(JsonError, match='partitions are not supported: "other"'):
+            from_json(NodeService, {"Partition": "other"}, unknown="ignore")
 
 
 @pytest.mark.parametrize(

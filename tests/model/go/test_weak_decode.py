@@ -7,6 +7,7 @@ import pytest
 from model.go.weak_decode import WeakError, decode_weakly
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
+from tests.support.namespaces import namespaces_in_json
 
 
 def test_keys_are_accepted_in_any_spelling() -> None:
@@ -81,7 +82,7 @@ def test_what_was_read_can_be_written_back() -> None:
     ],
 )
 def test_errors_have_the_expected_messages(cls: Any, value: dict[str, Any], text: str) -> None:
-    with pytest.raises(WeakError) as caught:
+    with namespaces_in_json(False), pytest.raises(WeakError) as caught:
         decode_weakly(cls, value)
     assert str(caught.value) == text
 

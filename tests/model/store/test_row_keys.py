@@ -3,6 +3,7 @@
 import ast
 
 from model.store.row_keys import check_key, free_ip_key, instance_key, link_key, virtual_ip_key
+from model.structs.catalog import ServiceRef
 from tests.model.sources import called_name, find_nodes
 
 
@@ -10,7 +11,7 @@ def test_only_names_of_nodes_and_services_ignore_case() -> None:
     assert instance_key("N1", "web") == instance_key("n1", "web") != instance_key("n1", "Web")
     assert check_key("N1", "alive") == check_key("n1", "alive") != check_key("n1", "Alive")
     assert virtual_ip_key("east", "Web") == virtual_ip_key("east", "web") != virtual_ip_key("East", "web")
-    assert link_key("edge", "Web", 0) != link_key("edge", "web", 0)
+    assert link_key(ServiceRef("edge"), ServiceRef("Web"), 0) != link_key(ServiceRef("edge"), ServiceRef("web"), 0)
 
 
 def test_own_addresses_sort_before_those_of_peers_and_released_ones_before_the_counter() -> None:

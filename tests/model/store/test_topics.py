@@ -12,7 +12,7 @@ def test_no_two_constructors_make_the_same_topic() -> None:
     made = [
         function(("x", "x") if "row_key" in inspect.signature(function).parameters else "x")
         for _, function in inspect.getmembers(topics, inspect.isfunction)
-        if inspect.signature(function).return_annotation == topics.Topic
+        if inspect.signature(function).return_annotation == topics.Topic and function is not topics.within
     ]
     assert constants and made
     assert len({*constants, *made}) == len(constants) + len(made)

@@ -1,6 +1,7 @@
 """Addresses that are given to services by hand."""
 
 from model.store.tables import Indexes, Journal
+from model.structs.catalog import ServiceRef
 from model.structs.operator import AssignVirtualIPsRequest
 from server.state.virtual_ips import VirtualIps
 
@@ -24,14 +25,14 @@ def test_an_address_belongs_to_the_service_last_assigned_it() -> None:
 def test_bulk_assignment_uses_freed_addresses_first() -> None:
     journal = Journal()
     table = VirtualIps(journal, Indexes(journal))
-    assert table.assign_all(1, ["a", "b", "c"]) == ["240.0.0.1", "240.0.0.2", "240.0.0.3"]
+    assert table.assign_all(1, [*map(ServiceRef, "abc")]) == ["240.0.0.1", "240.0.0.2", "240.0.0.3"]
     for name in ("a", "c"):
         table.release(2, name)
-    assert table.assign_all(3, ["d", "b", "D", "e", "f"]) == [
+    assert table.assign_all(3, [*map(ServiceRef, "dbDef")]) == [
         *("240.0.0.1", "240.0.0.2", "240.0.0.1", "240.0.0.3", "240.0.0.4"),
     ]
     assert table.assign(4, "g") == "240.0.0.5"
-    row = table.assigned.get(("", "d"))
+    row = table.assigned.get(("", "d", ""))
     assert row is not None and row.service.service_name.name == "d", (
         "the first spelling counts, as when one comes after the other"
     )

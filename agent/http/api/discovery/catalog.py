@@ -69,19 +69,21 @@ async def peers(request: ApiRequest) -> Any:
 async def register(request: ApiRequest) -> bool:
     """Register a node, with its services and checks."""
     args = await request.body(RegisterRequest)
-    await request.call("Catalog.Register", _with_datacenter(args, request))
+    await request.call("Catalog.Register", _complete(args, request))
     return True
 
 
-def _with_datacenter(args: Any, request: ApiRequest) -> Any:
-    return args if args.datacenter else msgspec.structs.replace(args, datacenter=request.agent.config.datacenter)
+def _complete(args: Any, request: ApiRequest) -> Any:
+    """Return a body with the datacenter and the namespace that it leaves out."""
+    datacenter = args.datacenter or request.agent.config.datacenter
+    return msgspec.structs.replace(args, datacenter=datacenter, namespace=args.namespace or request.namespace)
 
 
 @route("PUT", "/v1/catalog/deregister", Operation(body=DeregisterRequest, answer=bool))
 async def deregister(request: ApiRequest) -> bool:
     """Remove a node, a service or a check."""
     args = await request.body(DeregisterRequest)
-    await request.call("Catalog.Deregister", _with_datacenter(args, request))
+    await request.call("Catalog.Deregister", _complete(args, request))
     return True
 
 

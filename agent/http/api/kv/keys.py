@@ -9,9 +9,11 @@ from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Wire
+from model.errors import NamespacesDisabled
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, encode_json, from_json, json_type_name, parse_json
 from model.go.text import go_quote
+from model.namespaces import NAMESPACES_IN_JSON, partition_problem, stored
 from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from model.structs.txn import (
     TxnCheckOp,
@@ -120,7 +122,9 @@ async def write(request: ApiRequest) -> bool:
         op, session = "unlock", request.param("release")
     ttl = _parse_ttl(request.param("ttl")) if "ttl" in params else 0
     value = await request.raw_body(request.agent.config.kv_max_value_size)
-    entry = DirEntry(key=key, value=value or None, flags=flags, session=session, modify_index=index)
+    entry = DirEntry(
+        key=key, value=value or None, flags=flags, session=session, modify_index=index, namespace=request.namespace
+    )
     args = KVSRequest(op=op, dir_ent=entry, ttl=ttl, datacenter=request.datacenter)
     result = await request.call("KVS.ApplyExpiring" if ttl else "KVS.Apply", args)
     return True if op == "set" else bool(result)
@@ -170,7 +174,7 @@ async def delete(request: ApiRequest) -> bool:
     op, index = "delete-tree" if recurse else "delete", 0
     if request.has("cas"):
         op, index = "delete-cas", parse_unsigned(request.param("cas"))
-    entry = DirEntry(key=key, modify_index=index)
+    entry = DirEntry(key=key, modify_index=index, namespace=request.namespace)
     result = await request.call("KVS.Apply", KVSRequest(op=op, dir_ent=entry, datacenter=request.datacenter))
     return bool(result) if op == "delete-cas" else True
 
@@ -245,7 +249,14 @@ def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
     size = len(op.value or b"")
     if size > limit:
         raise HttpError(413, f'Value for key "{op.key}" is too large ({size} > {limit} bytes)')
-    entry = DirEntry(key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index)
+    if problem := partition_problem(op.partition):
+        raise JsonError(problem)
+    namespace = op.namespace
+    if NAMESPACES_IN_JSON.get() is False and (namespace := stored(namespace)):
+        raise JsonError(f"KV.Namespace: {NamespacesDisabled.TEXT}")  # An older server would take it for `default`.
+    entry = DirEntry(
+        key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index, namespace=namespace
+    )
     return TxnKVOp(verb=op.verb, dir_ent=entry)
 
 
@@ -275,7 +286,9 @@ async def transaction(request: ApiRequest) -> ApiResponse:
         if op.kv is not None and op.kv.verb in _CREATING_VERBS:
             _check_key(request, op.kv.dir_ent.key)
     if any(is_write(op) for op in ops):
-        reply: Results = await request.call("Txn.Apply", TxnRequest(ops=ops, datacenter=request.datacenter))
+        reply: Results = await request.call(
+            "Txn.Apply", TxnRequest(ops=ops, datacenter=request.datacenter, namespace=request.namespace)
+        )
         failed = bool(reply.errors)
         body = {"Results": None if failed else to_bare_json(reply.results or []), "Errors": reply.errors}
         return ApiResponse(encode_json(body, request.pretty), 409 if failed else 200, JSON)

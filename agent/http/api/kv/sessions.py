@@ -29,7 +29,9 @@ async def create(request: ApiRequest) -> Any:
     delay = session.lock_delay
     if delay < SMALL_DELAY:
         delay = max(delay * SECOND, MIN_DELAY)
-    session = msgspec.structs.replace(session, lock_delay=delay, id="")
+    session = msgspec.structs.replace(
+        session, lock_delay=delay, id="", namespace=session.namespace or request.namespace
+    )
     args = SessionRequest(op="create", session=session, datacenter=request.datacenter)
     return {"ID": await request.call("Session.Apply", args)}
 
@@ -43,7 +45,7 @@ def _is_delay(value: Any) -> bool:
 
 
 async def _parse_session(request: ApiRequest) -> Session:
-    raw = await request.raw_body(SMALL_BODY)
+    raw = await request.structured_body(SMALL_BODY)
     base = Session(lock_delay=DEFAULT_LOCK_DELAY, node=request.agent.config.node_name, node_checks=[SERF_HEALTH])
     if not raw.strip() or raw.strip() == b"null":
         return base
@@ -83,7 +85,9 @@ def _with_default_checks(session: Session, given: set[str]) -> Session:
 async def destroy(request: ApiRequest) -> bool:
     """End a session."""
     request.require_rest("session")
-    args = SessionRequest(op="destroy", session=Session(id=request.rest), datacenter=request.datacenter)
+    args = SessionRequest(
+        op="destroy", session=Session(id=request.rest, namespace=request.namespace), datacenter=request.datacenter
+    )
     await request.call("Session.Apply", args)
     return True
 
@@ -97,7 +101,7 @@ async def destroy(request: ApiRequest) -> bool:
 async def renew(request: ApiRequest) -> ApiResponse:
     """Renew a session."""
     request.require_rest("session")
-    args = SessionSpecificRequest(session_id=request.rest, datacenter=request.datacenter)
+    args = SessionSpecificRequest(session_id=request.rest, datacenter=request.datacenter, namespace=request.namespace)
     reply = await request.call("Session.Renew", args)
     if not reply.sessions:
         raise HttpError(404, f"Session id '{request.rest}' not found")
