@@ -16,6 +16,8 @@ NAMESPACES_TAG = "ft_ns"
 """A server has it once namespaces are enabled."""
 RELEASE_PREFIX = "lictor-"
 _LOG_FORMAT_TAG = "ft_log"
+_RELEASE = re.compile(r"(\d{1,9})\.(\d{1,9})", re.ASCII)
+_FIRST_WITH_NAMESPACES = (0, 7)
 _BUILD = re.compile(r"(\d+\.\d+\.\d+)(?:-?([0-9A-Za-z.]+))?(?::.*)?")
 
 
@@ -96,6 +98,25 @@ def read_release(member: Member) -> str:
     """Return a member's lictor version, which follows the compatible Consul version; "" if it is not lictor."""
     release = member.tags.get("build", "").partition(":")[2]
     return release.removeprefix(RELEASE_PREFIX) if release.startswith(RELEASE_PREFIX) else ""
+
+
+def find_without_namespaces(members: Iterable[Member]) -> list[Member]:
+    """Return the agents that have not left, and are Consul or a release of lictor from before namespaces."""
+    return [member for member in members if member.status is not Status.LEFT and _lacks_namespaces(member)]
+
+
+def _lacks_namespaces(member: Member) -> bool:
+    if member.tags.get("role") == CLIENT_ROLE:
+        release = _RELEASE.match(read_release(member))
+        return release is None or (int(release[1]), int(release[2])) < _FIRST_WITH_NAMESPACES
+    server = parse_server(member)
+    return server is not None and server.log_format < LogFormat.RELEASE_0_7
+
+
+def list_older_addresses(servers: Iterable[Member]) -> frozenset[str]:
+    """Return `ip:port` of the live servers that lack namespaces."""
+    older = filter(None, map(parse_server, find_without_namespaces(servers)))
+    return frozenset(server.address for server in older if server.status is not Status.FAILED)
 
 
 def check_wan_admission(member: Member) -> str:

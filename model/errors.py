@@ -180,6 +180,10 @@ class NamespacesDisabled(KnownError):
     TEXT = "Namespaces are not enabled"
 
 
+class QuotaExceeded(KnownError):
+    TEXT = "Quota exceeded"
+
+
 class NamespaceNotFound(KnownError):
     """The namespace does not exist, or is being deleted."""
 

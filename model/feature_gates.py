@@ -17,6 +17,7 @@ class Feature(NamedTuple):
 
 
 LOCALIZED_DNS: Final = "localized-dns"
+NAMESPACES: Final = "namespaces"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
 RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
 FEATURES: Final = {
@@ -28,6 +29,12 @@ FEATURES: Final = {
         "mesh",
         is_default=False,
         stage="experimental",
+    ),
+    NAMESPACES: Feature(
+        "Services, keys and tokens can be in other namespaces than default",
+        "namespaces",
+        can_be_disabled=False,
+        is_default=False,
     ),
     PEERED_PORTS: Feature("Peers reach the named ports of exported services", "peering"),
     RESTRICT_PROXY_CODE: Feature(

@@ -316,6 +316,7 @@ METHODS: dict[str, Method] = {
         Method("KVS.ListKeys", KeyListRequest, IndexedKeyList),
         Method("Namespace.Delete", NamespaceRequest, bool),
         Method("Namespace.List", NamespaceQuery, IndexedNamespaces),
+        Method("Namespace.OlderClients", NamespaceQuery, list[str]),
         Method("Namespace.Read", NamespaceQuery, IndexedNamespaces),
         Method("Namespace.Write", NamespaceRequest, Namespace),
         Method("Namespace.Status", NamespaceQuery, NamespaceStatus),

@@ -8,6 +8,7 @@ from typing import Any
 
 from eventloop.offload import Unanswered, run_or_offload
 from model.codec.wire import Wire, WireError
+from model.compat.namespace_fields import needs_namespaces
 from model.errors import RpcError, classify
 from model.go.durations import SECOND
 from model.load import USAGE
@@ -62,6 +63,8 @@ class Pool:
         self.dialer = dialer or Dialer()
         self.call_timeout = CALL_TIMEOUT
         """Seconds that a call may take, in addition to the time for which it may block."""
+        self.older_servers: frozenset[str] = frozenset()
+        """`ip:port` of the servers that lack namespaces, and would take any for `default`."""
         self._connections: dict[_Route, list[_Connection]] = {}
         self._dial_locks: dict[_Route, asyncio.Lock] = {}
         self._sequence = itertools.count(1)
@@ -79,6 +82,9 @@ class Pool:
         With `finish`, which changes nothing, its result is returned instead of the reply. `passed` has the path of the
         call so far, if it is being forwarded.
         """
+        if self.older_servers and address.rpartition("/")[2] in self.older_servers and needs_namespaces(args):
+            # Nothing is sent, so the caller tries another server.
+            raise ConnectionRefusedError("namespaces need newer servers: upgrade all servers first")
         definition = METHODS[method]
         if passed is NOT_FORWARDED and ((usage := USAGE.get()) is None or usage.is_settled):
             passed = OWN_CALL

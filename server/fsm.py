@@ -27,7 +27,7 @@ from model.structs.operator import IndexEntry
 from model.structs.txn import TxnRequest, TxnResponse
 from server.failed_commands import FailedCommands
 from server.raft.chunking import encode_chunk
-from server.state import stash, txn
+from server.state import quotas, stash, txn
 from server.state.catalog_tables import ANY_CHANGE
 from server.state.store import Store
 
@@ -144,6 +144,8 @@ class Fsm:
             request = (self._prepared_command and self._pop_prepared(command)) or _decode_request(entry, command)
             if kind & ~IGNORE_IF_UNKNOWN in _ENTRY_COMMANDS:
                 self._require_current_entries(log_index, request.judged_at)
+            if self.store.namespaces.has_quotas:
+                return quotas.apply_within_quotas(self.store, entry, index, request)
             return entry.apply(index, request)
         if kind & ~IGNORE_IF_UNKNOWN == CommandType.COORDINATES:
             rows = unpack_builtins(memoryview(command)[1:])

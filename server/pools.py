@@ -33,6 +33,10 @@ class GossipPools:
         """Return the servers in the datacenter's pool, sorted by name; none before the start."""
         return self._gossip.servers() if self._gossip is not None else []
 
+    async def lan_members(self) -> list[Member]:
+        """Return all members of the datacenter's pool, sorted by name; none before the start."""
+        return await self._gossip.list_members() if self._gossip is not None and self._gossip.is_started else []
+
     def gossip_key(self) -> bytes:
         """Return the key that encrypts this datacenter's gossip; b"" without encryption."""
         return self.gossip.key

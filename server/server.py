@@ -15,7 +15,15 @@ from typing import IO, TYPE_CHECKING, Any
 import msgspec
 
 from eventloop.tasks import Tasks
-from gossip.consul import NAMESPACES_TAG, ServerInfo, check_admission, find_log_format, parse_server, server_tags
+from gossip.consul import (
+    NAMESPACES_TAG,
+    ServerInfo,
+    check_admission,
+    find_log_format,
+    list_older_addresses,
+    parse_server,
+    server_tags,
+)
 from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip
 from gossip.options import PoolOptions
@@ -224,7 +232,7 @@ class Server(GossipPools):
             disk=disk,
         )
         self.set_snapshot_timing(config.snapshots)
-        self._leader_loop = LeaderLoop(self, self._raft, self._list_members)
+        self._leader_loop = LeaderLoop(self, self._raft, self.lan_members)
         self._raft.on_leadership(self._leader_loop.on_leadership_change)
         self._raft.on_leader_change(self._on_leader_change)
         await self._recover_or_start(self._raft)
@@ -275,6 +283,7 @@ class Server(GossipPools):
                 self.gateway_transport,
             )
             self.wan = WanPool(wan, self.lan_servers)
+            self.wan.gossip.on_event(self._update_older_servers)
             self.listener.gossip = gossip_handlers(self.wan.gossip)
             wan_port = await self.wan.start()
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
@@ -388,9 +397,6 @@ class Server(GossipPools):
         infos = filter(None, map(parse_server, self.lan_servers()))
         return [info for info in infos if info.datacenter == self.datacenter]
 
-    async def _list_members(self) -> list[Member]:
-        return await self._gossip.list_members() if self._gossip is not None and self._gossip.is_started else []
-
     def _on_leader_change(self, leader: RaftServer | None) -> None:
         if leader is not None and leader.id != self.config.node_id:
             log.info("New leader elected: payload=%s", self._find_name(leader.id))
@@ -413,9 +419,14 @@ class Server(GossipPools):
             self.pool.check_liveness(server.address)
         if self.wan is not None:
             self.wan.on_lan_event(event)
+        self._update_older_servers(event)
         self._update_raft_pool()
         if self._bootstrap is not None:
             self._bootstrap.check()
+
+    def _update_older_servers(self, event: Event) -> None:
+        if isinstance(event, MemberEvent):
+            self.pool.older_servers = list_older_addresses((*self.lan_servers(), *self.wan_members()))
 
     # Calls
 

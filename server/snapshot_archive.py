@@ -3,6 +3,9 @@
 Source: the public form of Consul's archives: `meta.json`, `state.bin` and `SHA256SUMS`, in this order, and not one byte
 after the tar's two closing blocks. Reading checks names, checksums, sizes and that nothing is left over, before it
 returns a record; sizes are bounded, so that a small archive cannot unpack into a huge one.
+
+The archive of a state with namespaces has a fourth file. Consul and earlier releases refuse it as unexpected before
+they read any record: one of an unknown type would end Consul's process.
 """
 
 import base64
@@ -22,6 +25,8 @@ from typing import IO, Any, BinaryIO, NamedTuple
 import msgpack
 
 META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
+NAMESPACES = "namespaces-need-lictor-0.7"
+"""The name of the fourth file, which is empty; the programs that refuse it show the name."""
 MAX_META = 1 << 20
 MAX_SUMS = 64 << 10
 MAX_STATE = 16 << 30
@@ -59,6 +64,7 @@ class ArchiveMeta:
     id: str = ""
     servers: Sequence[ArchiveServer] = ()
     configuration_index: int = 0
+    has_namespaces: bool = False
 
 
 def write_archive(
@@ -79,9 +85,13 @@ def write_archive(
         meta = replace(meta, size=writer.size, id=meta.id or f"{meta.term}-{meta.index}-{int(now * 1000)}")
         meta_json = _meta_json(meta)
         sums = f"{hashlib.sha256(meta_json).hexdigest()}  {META}\n{writer.hexdigest()}  {STATE}\n".encode()
+        if meta.has_namespaces:
+            sums += f"{hashlib.sha256().hexdigest()}  {NAMESPACES}\n".encode()
         spool.seek(0)
         with gzip.GzipFile(fileobj=target, mode="wb", mtime=0) as archive:
             _write_member(archive, META, len(meta_json), io.BytesIO(meta_json), now)
+            if meta.has_namespaces:
+                _write_member(archive, NAMESPACES, 0, io.BytesIO(), now)
             _write_member(archive, STATE, writer.size, spool, now)
             _write_member(archive, SUMS, len(sums), io.BytesIO(sums), now)
             archive.write(bytes(2 * _BLOCK))
@@ -160,7 +170,7 @@ def _read_members(stream: "_BoundedGunzip", spool: IO[bytes], max_state: int) ->
     seen: set[str] = set()
     while (member := _next_header(stream)) is not None:
         is_file = member.type in (tarfile.REGTYPE, tarfile.AREGTYPE)
-        if member.name not in (META, STATE, SUMS) or not is_file or member.name in seen:
+        if member.name not in (META, NAMESPACES, STATE, SUMS) or not is_file or member.name in seen:
             raise ArchiveError(f'failed to read snapshot file: unexpected file "{member.name[:80]}" in snapshot')
         seen.add(member.name)
         if member.name == STATE:
@@ -173,14 +183,15 @@ def _read_members(stream: "_BoundedGunzip", spool: IO[bytes], max_state: int) ->
             if member.size > (MAX_META if member.name == META else MAX_SUMS):
                 raise ArchiveError(f"failed to read snapshot file: {member.name} is too large")
             content = stream.read_exactly(member.size)
+            computed[member.name] = hashlib.sha256(content).hexdigest()
             if member.name == META:
-                meta_json, computed[META] = content, hashlib.sha256(content).hexdigest()
-            else:
+                meta_json = content
+            elif member.name == SUMS:
                 sums = content
         stream.read_exactly(-member.size % _BLOCK)
     if meta_json == b"":
         raise ArchiveError("failed to read snapshot file: failed to decode snapshot metadata: EOF")
-    meta = _parse_meta(meta_json)
+    meta = replace(_parse_meta(meta_json), has_namespaces=NAMESPACES in seen)
     _check_sums(sums, computed)
     remaining = stream.drain()
     if remaining:
@@ -248,7 +259,7 @@ def _check_sums(sums: bytes, computed: dict[str, str]) -> None:
     seen = set()
     for line in sums.decode("utf-8", "replace").splitlines():
         digest, _, name = line.partition("  ")
-        if name not in (META, STATE):
+        if name not in (META, NAMESPACES, STATE):
             raise ArchiveError(f'{prefix}: list missing hash for "{name[:80]}"')
         if computed.get(name) != digest:
             raise ArchiveError(f'{prefix}: hash check failed for "{name}"')

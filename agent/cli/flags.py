@@ -156,3 +156,13 @@ def check_format(flags: Flags) -> None:
     """Raise CommandError for an unknown format."""
     if flags["format"] not in ("pretty", "json"):
         raise CommandError(f'Invalid format "{flags["format"]}": must be pretty or json')
+
+
+def read_size(flags: Flags, name: str) -> int:
+    """Return the bytes in a flag such as `16MB`. Raises CommandError."""
+    import re
+
+    size = re.fullmatch(r"([0-9]{1,12})(?:([KMG])I?)?B?", flags[name].upper())
+    if size is None:
+        raise CommandError(f"-{name} must be a size such as 16MB, or 0, not {flags[name]!r}")
+    return int(size[1]) << {None: 0, "K": 10, "M": 20, "G": 30}[size[2]]

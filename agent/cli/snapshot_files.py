@@ -10,12 +10,14 @@ from server.snapshot_archive import ArchiveMeta, verify_archive
 CHUNK_SIZE = 1 << 20
 
 
-def download(api: ApiClient, target: BinaryIO, write: Callable[[bytes], object] | None = None) -> ArchiveMeta:
+def download(
+    api: ApiClient, target: BinaryIO, write: Callable[[bytes], object] | None = None, only_namespace: str = ""
+) -> ArchiveMeta:
     """Write a snapshot to an empty file, through `write` if there is one, and verify it.
 
     Raises ApiError, OSError, ArchiveError.
     """
-    with api.stream("/v1/snapshot") as response:
+    with api.stream("/v1/snapshot", {"only-namespace": only_namespace}) as response:
         while chunk := response.read(CHUNK_SIZE):
             (write or target.write)(chunk)
     target.seek(0)

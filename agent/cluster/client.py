@@ -14,7 +14,14 @@ from agent.cluster.stale_reads import StaleReads
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
-from gossip.consul import NAMESPACES_TAG, check_admission, client_tags, find_log_format, parse_server
+from gossip.consul import (
+    NAMESPACES_TAG,
+    check_admission,
+    client_tags,
+    find_log_format,
+    list_older_addresses,
+    parse_server,
+)
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
@@ -139,6 +146,7 @@ class Client:
                 self.pool.check_liveness(server.address)
             if alive := [member for member in self.gossip.servers() if member.status is Status.ALIVE]:
                 self.has_namespaces = any(NAMESPACES_TAG in member.tags for member in alive)
+            self.pool.older_servers = list_older_addresses(self.gossip.servers())
             servers = filter(None, map(parse_server, self.gossip.servers()))
             self.router.update(
                 info.address

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from agent.diagnostics.snapshot_agents import SnapshotAgent
-from gossip.consul import parse_server
+from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
 from model.feature_gates import RESTRICT_PROXY_CODE
 
@@ -98,6 +98,7 @@ class Facts(NamedTuple):
     audit_sinks: Sequence[AuditSinkState] = ()
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
+    has_namespaces: bool = False
 
 
 def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
@@ -132,6 +133,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         _check_encryption,
         _check_proxy_code,
         _check_versions,
+        _check_namespaces,
     )
     return [finding for check in checks for finding in check(facts)]
 
@@ -355,6 +357,17 @@ def _check_versions(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.WARNING, "versions", text, "Finish the upgrade: servers first, then clients.")
     elif by_release:
         yield Finding(Result.OK, "versions", f"all members run {next(iter(by_release))}")
+
+
+def _check_namespaces(facts: Facts) -> Iterator[Finding]:
+    if not facts.has_namespaces:
+        return
+    if older := [member.name for member in find_without_namespaces(facts.members)]:
+        text = f"these agents take every namespace for default: {_shorten(older, 10)}"
+        advice = "Upgrade them to lictor 0.7 or later, or stop them. If one is gone for good: lictor force-leave NAME"
+        yield Finding(Result.FAULT, "namespaces", text, advice)
+    else:
+        yield Finding(Result.OK, "namespaces", "all members support namespaces")
 
 
 def _shorten(names: Sequence[str], most: int = 3) -> str:

@@ -35,6 +35,7 @@ _COMMON_ERRORS = {
     400: "The request is invalid; the body says why.",
     403: "Not allowed: by `allow_write_http_from`, `block_endpoints` or the token.",
     413: "The body or the value is too large.",
+    422: "The write would exceed a quota of its namespace.",
     429: "Too many requests or connections.",
     500: "The cluster refused the request, or cannot answer it now (no leader); the body says why.",
 }

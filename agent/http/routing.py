@@ -25,6 +25,7 @@ from model.errors import (
     NamespacesDisabled,
     PermissionDenied,
     QueryNotFound,
+    QuotaExceeded,
     RateLimited,
     RpcError,
     TooManyReads,
@@ -89,6 +90,8 @@ def rpc_error(error: RpcError) -> ApiResponse:
         status = 429
     elif isinstance(error, TooManyWrites):
         status = 503
+    elif isinstance(error, QuotaExceeded):
+        status = 422  # Clients take 409 for the result of a transaction, and retry after 429.
     elif isinstance(error, NamespaceNotFound):
         status = 404
     elif isinstance(error, (InvalidNamespace, NamespacesDisabled)):

@@ -21,7 +21,7 @@ class LogFormat(IntEnum):
     RELEASE_0_5 = 5
     """Keys with a time to live, the history of keys, `JudgedAt` of locks, and the call behind reads at followers."""
     RELEASE_0_7 = 6
-    """Documents with denials that an older leader would recompile into weaker rules."""
+    """Namespaces, and documents with denials that an older leader would recompile into weaker rules."""
 
 
 CURRENT_FORMAT = max(LogFormat)

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Wire
 from model.go.time import GoTime
-from model.structs.acl import ACLLink
+from model.structs.acl import ACLLink, ACLPolicy
 from model.structs.base import Meta, Query
 
 
@@ -15,6 +15,22 @@ class NamespaceACLConfig(Wire, frozen=True):
     role_defaults: list[ACLLink] | None = None
 
 
+class NamespaceQuotas(Wire, frozen=True):
+    """The most that a namespace may have in each datacenter; 0 is no limit. `key_bytes` counts names and values."""
+
+    key_bytes: Annotated[int, OMIT] = 0
+    instances: Annotated[int, OMIT] = 0
+    sessions: Annotated[int, OMIT] = 0
+
+
+class NamespaceUsage(Wire, frozen=True):
+    """What a namespace has in one datacenter, in the units of its quotas."""
+
+    key_bytes: int = 0
+    instances: int = 0
+    sessions: int = 0
+
+
 class Namespace(Wire, frozen=True):
     """A namespace; `name` is spelled. While it has `deleted_at`, its contents are being deleted."""
 
@@ -22,10 +38,16 @@ class Namespace(Wire, frozen=True):
     description: Annotated[str, OMIT] = ""
     acls: Annotated[NamespaceACLConfig | None, OMIT] = None
     meta: Annotated[dict[str, str] | None, OMIT] = None
+    quotas: Annotated[NamespaceQuotas | None, OMIT] = None
+    """A write without them keeps them, since Consul's clients lack the field."""
+    usage: Annotated[NamespaceUsage | None, OMIT, WIRE_OMIT] = None
+    """Only in the reply to a read that asks for it."""
     deleted_at: Annotated[GoTime | None, OMIT] = None
     partition: Annotated[str, OMIT, WIRE_OMIT] = ""
     create_index: int = 0
     modify_index: int = 0
+    id: Annotated[str, HIDDEN] = ""
+    """Tells a namespace from an earlier one with the same name; equal in all datacenters."""
 
 
 class NamespaceRequest(Wire, frozen=True):
@@ -34,6 +56,8 @@ class NamespaceRequest(Wire, frozen=True):
     datacenter: str = ""
     limit: int = 0
     op: str = ""
+    policy: ACLPolicy | None = None
+    """The first policy of the namespace, if this command creates it."""
     row: Namespace = Namespace()
     token: Annotated[str, HIDDEN] = ""
 
@@ -42,7 +66,10 @@ class NamespaceQuery(Query, frozen=True):
     """Arguments of the reads about namespaces."""
 
     datacenter: str = ""
+    for_replication: bool = False
+    """Asks for all rows as they are stored, or else for an error: a hidden one would look like a deleted one."""
     name: str = ""
+    with_usage: bool = False
 
 
 class IndexedNamespaces(Meta, frozen=True):

@@ -391,6 +391,8 @@ class SnapshotRequest(Wire, frozen=True):
     op: int = 0
     final: bool = False
     token: str = ""
+    only_default: Annotated[bool, WIRE_OMIT] = False
+    """Whether a save leaves out all namespaces but `default`."""
 
 
 class SnapshotResponse(Meta, frozen=True):

@@ -8,6 +8,7 @@ While any server is older than the format that a write needs:
     `server.compat.older_servers`   finds such servers, and refuses or postpones the write
     `server.compat.newer_fields`    does so for the fields of a row
     `model.compat.newer_fields`     lists those fields by format; agents also check the server that they send a write to
+    `model.compat.namespace_fields`   finds the namespaces in a call, which `rpc.pool` then sends to no older server
 
 For logs and snapshots of the format RELEASE_0_1, which may be replayed at any time:
 
@@ -35,6 +36,7 @@ For moving to and from Consul:
 
     `model.compat.consul_support`   what Consul 1.16 can restore, and which settings it ignores
     `server.state.stash`            carries the rest through a snapshot of Consul
+    `server.endpoints.namespaces.default_archive`   reduces a snapshot to `default`; also for releases before 0.7
 
 Elsewhere, `except UnknownMethod` marks a call that older servers lack.
 """

@@ -16,18 +16,8 @@ _MODULES = {
         "topology",
         "virtual_ips",
     ),
-    "namespaces": ("definitions",),
-    "operator": (
-        "feature_gates",
-        "keyring",
-        "load",
-        "namespace_status",
-        "recovery",
-        "retention",
-        "servers",
-        "status",
-        "takeover",
-    ),
+    "namespaces": ("definitions", "obstacles", "status"),
+    "operator": ("feature_gates", "keyring", "load", "recovery", "retention", "servers", "status", "takeover"),
     "peering": ("exports", "peers"),
 }
 

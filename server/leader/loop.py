@@ -22,6 +22,7 @@ from server.leader.federation_states import FederationStateReplication
 from server.leader.gateway_controller import GatewayController
 from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
+from server.leader.namespace_replication import NamespaceReplication
 from server.leader.peers import PeerStreams
 from server.leader.reaper import Reaper
 from server.leader.reconcile import BATCH_SIZE, Reconciler
@@ -54,6 +55,7 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "autopilot": AutopilotLoop,
     "replication of access control": AclReplication,
     "replication of configuration": ConfigurationReplication,
+    "replication of namespaces": NamespaceReplication,
     "deletion of namespaces": NamespaceDeletion,
     "certificate authority": CaMaintenance,
     "secondary certificate authority": SecondaryCa,

@@ -17,6 +17,7 @@ from gossip.consul import SERVER_ROLE, ServerInfo, parse_server
 from gossip.core import Member, Status
 from mesh.services import stopped_agents
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH
 from model.names import NodeName
@@ -199,6 +200,11 @@ class Reconciler:
         current = raft_servers.get(server.id)
         if (current is None or not current.disk) and await self._is_consul(server):
             await self._exclude(server, current is not None)
+            return
+        if current is None and server.log_format < LogFormat.RELEASE_0_7 and self._context.fsm.store.namespaces.enabled:
+            if server.id not in self._excluded:
+                self._excluded.add(server.id)
+                log.warning("a server lacks namespaces and cannot take part in Raft, upgrade it: name=%s", server.name)
             return
         # A new server starts as a non-voter; autopilot promotes it once it has been stable.
         is_voter = current is not None and current.voter and server.voter

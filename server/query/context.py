@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Collection, Iterable, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from gossip.core import Member
 from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
@@ -247,6 +248,12 @@ class Context(Protocol):
 
     def server_members(self) -> list[ServerMember]:
         """Return the servers of this datacenter in the gossip pool."""
+
+    async def lan_members(self) -> list[Member]:
+        """Return all members of this datacenter's gossip pool."""
+
+    def wan_members(self) -> list[Member]:
+        """Return the members of the WAN pool: the servers of all datacenters."""
 
     @property
     def request_limits(self) -> RequestLimits:

@@ -10,6 +10,7 @@ from model.namespaces import DEFAULT_NAMESPACE, spelled
 from model.store import topics
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table
 from model.store.watches import Watch
+from model.structs.acl import ACLPolicy
 from model.structs.namespace import Namespace, NamespaceRequest
 
 INDEX = "namespaces"
@@ -27,6 +28,9 @@ class Namespaces:
         self._indexes = indexes
         self.rows: Table[str, Namespace] = Table(journal, lambda row: row.name)
         self._marked = self.rows.add_index(lambda row: () if row.deleted_at is None else (True,))
+        self._limited = self.rows.add_index(lambda row: () if row.quotas is None else (True,))
+        self.put_policy: Callable[[int, ACLPolicy], None] = lambda index, policy: None
+        """Stores the first policy of a new namespace, given the index."""
         self.purges: list[Purge] = []
         """The parts of the state that have rows in namespaces, in the order in which they are emptied."""
         self.on_change: list[Callable[[str], None]] = []
@@ -48,6 +52,11 @@ class Namespaces:
     def enabled(self) -> bool:
         """Whether namespaces are enabled."""
         return DEFAULT_NAMESPACE in self.rows
+
+    @property
+    def has_quotas(self) -> bool:
+        """Whether any namespace has a quota."""
+        return bool(self._limited.keys)
 
     def were_enabled_at(self, index: float) -> bool:
         """Return whether namespaces were enabled when the command with this index was applied."""
@@ -90,6 +99,8 @@ class Namespaces:
             if not self.enabled and name != DEFAULT_NAMESPACE:
                 self._put(index, BUILTIN)
             self._put(index, request.row)
+            if old is None and request.policy is not None:
+                self.put_policy(index, request.policy)
         elif request.op == "mark-deleted":
             if old is not None and old.deleted_at is None and name != DEFAULT_NAMESPACE:
                 self._put(index, msgspec.structs.replace(old, deleted_at=request.row.deleted_at))

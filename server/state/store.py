@@ -9,6 +9,7 @@ from kv.store import KvStore
 from model.commands import StatePart
 from model.store.tables import Indexes, Journal
 from model.store.watches import WatchRegistry
+from model.structs.acl import ACLPolicyBatchSetRequest
 from server.state.acl import Acl
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
@@ -65,6 +66,7 @@ class Store:
             self.catalog, self.config_entries, self.virtual_ips, self._virtual_ips_enabled
         )
         self.gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
+        self.namespaces.put_policy = lambda index, row: self.acl.put_policies(index, ACLPolicyBatchSetRequest([row]))
         self.catalog.hooks.sessions = self.sessions
         self.catalog.hooks.require_namespace = self.namespaces.require_writable
         self.catalog.hooks.on_node_deleted.append(self.coordinates.delete_node)

@@ -8,7 +8,7 @@ from importlib import import_module
 
 from agent.cli.command import Command
 
-_FAMILIES = ("acl", "agent", "config", "connect", "discovery", "kubernetes", "kv", "migrate", "operator")
+_FAMILIES = ("acl", "agent", "config", "connect", "discovery", "kubernetes", "kv", "migrate", "namespace", "operator")
 
 COMMANDS: dict[str, Command] = {}
 """All commands by name, with the absolute names of their modules."""

@@ -1,41 +1,73 @@
 """Namespace: writing, deleting and reading the definitions of namespaces."""
 
+import logging
+
 import msgspec
 
+from mesh.services.metadata import MAX_PAIRS, pairs_problem
+from model.acl.namespace_rules import management_policy
 from model.commands import CommandType
-from model.compat.log_formats import LogFormat
-from model.errors import InvalidNamespace
+from model.errors import InvalidNamespace, RpcError
 from model.go.time import GoTime
-from model.namespaces import DEFAULT_NAMESPACE, check_name, partition_problem
+from model.namespaces import DEFAULT_NAMESPACE, check_name, partition_problem, stored
+from model.store import topics
 from model.store.watches import Watch
-from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceACLConfig, NamespaceQuery, NamespaceRequest
-from server.compat.older_servers import require_current_servers
-from server.endpoints.acl.validation import check_links, normalize_links
-from server.query.authorizer import authorizer
+from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceQuotas, NamespaceRequest
+from server.endpoints.acl.validation import generate_id
+from server.endpoints.namespaces.acl_defaults import normalize_defaults, with_link_names
+from server.endpoints.namespaces.obstacles import find_older_agents, find_rule_changes, require_none
+from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection
 from server.query.writes import propose, serialize_writes
+from server.state.namespaces import BUILTIN
+from server.state.quotas import measure
+from server.state.store import Store
+
+log = logging.getLogger("lictor.server")
+
+MAX_DESCRIPTION = 1024
 
 
 @read("Namespace.Read")
 def read_namespace(context: Context, args: NamespaceQuery, watch: Watch | None) -> IndexedNamespaces:
     """Return one namespace, or none."""
-    authorizer(context, args).require("operator", "read")
-    row, index = context.fsm.store.namespaces.get(args.name, watch)
-    return IndexedNamespaces(namespaces=[row] if row else None, index=index)
+    authz, store = authorizer(context, args), context.fsm.store
+    authz.require("namespace", "read", args.name)
+    _check_name(args.name)
+    row, index = store.namespaces.get(args.name, watch)
+    if row is not None and args.with_usage:
+        index = max(index, _track_usage(store, stored(row.name), watch))
+        row = msgspec.structs.replace(row, usage=measure(store, stored(row.name)))
+    rows, links_index = with_link_names([row] if row else [], store.acl, watch)
+    return IndexedNamespaces(namespaces=rows, index=max(index, links_index))
+
+
+def _track_usage(store: Store, namespace: str, watch: Watch | None) -> int:
+    """Track the keys, instances and sessions of a namespace, and return the index of their last change."""
+    if watch is not None:
+        watch.track(topics.within(namespace, topics.prefix("")))
+    instances_index = store.catalog.within(namespace).service_names(watch)[1]
+    return max(store.kv.within(namespace).index, instances_index, store.sessions.all(watch, namespace)[1])
 
 
 @read("Namespace.List")
-def list_namespaces(context: Context, args: NamespaceQuery, watch: Watch | None) -> Selection:
+def list_namespaces(context: Context, args: NamespaceQuery, watch: Watch | None) -> Selection | IndexedNamespaces:
     """Return the namespaces that the token may read, by name."""
-    authz = authorizer(context, args)
-    rows, index = context.fsm.store.namespaces.list_all(watch)
+    authz, store = authorizer(context, args), context.fsm.store
+    rows, index = store.namespaces.list_all(watch)
+    if args.for_replication:
+        authz.require("operator", "read")
+        return IndexedNamespaces(namespaces=rows, index=index)
+    rows, links_index = with_link_names(rows, store.acl, watch)
     return Selection(
         authz,
         rows,
-        lambda row: authz.allowed("operator", "read"),
-        lambda found, hidden: IndexedNamespaces(namespaces=found, index=index, results_filtered_by_acls=hidden),
+        lambda row: authz.allowed("namespace", "read", row.name),
+        lambda found, hidden: IndexedNamespaces(
+            namespaces=found, index=max(index, links_index), results_filtered_by_acls=hidden
+        ),
         kind=Namespace,
         expression=args.filter,
     )
@@ -45,21 +77,57 @@ def list_namespaces(context: Context, args: NamespaceQuery, watch: Watch | None)
 @serialize_writes
 async def write_namespace(context: Context, args: NamespaceRequest) -> Namespace:
     """Create or replace a namespace, and return it as it is stored. The first write enables namespaces."""
-    authz, row, acl = authorizer(context, args), args.row, context.fsm.store.acl
+    authz, store, wanted = authorizer(context, args), context.fsm.store, args.row
+    authz.require("namespace", "write", wanted.name)
+    _check_definition(wanted)
+    old = store.namespaces.get(wanted.name)[0]
+    if old is not None:
+        store.namespaces.require_writable(stored(old.name))
+    row = msgspec.structs.replace(
+        old or Namespace(name=wanted.name, id=context.uuid()),
+        description=wanted.description,
+        acls=normalize_defaults(wanted.acls, old.acls if old else None, store.acl, authz),
+        meta=wanted.meta or None,
+        quotas=_choose_quotas(wanted.quotas, old.quotas if old else None, authz),
+    )
+    if not store.namespaces.enabled:
+        require_none([*await find_older_agents(context, args.token), *await find_rule_changes(context)])
+    elif row == old:  # Controllers repeat their writes.
+        return with_link_names([row], store.acl)[0][0]
+    return with_link_names([await _upsert(context, row)], store.acl)[0][0]
+
+
+def _choose_quotas(
+    wanted: NamespaceQuotas | None, current: NamespaceQuotas | None, authz: Authorizer
+) -> NamespaceQuotas | None:
+    """Return the quotas to store, None for no limits. Raises RpcError unless the token may make the change."""
+    if wanted is None or wanted == (current or NamespaceQuotas()):
+        return current
     authz.require("operator", "write")
-    _check_name(row)
-    acls = None
-    if row.acls is not None and (row.acls.policy_defaults or row.acls.role_defaults):
-        authz.require("acl", "write")
-        check_links(row.acls.policy_defaults, acl, "policy")
-        check_links(row.acls.role_defaults, acl, "role")
-        acls = NamespaceACLConfig(
-            normalize_links(row.acls.policy_defaults, acl, "policy"),
-            normalize_links(row.acls.role_defaults, acl, "role"),
+    return wanted if wanted != NamespaceQuotas() else None
+
+
+async def enable_namespaces(context: Context, token: str) -> None:
+    """Enable namespaces even if stored rules change their effect. Raises RpcError while an agent lacks them."""
+    if context.fsm.store.namespaces.enabled:
+        return
+    if context.primary_datacenter != context.datacenter:
+        raise RpcError(
+            f"namespaces are enabled in the primary datacenter: use -datacenter={context.primary_datacenter}"
         )
-    require_current_servers(context, "namespaces", LogFormat.RELEASE_0_7)
-    row = msgspec.structs.replace(row, acls=acls, deleted_at=None, partition="")
-    written: Namespace = await propose(context, CommandType.NAMESPACE, NamespaceRequest(op="upsert", row=row))
+    require_none(await find_older_agents(context, token))
+    await _upsert(context, BUILTIN)
+
+
+async def _upsert(context: Context, row: Namespace) -> Namespace:
+    namespaces = context.fsm.store.namespaces
+    was_enabled, is_new = namespaces.enabled, namespaces.get(row.name)[0] is None
+    # In the same command, so that no change of the leader can come between. Also while ACLs are still disabled.
+    policy = management_policy(generate_id(context, context.fsm.store.acl.policies), row.name) if is_new else None
+    request = NamespaceRequest(op="upsert", row=row, policy=policy)
+    written: Namespace = await propose(context, CommandType.NAMESPACE, request)
+    if not was_enabled:
+        log.info("namespaces are enabled")
     return written
 
 
@@ -67,20 +135,34 @@ async def write_namespace(context: Context, args: NamespaceRequest) -> Namespace
 @serialize_writes
 async def delete_namespace(context: Context, args: NamespaceRequest) -> bool:
     """Mark a namespace as deleted, and return whether it existed; a leader task then deletes its contents."""
-    authorizer(context, args).require("operator", "write")
-    _check_name(args.row)
-    if args.row.name == DEFAULT_NAMESPACE:
+    authz, name = authorizer(context, args), args.row.name
+    authz.require("namespace", "write", name)
+    _check_name(name)
+    if name == DEFAULT_NAMESPACE:
         raise InvalidNamespace(f'"{DEFAULT_NAMESPACE}" cannot be deleted')
-    if args.row.name not in context.fsm.store.namespaces.rows:
+    old = context.fsm.store.namespaces.rows.get(name)
+    if old is None:
         return False
-    row = Namespace(name=args.row.name, deleted_at=GoTime.from_unix_nanoseconds(context.now_nanoseconds()))
+    if old.quotas is not None:  # Otherwise a team could create it again without them.
+        authz.require("operator", "write")
+    row = Namespace(name=name, deleted_at=GoTime.from_unix_nanoseconds(context.now_nanoseconds()))
     await propose(context, CommandType.NAMESPACE, NamespaceRequest(op="mark-deleted", row=row))
     return True
 
 
-def _check_name(row: Namespace) -> None:
-    if not row.name:
+def _check_name(name: str) -> None:
+    if not name:
         raise InvalidNamespace("no Name is set")
-    check_name(row.name)
-    if problem := partition_problem(row.partition):
+    check_name(name)
+
+
+def _check_definition(row: Namespace) -> None:
+    _check_name(row.name)
+    if len(row.description) > MAX_DESCRIPTION:
+        raise InvalidNamespace(f"Description must have at most {MAX_DESCRIPTION} characters")
+    if len(row.meta or ()) > MAX_PAIRS:
+        raise InvalidNamespace(f"Meta must have at most {MAX_PAIRS} pairs")
+    if row.quotas is not None and min(msgspec.structs.astuple(row.quotas)) < 0:
+        raise InvalidNamespace("Quotas must not be negative")
+    if problem := partition_problem(row.partition) or pairs_problem(row.meta):
         raise InvalidNamespace(problem)

@@ -1,6 +1,7 @@
 """Operator: feature gates, the per-datacenter switches for individual features.
 
-The operators' settings are one row of the system metadata, which every release has in its log and snapshots.
+The operators' settings are one row of the system metadata, which every release has in its log and snapshots. Only
+the gate of namespaces is not in that row: it shows whether they are enabled, whatever has enabled them.
 """
 
 import json
@@ -9,7 +10,7 @@ from typing import Final
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FEATURES
+from model.feature_gates import FEATURES, NAMESPACES
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
@@ -23,6 +24,7 @@ from model.structs.operator import (
     SystemMetadataRequest,
 )
 from server.compat.older_servers import require_current_servers
+from server.endpoints.namespaces.definitions import enable_namespaces
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
@@ -43,6 +45,9 @@ def is_enabled(store: Store, name: str, watch: Watch | None = None) -> bool:
 
 
 def _find_reason(store: Store, name: str, watch: Watch | None = None) -> str:
+    if name == NAMESPACES:
+        store.namespaces.get("", watch)
+        return "operator-enabled" if store.namespaces.enabled else "default-disabled"
     default = "default-enabled" if _is_default(store, name, watch) else "default-disabled"
     return _load_policy(store, watch).get(name) or default
 
@@ -90,13 +95,17 @@ def _find_gate(store: Store, name: str) -> FeatureGate:
     )
 
 
+def _find_index(store: Store, watch: Watch | None) -> int:
+    return max(store.metadata.list_all(watch)[1], store.namespaces.get("", watch)[1])
+
+
 @read("Operator.FeatureGates")
 def list_gates(context: Context, args: FeatureGateQuery, watch: Watch | None) -> IndexedFeatureGates:
     """Return all feature gates, or one."""
     authorizer(context, args).require("operator", "read")
     store = context.fsm.store
     gates = [_find_gate(store, name) for name in ((args.name,) if args.name else FEATURES)]
-    return IndexedFeatureGates(features=gates, index=store.metadata.list_all(watch)[1])
+    return IndexedFeatureGates(features=gates, index=_find_index(store, watch))
 
 
 @read("Operator.EnabledFeatures")
@@ -105,7 +114,7 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
     authorizer(context, args)
     store = context.fsm.store
     names = [name for name in FEATURES if is_enabled(store, name)]
-    return IndexedFeatureNames(names=names, index=store.metadata.list_all(watch)[1])
+    return IndexedFeatureNames(names=names, index=_find_index(store, watch))
 
 
 @write("Operator.FeatureGateSet")
@@ -120,7 +129,9 @@ async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGate
     if args.policy_index not in (0, gate.policy_index):
         return FeatureGateSetResponse(applied=False, feature=gate)
     reason = f"{'bootstrap' if args.bootstrap else 'operator'}-{'enabled' if args.enabled else 'disabled'}"
-    if gate.reason != reason:
+    if args.name == NAMESPACES:
+        await enable_namespaces(context, args.token)
+    elif gate.reason != reason:
         require_current_servers(context, "feature gates", LogFormat.RELEASE_0_3)
         policy = json.dumps({**_load_policy(store), args.name: reason}, sort_keys=True)
         entry = SystemMetadataEntry(key=POLICY, value=policy)

@@ -8,6 +8,7 @@ nothing.
 import asyncio
 import io
 import logging
+from collections.abc import Callable
 from typing import IO, BinaryIO, cast
 
 from model.compat.log_formats import CURRENT_FORMAT
@@ -17,6 +18,8 @@ from model.structs.base import Query
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.snapshot_stream import RESTORE, SAVE, spool
 from server.compat.older_servers import find_older_servers
+from server.endpoints.namespaces.default_archive import keep_default
+from server.endpoints.namespaces.obstacles import find_older_agents, require_none
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -50,7 +53,7 @@ async def handle_snapshot(
         raise RpcError(f"unrecognized snapshot op {request.op}")
     if request.allow_stale:
         raise RpcError("stale not allowed for restore")
-    await _restore(context, archive)
+    await _restore(context, archive, request.token)
     return SnapshotResponse(known_leader=True), spool()
 
 
@@ -63,14 +66,18 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
             raise RpcError(str(error)) from None
     # Index, servers and rows must be captured at the same moment: no await between these lines.
     index, term = raft.applied
+    is_enabled = context.fsm.store.namespaces.enabled
     meta = ArchiveMeta(
         index + context.fsm.index_offset,
         term,
         0,
         servers=[ArchiveServer(server.id, server.address, server.voter) for server in raft.servers],
         configuration_index=raft.configuration_index,
+        has_namespaces=is_enabled and not request.only_default,
     )
-    write = context.fsm.export_archive()
+    write = context.fsm.export() if is_enabled else context.fsm.export_archive()  # The stash is only for Consul.
+    if is_enabled and request.only_default:
+        write = await asyncio.to_thread(_export_default, context, write)
     saved = spool()
     try:
         await asyncio.to_thread(write_archive, cast(BinaryIO, saved), meta, write, context.now_nanoseconds() / 1e9)
@@ -83,8 +90,20 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
     return response, saved
 
 
-def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tuple[int, bytes]:
-    """Return the archive's index and records, fully validated, with its stash in the tables. Raises RpcError."""
+def _export_default(context: Context, write: Callable[[BinaryIO], None]) -> Callable[[BinaryIO], None]:
+    """Return the writer of an ordinary archive with what `write` has in `default`. Raises RpcError."""
+    state, settings = io.BytesIO(), context.acl.settings
+    write(state)
+    state.seek(0)
+    store, _ = context.fsm.decode(keep_default(state, settings.enabled and settings.default_allow))
+    return Fsm(store).export_archive()
+
+
+def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tuple[int, bytes, bool]:
+    """Return the archive's index, its records with the stash in the tables, and whether it has namespaces.
+
+    All of it is validated. Raises RpcError.
+    """
     try:
         meta, state = read_archive(cast(BinaryIO, archive))
     except ArchiveError as error:
@@ -94,19 +113,24 @@ def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tu
     store, _ = context.fsm.decode(io.BytesIO(records))
     recoveries = list(stash.unstash(store)) if can_unstash else []
     if not recoveries:
-        return meta.index, records
+        return meta.index, records, store.namespaces.enabled
     for key, recovery in recoveries:
         if recovery.lost_fields:
             log.warning("%s", stash.describe_loss(key, recovery))
     unstashed = io.BytesIO()
     Fsm(store).export()(unstashed)
-    return meta.index, unstashed.getvalue()
+    return meta.index, unstashed.getvalue(), store.namespaces.enabled
 
 
-async def _restore(context: Context, archive: IO[bytes]) -> None:
+async def _restore(context: Context, archive: IO[bytes], token: str) -> None:
     # Older servers may not read what the stash holds: then `server.leader.stash_recovery` waits for their upgrade.
     can_unstash = not find_older_servers(context, CURRENT_FORMAT)
-    index, records = await asyncio.to_thread(_read_archive, context, archive, can_unstash)
+    index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash)
+    if has_namespaces and not context.fsm.store.namespaces.enabled:
+        try:
+            require_none(await find_older_agents(context, token))
+        except RpcError as error:
+            raise error.prefixed("The snapshot has namespaces. ") from None
     try:
         async with context.edits:  # What was validated against the old state must not be applied to the new one.
             await context.raft.propose(restore_command(index, records), CHUNK_TIMEOUT)

@@ -83,6 +83,7 @@ def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
         ),
         ({"certificates": [Certificate("a.pem", 0, "no such file")]}, "fault", "a.pem: no such file", "Replace"),
         ({"idle_sidecars": ["web"]}, "fault", "no proxy is running for web", "lictor connect envoy -sidecar-for=web"),
+        ({"has_namespaces": True}, "fault", "take every namespace for default: c", "Upgrade them"),
         ({"is_encrypted": False}, "warning", "gossip is not encrypted", "lictor keygen"),
         (
             {"releases": {"a": "0.1.0", "b": "0.2.0", "c": ""}},

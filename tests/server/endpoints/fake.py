@@ -5,6 +5,7 @@ import random
 import uuid
 from typing import Any
 
+from gossip.core import Member
 from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire, pack_builtins, unpack
@@ -144,6 +145,8 @@ class FakeServer:
         self.elsewhere: dict[str, list[str]] = {}
         self.coordinates: list[tuple[str, str, CoordinateVector]] = []
         self.members = [ServerMember("id-1", "node1", "127.0.0.1:8300", "alive")]
+        self.lan: list[Member] = []
+        self.wan: list[Member] = []
         self.forwarded: list[tuple[str, Wire, str]] = []
         self.forward_to: FakeServer | None = None
         self._random = random.Random(7)
@@ -182,6 +185,12 @@ class FakeServer:
 
     def server_members(self) -> list[ServerMember]:
         return self.members
+
+    async def lan_members(self) -> list[Member]:
+        return self.lan
+
+    def wan_members(self) -> list[Member]:
+        return self.wan
 
     def force_leave(self, name: str, prune: bool = False, wan: bool = False) -> bool:
         self.left.append(name)

@@ -137,6 +137,7 @@ ELSEWHERE = {
     "Peering.ExchangeSecret": "one at a time: the secret of a token is good for the last who used it",
     "Coordinate.Update": "waits for the next batch, the last one counts",
     "KVS.ApplyExpiring": "is KVS.Apply",
+    "Namespace.Write": "replaces the whole, one at a time",
     "Operator.RetentionSet": "replaces the whole",
     "Operator.FeatureGateSet": "one at a time: each reads the row that it replaces",
     "Operator.AutopilotSetConfiguration": "replaces the whole, or compares",

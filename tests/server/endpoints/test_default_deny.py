@@ -298,7 +298,9 @@ CASES: dict[str, list[Case]] = {
     "KVS.ListKeys": [Case(NOTHING, {"prefix": ""}), Case(NOTHING, {"prefix": "v", "seperator": "/"})],
     "Namespace.Delete": [Case(REFUSED, {"row": Namespace(name="veiled")})],
     "Namespace.List": [Case(NOTHING)],
-    "Namespace.Read": [Case(REFUSED, {"name": "default"}), Case(REFUSED, {"name": "veiled"})],
+    "Namespace.OlderClients": [Case(Open("a primary datacenter names none"), unknown=Open("the same"))],
+    "Namespace.Read": [Case(REFUSED, {"name": "veiled"})],
+    "Namespace.Status": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Namespace.Write": [Case(REFUSED, {"row": Namespace(name="mine")})],
     "Operator.AutopilotGetConfiguration": [Case(REFUSED)],
     "Operator.AutopilotSetConfiguration": [Case(REFUSED)],
@@ -448,6 +450,7 @@ async def test_callers_without_permission_get_nothing_protected(veiled: Veiled, 
 
 
 _EMPTY = (
+    "Namespace.List",
     *("ACL.PolicyResolve", "ACL.RoleResolve", "ACL.TokenRead"),
     *("Internal.ExportedPeeredServices", "Internal.ExportedServicesForPeer", "Internal.PeeredUpstreams"),
 )

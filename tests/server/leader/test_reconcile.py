@@ -4,7 +4,9 @@ import contextlib
 import dataclasses
 import math
 
-from gossip.consul import client_tags
+import pytest
+
+from gossip.consul import client_tags, server_tags
 from gossip.core import Member, Status
 from mesh.services.stopped_agents import GRACE_PERIOD, is_stopping, stopping_check
 from model.commands import CommandType, encode_command
@@ -12,6 +14,7 @@ from model.errors import RpcError
 from model.kinds import SERF_HEALTH
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
+from model.structs.namespace import Namespace
 from server.fsm import Fsm
 from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, Reconciler, missing_registration
 from tests.server.endpoints.fake import FakeServer
@@ -135,3 +138,15 @@ async def test_many_members_are_registered_together_and_each_name_in_order() -> 
     gone = dataclasses.replace(members[-1], status=Status.LEFT)
     assert await Reconciler(server, server.raft).reconcile([*members, gone])  # type: ignore[arg-type]
     assert (len(server.store.catalog.nodes), most) == (99, BATCH_SIZE)
+
+
+@pytest.mark.parametrize("has_namespaces", [False, True])
+async def test_an_older_server_is_added_only_without_namespaces(has_namespaces: bool) -> None:
+    server = FakeServer()
+    server.raft.id = "id-1"  # type: ignore[attr-defined]
+    if has_namespaces:
+        await server.call("Namespace.Write", row=Namespace(name="shop"))
+    tags = server_tags(NODE_ID, "dc1", "1.16.4:lictor-0.6.0", 8300, 0, False, 0) | {"ft_log": "5"}
+    older = Member("old", "10.0.0.2", 8301, tags, Status.ALIVE)
+    await Reconciler(server, server.raft).reconcile_member(older)  # type: ignore[arg-type]
+    assert len(server.raft.servers) == (1 if has_namespaces else 2)

@@ -146,6 +146,8 @@ def stored_fields(kind: Any) -> Iterator[tuple[type[Wire], str, str]]:
         if isinstance(kind, type) and issubclass(kind, Wire) and kind not in seen:
             seen.add(kind)
             for field in fields_of(kind):
+                if field.namespace_marker:
+                    continue  # In an archive that Consul accepts, it means `default`: test_default_archive.py.
                 yield kind, field.attribute, field.name
                 if field.attribute not in UNSUPPORTED_FIELDS.get(kind, {}):
                     pending.append(field.kind)
@@ -167,7 +169,7 @@ def test_fields_that_earlier_releases_lack_are_unsupported_by_consul() -> None:
 
 def test_only_the_history_of_keys_is_left_out_of_archives() -> None:
     kinds = {record.kind for part in Store().parts for record in part.records()}
-    assert kinds - RECORD_TYPES == {CommandType.KV_HISTORY}
+    assert kinds - RECORD_TYPES - {CommandType.NAMESPACE} == {CommandType.KV_HISTORY}
 
 
 def test_a_limit_of_zero_counts_as_a_setting() -> None:

@@ -8,8 +8,7 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.commands.kv.keys import fits_path, parse_key, query_keys, retry_while_limited, transact
-from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_format, limit_arguments
+from agent.cli.flags import Flags, check_format, limit_arguments, read_size
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable, shorten
 from http_client.api.blocking import ApiClient
@@ -17,7 +16,6 @@ from model.go.durations import format_duration
 from model.namespaces import ANY_NAMESPACE
 
 _MAX_VALUE_WIDTH = 40
-_UNITS = {"": 0, "K": 10, "M": 20}
 
 
 def history(flags: Flags) -> int:
@@ -118,10 +116,7 @@ def set_retention(flags: Flags) -> int:
     api = create_client(flags)
     settings = api.get("/v1/operator/retention")
     if flags["key-history"] is not None:
-        size = re.fullmatch(r"([0-9]{1,12})(?:([KM])I?)?B?", flags["key-history"].upper())
-        if size is None:
-            raise CommandError(f"-key-history must be a size such as 16MB, or 0, not {flags['key-history']!r}")
-        settings["KeyHistoryBytes"] = int(size[1]) << _UNITS[size[2] or ""]
+        settings["KeyHistoryBytes"] = read_size(flags, "key-history")
     if flags["key-history-prefix"]:
         settings["KeyHistoryPrefixes"] = [] if "" in flags["key-history-prefix"] else flags["key-history-prefix"]
     for flag, name in (("dead-nodes", "DeadNodeTimeout"), ("dead-services", "DeadServiceTimeout")):

@@ -43,7 +43,7 @@ def check_agent(agent_info: dict[str, Any]) -> Iterator[Finding]:
         text = f"Consul {version or 'of unknown version'}: lictor supports the data of 1.10 to 1.16"
         yield Finding(MUST, "version", text, upgrade_advice or "lictor cannot read data of newer versions.")
     if "ent" in f"{settings.get('VersionMetadata', '')}{version}":
-        advice = "lictor takes over only the default namespace and partition."
+        advice = "lictor takes over only the default namespace and partition; copy other namespaces through the API."
         yield Finding(MUST, "version", "This is Consul Enterprise", advice)
     if not settings:
         text = "this token may not see the agent's settings"

@@ -33,6 +33,10 @@ _ROW_TYPES: dict[int, tuple[type[Wire], str]] = {
 }
 """Maps each record type to its struct and its name in findings."""
 _RESTRICTION_ADVICE = "Consul may allow what lictor refuses. Replace the setting, or remove what it protects."
+_NAMESPACES_ADVICE = (
+    "Move what you need to default, save that with `lictor snapshot save -namespace=default FILE`, and check the file"
+    " with -snapshot."
+)
 _FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with lictor 0.7 or later."
 
 
@@ -42,6 +46,9 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     spellings: dict[tuple[str, str], list[str]] = {}
     restricting: set[tuple[str, str]] = set()
     for kind, value in read_records(state)[1]:
+        if kind == CommandType.NAMESPACE:  # These come first, and make the other findings meaningless.
+            yield Finding(MUST, "namespaces", "are enabled, so Consul refuses the snapshot", _NAMESPACES_ADVICE)
+            return
         if kind not in RECORD_TYPES:
             yield Finding(MUST, f"record of type {kind}", "crashes Consul", _FATAL_ADVICE)
         elif kind == CommandType.CONFIG_ENTRY:

@@ -21,8 +21,13 @@ from model.go.errors import go_text
 from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive
 
 _NAME_PARTS = ("version", "dc", "node", "status")
+_ONLY_DEFAULT = (
+    "It lacks all other namespaces, the intentions from their services, the default policies and roles of default,"
+    " and its quotas."
+)
 
 RECORD_NAMES = {
+    CommandType.NAMESPACE: "Namespace",
     CommandType.REGISTER: "Register",
     CommandType.KVS: "KVS",
     CommandType.SESSION: "Session",
@@ -85,15 +90,19 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
 def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
     try:
         with open(unverified, "w+b", opener=open_private) as target:
-            meta = download(create_client(flags), target)
+            meta = download(create_client(flags).within(""), target, only_namespace=flags["namespace"])
             os.fsync(target.fileno())
     except OSError as error:
         return fail(f"Error creating snapshot file: {go_text(error)}")
     except ArchiveError as error:
         return fail(f"Error verifying snapshot file: {error}")
+    if flags["namespace"] and meta.has_namespaces:
+        return fail("Error saving snapshot: an older agent has ignored -namespace; upgrade it, or ask a server")
     os.replace(unverified, file)
     sync_directory(file.parent)
     print(f"Saved and verified snapshot to index {meta.index}")
+    if flags["namespace"]:
+        print(_ONLY_DEFAULT, file=sys.stderr)
     return 0
 
 

@@ -194,6 +194,9 @@ Changes the given settings and keeps the others. If someone else changes them at
         """
 Enables or disables a feature in the whole datacenter, at once and without restarts.
 
+Enabling namespaces, which is for good, accepts the policies and intentions that `lictor namespace create` names as
+obstacles. It still needs all agents to run lictor 0.7 or later.
+
     $ lictor operator feature set peering-multiport-upstreams disabled
 """,
         "NAME enabled|disabled",
@@ -470,10 +473,14 @@ Replaces the whole state of the cluster with the snapshot. Everything written af
                 "list",
                 names="|version|dc|node|status|",
             ),
+            Flag("namespace", "With default: leave out all other namespaces.", names="|default|"),
         ),
         """
 Saves the whole state of the cluster. The file appears once it is complete and verified. It contains tokens and private
 keys, so keep it safe. With -stale, any server can provide it, even while there is no leader.
+
+Once namespaces are enabled, Consul and releases before 0.7 refuse the file. -namespace=default saves one for them, or
+names what in default refers to other namespaces and has to be changed first.
 
     $ lictor snapshot save backup.snap
     $ lictor snapshot save -append-filename=dc,status backup.snap

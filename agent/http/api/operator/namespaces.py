@@ -1,14 +1,16 @@
-"""/v1/namespace, /v1/namespaces: the definitions of namespaces."""
+"""/v1/namespace, /v1/namespaces: the definitions of namespaces. /v1/partition, /v1/partitions: refused."""
 
 import msgspec
 
-from agent.http.descriptions import READ, ROWS, WRITE, Operation
+from agent.http.descriptions import READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
-from model.errors import NamespaceNotFound
+from model.errors import NamespaceNotFound, NamespacesDisabled, UnknownMethod
 from model.go.text import go_quote
 from model.namespaces import DEFAULT_PARTITION
 from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
 
+_USAGE = Param("usage", "Add `Usage`: what counts against the quotas in this datacenter.", "flag")
+_NO_PARTITIONS = {400: "Always."}
 _BEING_DELETED = {404: "The namespace is being deleted."}
 
 
@@ -25,7 +27,7 @@ async def list_namespaces(request: ApiRequest) -> ApiResponse:
 @route(
     "GET",
     "/v1/namespace/",
-    Operation("{name}", READ, answer=Namespace, statuses={404: "There is no such namespace."}),
+    Operation("{name}", (*READ, _USAGE), answer=Namespace, statuses={404: "There is no such namespace."}),
     prefix=True,
 )
 async def read(request: ApiRequest) -> ApiResponse:
@@ -37,7 +39,8 @@ async def read(request: ApiRequest) -> ApiResponse:
             raise HttpError(404, NamespaceNotFound.of(name).text, meta_headers(reply, request))
         return request.json(_with_partition(reply.namespaces[0]), reply)
 
-    return await request.answer("Namespace.Read", NamespaceQuery(name=name, **request.query_options()), respond)
+    args = NamespaceQuery(name=name, with_usage=request.has(_USAGE.name), **request.query_options())
+    return await request.answer("Namespace.Read", args, respond)
 
 
 @route("PUT", "/v1/namespace", Operation(query=WRITE, body=Namespace, answer=Namespace, statuses=_BEING_DELETED))
@@ -69,9 +72,20 @@ async def delete(request: ApiRequest) -> ApiResponse:
     return ApiResponse()
 
 
+@route("GET", "/v1/partitions", Operation(statuses=_NO_PARTITIONS))
+@route("PUT", "/v1/partition", Operation(statuses=_NO_PARTITIONS))
+@route("GET PUT DELETE", "/v1/partition/", Operation("{name}", statuses=_NO_PARTITIONS), prefix=True)
+async def refuse_partitions(request: ApiRequest) -> None:
+    """Admin partitions are not supported."""
+    raise HttpError(400, "Admin partitions are not supported: use namespaces, or separate clusters with peering")
+
+
 async def _write(request: ApiRequest, row: Namespace) -> Namespace:
     args = NamespaceRequest(datacenter=request.datacenter, row=row)
-    return _with_partition(await request.call("Namespace.Write", args))
+    try:
+        return _with_partition(await request.call("Namespace.Write", args))
+    except UnknownMethod:
+        raise NamespacesDisabled("a server is older than lictor 0.7: upgrade all agents first") from None
 
 
 def _with_partition(row: Namespace) -> Namespace:

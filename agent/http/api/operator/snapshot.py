@@ -4,12 +4,21 @@ import io
 import tempfile
 from collections.abc import Awaitable, Callable
 
-from agent.http.descriptions import ASK, WRITE, Operation, Raw
-from agent.http.routing import ApiRequest, ApiResponse, meta_headers, route
+import msgspec
+
+from agent.http.descriptions import ASK, WRITE, Operation, Param, Raw
+from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.operator import SnapshotRequest
 from rpc.snapshot_stream import RESTORE, SAVE
 
 ARCHIVE = Raw("application/x-gzip", "The archive.")
+# Not `ns`: clients that are configured with a namespace send that with every request, including their backups.
+_ONLY_NAMESPACE = Param(
+    "only-namespace",
+    "Leave out all other namespaces, so that Consul and releases before 0.7 can restore the archive.",
+    choice=(DEFAULT_NAMESPACE,),
+)
 
 MAX_ARCHIVE = 1 << 30
 """Maximum archive size that the API accepts, in bytes."""
@@ -22,10 +31,15 @@ def _snapshot_request(request: ApiRequest, operation: int) -> SnapshotRequest:
     return SnapshotRequest(allow_stale=stale, datacenter=request.datacenter, op=operation, token=request.token)
 
 
-@route("GET", "/v1/snapshot", Operation(query=ASK, answer=ARCHIVE))
+@route("GET", "/v1/snapshot", Operation(query=(*ASK, _ONLY_NAMESPACE), answer=ARCHIVE))
 async def save(request: ApiRequest) -> ApiResponse:
     """Save a snapshot; with `?stale`, any server can provide it."""
-    response, archive = await request.agent.delegate.snapshot(_snapshot_request(request, SAVE), io.BytesIO())
+    args = _snapshot_request(request, SAVE)
+    if request.has(_ONLY_NAMESPACE.name):
+        if request.param(_ONLY_NAMESPACE.name) != DEFAULT_NAMESPACE:
+            raise HttpError(400, f'Invalid {_ONLY_NAMESPACE.name}: only "{DEFAULT_NAMESPACE}" can be saved alone')
+        args = msgspec.structs.replace(args, only_default=True)
+    response, archive = await request.agent.delegate.snapshot(args, io.BytesIO())
     headers = meta_headers(response, request, consistency=False)
 
     async def send(write: Callable[[bytes], Awaitable[None]]) -> None:

@@ -129,6 +129,7 @@ async def collect_facts(
         is_encrypted=config.gossip.is_encrypted,
         is_dev=config.dev,
         audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
+        has_namespaces=agent.namespaces.enabled,
         releases={member.name: read_release(member) for member in members if member.status is Status.ALIVE},
     )
 

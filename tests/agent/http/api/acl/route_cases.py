@@ -32,6 +32,7 @@ PUBLIC_ROOTS = Open("the certificates of the authority are public; whoever verif
 DISCOVERY = Open("says which datacenters, or which servers, there are; Consul asks no right for it either")
 JUDGES = Open("judges the text that it is given, and knows of nothing else")
 FOLLOWED = Open("each read is judged by itself: test_following.py")
+NO_PARTITIONS = Open("refused for all callers")
 LOGIN = Open("who logs in has no token yet: the credential decides")
 
 SERVICE = {"ID": "new", "Name": "new", "Port": 1}
@@ -241,9 +242,14 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("PUT", "/v1/internal/service-virtual-ip"): [Case("", REFUSED, {"Service": "veiled", "ManualVIPs": ["10.9.0.1"]})],
     ("GET", "/v1/namespaces"): [Case("", MISSING)],
     ("PUT", "/v1/namespace"): [Case("", REFUSED, {"Name": "mine"})],
-    ("GET", "/v1/namespace/"): [Case("default", REFUSED), Case("veiled", REFUSED)],
+    ("GET", "/v1/namespace/"): [Case("veiled", REFUSED)],
     ("PUT", "/v1/namespace/"): [Case("default", REFUSED, {"Description": "mine"})],
     ("DELETE", "/v1/namespace/"): [Case("veiled", REFUSED)],
+    ("GET", "/v1/partitions"): [Case("", NO_PARTITIONS, unknown=NO_PARTITIONS)],
+    ("PUT", "/v1/partition"): [Case("", NO_PARTITIONS, unknown=NO_PARTITIONS)],
+    **{
+        (verb, "/v1/partition/"): [Case("x", NO_PARTITIONS, unknown=NO_PARTITIONS)] for verb in ("GET", "PUT", "DELETE")
+    },
     ("GET", "/v1/peerings"): [Case("", REFUSED)],
     ("GET", "/v1/peering/"): [Case("veiled-peer", REFUSED)],
     ("DELETE", "/v1/peering/"): [Case("veiled-peer", REFUSED)],

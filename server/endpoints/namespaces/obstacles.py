@@ -1,0 +1,152 @@
+"""Finds what stands against enabling namespaces: older agents, and stored rules that would change their meaning."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from eventloop.offload import run_or_offload
+from gossip.consul import SERVER_ROLE, find_without_namespaces
+from gossip.core import Status
+from mesh.intentions import WILDCARD
+from model.acl.namespace_rules import has_namespace_rules
+from model.budget import charge
+from model.compat.log_formats import LogFormat
+from model.errors import NamespacesDisabled, RpcError
+from model.feature_gates import NAMESPACES
+from model.kinds import EntryKind
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.intentions import SourceIntention
+from model.structs.namespace import NamespaceQuery
+from server.compat.older_servers import find_older_servers
+from server.query.authorizer import authorizer
+from server.query.context import Context
+from server.query.registry import local
+from server.state.store import Store
+
+CALL_TIMEOUT = 5.0
+"""Seconds for another datacenter to name its older clients."""
+MAX_NAMES = 20
+_UPGRADE = "Upgrade them to lictor 0.7 or later; remove those that are gone with `lictor force-leave{}`."
+_ACCEPT = f"`lictor operator feature set {NAMESPACES} enabled`"
+
+
+class Obstacle(NamedTuple):
+    """One kind of obstacle: what is wrong, with which agents or rows, and what to do."""
+
+    text: str
+    names: Sequence[str]
+    remedy: str
+
+
+def require_none(obstacles: Iterable[Obstacle]) -> None:
+    """Raise NamespacesDisabled with all obstacles that have names."""
+    lines = [f"- {text}: {join_names(sorted(names))}. {remedy}" for text, names, remedy in obstacles if names]
+    if lines:
+        raise NamespacesDisabled("\n".join(("enabling them is not safe yet.", *lines)))
+
+
+def join_names(names: Sequence[str], separator: str = ", ") -> str:
+    """Return the first names, followed by a count of the rest."""
+    shown = separator.join(names[:MAX_NAMES])
+    return f"{shown} and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else shown
+
+
+# Agents
+
+
+async def find_older_agents(context: Context, token: str) -> list[Obstacle]:
+    """Return the obstacles that no operator can accept: agents that would take any namespace for `default`."""
+    remote = [member for member in context.wan_members() if member.tags.get("dc") != context.datacenter]
+    older_remote = find_without_namespaces(remote)
+    present = {member.tags.get("dc", "") for member in remote if member.status is not Status.LEFT}
+    datacenters = sorted(present - {member.tags.get("dc") for member in older_remote})
+    replies = await asyncio.gather(*(_ask_for_older_clients(context, name, token) for name in datacenters))
+    clients = await _list_older_clients(context)
+    failures = []
+    for datacenter, reply in zip(datacenters, replies, strict=True):
+        if isinstance(reply, str):
+            failures.append(f"{datacenter} ({reply})")
+        else:
+            clients += [f"{name}.{datacenter}" for name in reply]
+    return [
+        Obstacle("Older servers", find_older_servers(context, LogFormat.RELEASE_0_7), _UPGRADE.format("")),
+        Obstacle("Older servers of other datacenters", [row.name for row in older_remote], _UPGRADE.format(" -wan")),
+        Obstacle("Client agents of Consul or of an older lictor", clients, _UPGRADE.format("")),
+        Obstacle(
+            "Datacenters whose client agents cannot be checked",
+            failures,
+            "Try again with a global token when they respond, or remove their servers with `lictor force-leave -wan`.",
+        ),
+    ]
+
+
+async def _list_older_clients(context: Context) -> list[str]:
+    older = find_without_namespaces(await context.lan_members())
+    return [member.name for member in older if member.tags.get("role") != SERVER_ROLE]
+
+
+async def _ask_for_older_clients(context: Context, datacenter: str, token: str) -> list[str] | str:
+    """Return the older clients of another datacenter, or why they are unknown."""
+    args, problem = NamespaceQuery(datacenter=datacenter, token=token), "no server responds"
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(CALL_TIMEOUT):
+            for address in context.route(datacenter):
+                try:
+                    return list(await context.forward("Namespace.OlderClients", args, address) or ())
+                except (RpcError, ConnectionError) as error:
+                    problem = str(error)
+    return problem
+
+
+@local("Namespace.OlderClients")
+async def older_clients(context: Context, args: NamespaceQuery) -> list[str]:
+    """Return the client agents that lack namespaces; none unless this datacenter replicates them from another."""
+    if context.primary_datacenter == context.datacenter:
+        return []
+    authorizer(context, args).require("operator", "read")
+    return await _list_older_clients(context)
+
+
+# Rules
+
+
+async def find_rule_changes(context: Context) -> list[Obstacle]:
+    """Return the obstacles that the feature gate accepts: stored rules whose effect changes."""
+    store, settings = context.fsm.store, context.acl.settings
+
+    def find() -> tuple[list[str], list[str]]:
+        policies = store.acl.policies.rows() if settings.enabled else []
+        names = [policy.name for policy in policies if has_namespace_rules(policy)]
+        return names, _list_wildcard_restrictions(store) if settings.allows_connections else []
+
+    policies, intentions = await run_or_offload(find)
+    return [
+        Obstacle(
+            "Policies whose namespace blocks are ignored now, and would begin to apply",
+            policies,
+            f"Remove the blocks, or accept them with {_ACCEPT}.",
+        ),
+        Obstacle(
+            'Intentions whose "*" would cover only "default", so that calls from or to other namespaces are allowed',
+            intentions,
+            f'Run {_ACCEPT}, and repeat them for "*/*" before you create a namespace.',
+        ),
+    ]
+
+
+def _list_wildcard_restrictions(store: Store) -> list[str]:
+    """Return the intentions that restrict the calls of all services, or to all. A peer's `*` keeps its meaning."""
+    entries = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS)[0]
+    charge(sum(len(entry.sources or ()) for entry in entries))
+    return [
+        f"{source.name} => {entry.name}"
+        for entry in entries
+        for source in entry.sources or ()
+        if (entry.name == WILDCARD or (source.name == WILDCARD and not source.peer)) and _restricts(entry, source)
+    ]
+
+
+def _restricts(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> bool:
+    permissions = source.permissions or ()
+    return source.action == "deny" or bool(entry.jwt) or any(item.action == "deny" or item.jwt for item in permissions)
