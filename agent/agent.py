@@ -133,7 +133,9 @@ class Agent:
         )
         self.checks = self.registrations.checks
         self.central_defaults = (
-            CentralDefaults(self.delegate, self.local, config.datacenter) if config.central_config else None
+            CentralDefaults(self.delegate, self.local, config.datacenter, lambda: self.namespaces.enabled)
+            if config.central_config
+            else None
         )
         self.leafs = LeafCertificates(self.delegate, config.datacenter)
         # Proxies of other nodes are authorized where they are served, so servers need no token of their own here.

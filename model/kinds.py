@@ -44,6 +44,14 @@ SERVICE_ENTRY_KINDS = (*CHAIN_KINDS, EntryKind.SERVICE_INTENTIONS)
 LINKING_KINDS = (EntryKind.INGRESS_GATEWAY, EntryKind.TERMINATING_GATEWAY)
 """The entries that link a gateway to a list of services."""
 
+SHARED_KINDS = frozenset(
+    (
+        *(EntryKind.PROXY_DEFAULTS, EntryKind.MESH, EntryKind.EXPORTED_SERVICES),
+        *(EntryKind.JWT_PROVIDER, EntryKind.RATE_LIMIT, EntryKind.SAMENESS_GROUP),
+    )
+)
+"""The entries that exist only in the namespace `default`, and apply to all."""
+
 SINGLETON_NAMES: dict[str, str] = {
     EntryKind.MESH: "mesh",
     EntryKind.PROXY_DEFAULTS: "global",

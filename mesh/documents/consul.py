@@ -4,6 +4,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from mesh.documents.access import WILDCARD, AccessRule
 from mesh.documents.document import Document, DocumentRefused, Reference
 from mesh.documents.draft import Draft
@@ -14,6 +16,7 @@ from model.errors import RpcError
 from model.go.weak_decode import WeakError
 from model.kinds import SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
+from model.namespaces import DEFAULT_NAMESPACE, NAMESPACES_IN_JSON
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
@@ -21,6 +24,10 @@ from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 GROUP = "consul.hashicorp.com"
 NATIVE_GROUP = "entry"
 """The group of configuration entries in their native form."""
+ONLY_IN_DEFAULT = (
+    'documents, and entries that are applied together, can only be in the namespace "default"; '
+    "write the entries of others one at a time, with `lictor config write`"
+)
 RESOURCES = {
     "ExportedServices": EntryKind.EXPORTED_SERVICES,
     "IngressGateway": EntryKind.INGRESS_GATEWAY,
@@ -104,11 +111,32 @@ def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "") -> None:
+def has_namespaces() -> bool:
+    """Return whether documents may refer to other namespaces: only where a server with namespaces compiles them."""
+    return NAMESPACES_IN_JSON.get() is True
+
+
+def names_other_namespace(value: Mapping[str, Any]) -> bool:
+    """Return whether a native entry is not for the namespace `default`."""
+    return any(key.lower() == "namespace" and item not in (None, "", DEFAULT_NAMESPACE) for key, item in value.items())
+
+
+def _parse_in_default(value: dict[str, Any]) -> Any:
+    previous = NAMESPACES_IN_JSON.set(has_namespaces())
     try:
         entry = parse_entry(value)
+    finally:
+        NAMESPACES_IN_JSON.reset(previous)
+    if names_other_namespace(value):
+        raise RpcError(ONLY_IN_DEFAULT)
+    return msgspec.structs.replace(entry, namespace="")
+
+
+def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "") -> None:
+    try:
+        entry = _parse_in_default(value)
         if document.is_applied:
-            normalize_entry(entry)
+            normalize_entry(entry, has_namespaces())
     except RpcError as error:
         raise document.refuse(field, f"is not valid: {error.text}") from None
     except WeakError as error:

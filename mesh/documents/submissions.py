@@ -165,6 +165,9 @@ class _SubmissionParser:
         if reference is None:
             self._read_reference(position, value)
             return
+        if reference.group == consul.NATIVE_GROUP and consul.has_namespaces() and consul.names_other_namespace(value):
+            self._refuse(position, reference, f"is not valid: {consul.ONLY_IN_DEFAULT}")
+            return
         self._positions[self._body.source, reference] = position
         self._removed[reference] = StoredDocument(value)
         if reference.group == consul.NATIVE_GROUP:

@@ -33,6 +33,7 @@ from mesh.gateways.tokens import requirement_problem
 from mesh.services.ports import port_problem
 from model.errors import RpcError
 from model.kinds import EntryKind
+from model.namespaces import resolve
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -54,6 +55,7 @@ from model.structs.api_gateway import (
     TCPRouteConfigEntry,
     TCPService,
 )
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import GatewayTLSConfig
 
 CERTIFICATE_KINDS = (EntryKind.INLINE_CERTIFICATE, EntryKind.FILE_SYSTEM_CERTIFICATE)
@@ -204,14 +206,16 @@ def _check_certificate_reference(certificate: ResourceReference) -> None:
         raise RpcError("certificate reference must have a name")
 
 
-def _normalize_parents(parents: Sequence[ResourceReference] | None) -> list[ResourceReference] | None:
+def _normalize_parents(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> list[ResourceReference] | None:
     references = [
-        msgspec.structs.replace(reference, kind=reference.kind or EntryKind.API_GATEWAY) for reference in parents or ()
+        msgspec.structs.replace(reference, kind=reference.kind or EntryKind.API_GATEWAY)
+        for reference in route.parents or ()
     ]
     for reference in references:
         if reference.kind != EntryKind.API_GATEWAY:
             raise RpcError(f"unsupported parent kind: \"{reference.kind}\", must be '{EntryKind.API_GATEWAY}'")
-    if len({(reference.name, reference.section_name) for reference in references}) < len(references):
+    parents = {(item.name, resolve(item.namespace, route.namespace), item.section_name) for item in references}
+    if len(parents) < len(references):
         raise RpcError("route parents must be unique")
     return references or None
 
@@ -236,9 +240,7 @@ def normalize_tcp_route(entry: TCPRouteConfigEntry) -> TCPRouteConfigEntry:
     for host in entry.server_names or ():
         if not HOST.fullmatch(host.lower().removeprefix("*.")):
             raise RpcError(f'host "{host}" must be a valid DNS hostname')
-    return msgspec.structs.replace(
-        entry, kind=EntryKind.TCP_ROUTE, parents=_normalize_parents(entry.parents), status=Status()
-    )
+    return msgspec.structs.replace(entry, kind=EntryKind.TCP_ROUTE, parents=_normalize_parents(entry), status=Status())
 
 
 def normalize_http_route(entry: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
@@ -250,7 +252,7 @@ def normalize_http_route(entry: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
     for host in (*(entry.hostnames or ()), *(entry.subdomains or ())):
         if not HOST.fullmatch(host.lower()):
             raise RpcError(f'host "{host}" must be a valid DNS hostname')
-    parents = _normalize_parents(entry.parents)
+    parents = _normalize_parents(entry)
     rules = [_normalize_rule(rule) for rule in entry.rules or ()]
     for number, rule in enumerate(rules):
         for position, match in enumerate(rule.matches or ()):
@@ -417,14 +419,18 @@ def normalize_certificate_files(entry: FileSystemCertificateConfigEntry) -> File
     return msgspec.structs.replace(entry, kind=CERTIFICATE_KINDS[1])
 
 
-def target_ports(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> Iterable[tuple[str, str]]:
+def target_ports(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> Iterable[tuple[ServiceRef, str]]:
     """Return a route's distinct target services, each with its port name ("" for the default port)."""
     services: Iterable[HTTPService | TCPService] = (
         (route.services or ())
         if isinstance(route, TCPRouteConfigEntry)
         else (service for rule in route.rules or () for service in rule.services or ())
     )
-    return dict.fromkeys((service.name, service.port) for service in services if not service.refuse)
+    return dict.fromkeys(
+        (ServiceRef(service.name, resolve(service.namespace, route.namespace)), service.port)
+        for service in services
+        if not service.refuse
+    )
 
 
 def hosts_of(route: HTTPRouteConfigEntry) -> list[str]:

@@ -83,6 +83,8 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
     if upstreams is not None and upstreams.defaults is not None:
         if upstreams.defaults.name:
             raise RpcError("error in upstream defaults: Name must be empty")
+        if upstreams.defaults.namespace:
+            raise RpcError("error in upstream defaults: Namespace must be empty")
         _check_upstream("error in upstream defaults", upstreams.defaults)
     if upstreams is not None and not all(name and router for name, router in (upstreams.routers or {}).items()):
         raise RpcError("error in upstream routers: the names of an upstream and of its router are required")

@@ -4,45 +4,59 @@ Source: error texts as recorded from Consul 1.16.
 """
 
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import Any
 
 from mesh.chains import compile_chain
 from mesh.exports import EXPORTS, WILDCARD
-from mesh.lookup import Lookup
+from mesh.lookup import Lookup, referred_namespace
 from model.errors import RpcError
+from model.kinds import ROUTING_KINDS
+from model.namespaces import ANY_NAMESPACE, qualified
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ExportedServicesConfigEntry
+from model.structs.config_rpc import kind_of
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import ServiceResolverConfigEntry
 
+_BY_NAME = attrgetter("namespace", "name")
 
-def check_exports(lookup: Lookup, entries: Iterable[Any], changed: Iterable[str] | None, datacenter: str) -> None:
-    """Raise RpcError when a service that is exported to a peer leads into another datacenter.
 
-    `changed` are the services whose chains have changed; None when the exports themselves have.
+def find_exported(lookup: Lookup, entries: Iterable[Any], changed: Iterable[ServiceRef] | None) -> list[ServiceRef]:
+    """Return the exported services whose chains have to be checked.
+
+    `changed` are the services whose chains have changed. It is None when the exports themselves have, and only then
+    must `entries` be all.
     """
     exports = lookup(*EXPORTS)
     if not isinstance(exports, ExportedServicesConfigEntry):
-        return
-    resolvers = {
-        item.name for item in entries if isinstance(item, ServiceResolverConfigEntry) and _names_datacenter(item)
+        return []
+    if changed is None:
+        routed = [item for item in entries if kind_of(item) in ROUTING_KINDS]
+        if not any(isinstance(item, ServiceResolverConfigEntry) and _names_datacenter(item) for item in routed):
+            return []
+        changed = dict.fromkeys(ServiceRef(item.name, item.namespace) for item in sorted(routed, key=_BY_NAME))
+    exported = {
+        (item.name, referred_namespace(lookup, item.namespace, ""))
+        for item in exports.services or ()
+        if any(consumer.peer or consumer.sameness_group for consumer in item.consumers or ())
     }
-    if not resolvers:
-        return
-    exported = {item.name for item in exports.services or () if any(consumer.peer for consumer in item.consumers or ())}
-    if changed is not None:
-        affected = [name for name in changed if name in exported or WILDCARD in exported]
-    else:
-        configured_names = (
-            {name for item in entries if (name := getattr(item, "name", ""))} if WILDCARD in exported else set()
-        )
-        affected = sorted(exported - {WILDCARD} | configured_names)
-    for name in affected:
-        try:
-            chain = compile_chain(name, lookup, datacenter)
-        except RpcError:
-            continue  # Other checks report it.
-        if reason := _cross_datacenter_step(chain, datacenter):
-            raise RpcError(f'peer exported service "{name}" contains cross-datacenter {reason}')
+    return [
+        service
+        for service in changed
+        if exported & {(service.name, service.namespace), (WILDCARD, service.namespace), (WILDCARD, ANY_NAMESPACE)}
+    ]
+
+
+def check_export(lookup: Lookup, service: ServiceRef, datacenter: str) -> None:
+    """Raise RpcError when a service that is exported to a peer leads into another datacenter."""
+    try:
+        chain = compile_chain(service.name, lookup, datacenter, namespace=service.namespace)
+    except RpcError:
+        return  # Other checks report it.
+    if reason := _cross_datacenter_step(chain, datacenter):
+        name = qualified(service.name, service.namespace)
+        raise RpcError(f'peer exported service "{name}" contains cross-datacenter {reason}')
 
 
 def _names_datacenter(resolver: ServiceResolverConfigEntry) -> bool:

@@ -12,6 +12,7 @@ from mesh.entries.traffic import header_changes_problem
 from mesh.services.ports import is_port_name
 from model.errors import RpcError
 from model.kinds import EntryKind
+from model.namespaces import resolve
 from model.structs.config_entries import (
     GatewayTLSConfig,
     GatewayTLSSDSConfig,
@@ -70,9 +71,9 @@ def _check_listener(entry: IngressGatewayConfigEntry, listener: IngressListener)
     for service in listener.services:
         _check_service(listener, service, context)
         _check_settings(listener, service, clusters)
-        if service.name in names:
+        if (key := (service.name, resolve(service.namespace, entry.namespace))) in names:
             raise RpcError(f"Service {service.name} cannot be added multiple times {context}")
-        names.add(service.name)
+        names.add(key)
         for host in service.hosts or ():
             if host in hosts:
                 raise RpcError(f"Hosts must be unique within a specific listener {context}")
@@ -159,9 +160,9 @@ def normalize_terminating(entry: TerminatingGatewayConfigEntry) -> TerminatingGa
     for service in entry.services or ():
         if not service.name:
             raise RpcError("Service name cannot be blank.")
-        if service.name in seen:
+        if (key := (service.name, resolve(service.namespace, entry.namespace))) in seen:
             raise RpcError(f'Service "{service.name}" was specified more than once within a namespace')
-        seen.add(service.name)
+        seen.add(key)
         if (service.cert_file or service.key_file) and not (service.ca_file and service.cert_file and service.key_file):
             raise RpcError(
                 f'Service "{service.name}" must have a CertFile, CAFile, and KeyFile specified for TLS origination'

@@ -5,17 +5,23 @@ listener of an ingress gateway would lead to a service with a different protocol
 a name.
 """
 
-from collections.abc import Iterable
+import itertools
+from collections.abc import Callable, Collection, Iterable
+from operator import attrgetter
 from typing import Any
 
 from mesh.chains import L7_PROTOCOLS, common_protocol, compile_chain, match_of
 from mesh.entries.defaults import PERMISSIVE
-from mesh.entries.exports import check_exports
+from mesh.entries.exports import check_export, find_exported
 from mesh.entries.jwt_providers import check_links
-from mesh.entries.permissions import check_protocols
-from mesh.lookup import Lookup
+from mesh.entries.permissions import check_protocol
+from mesh.entries.references import WILDCARD, chained_services
+from mesh.lookup import Lookup, WithoutNamespaces
 from model.errors import RpcError
-from model.kinds import CHAIN_KINDS, LINKING_KINDS, EntryKind
+from model.kinds import CHAIN_KINDS, LINKING_KINDS, ROUTING_KINDS, SHARED_KINDS, EntryKind
+from model.names import EntryKey
+from model.namespaces import qualified, resolve
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import (
     IngressGatewayConfigEntry,
     MeshConfigEntry,
@@ -23,100 +29,104 @@ from model.structs.config_entries import (
     ServiceConfigEntry,
 )
 from model.structs.config_rpc import kind_of
+from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import (
-    ServiceResolverConfigEntry,
     ServiceRouterConfigEntry,
-    ServiceSplitterConfigEntry,
+)
+
+_BY_NAME = attrgetter("namespace", "name")
+_CHECKED_KINDS = frozenset(
+    (
+        *CHAIN_KINDS,
+        *(EntryKind.PROXY_DEFAULTS, EntryKind.INGRESS_GATEWAY),
+        *(EntryKind.SERVICE_INTENTIONS, EntryKind.EXPORTED_SERVICES),
+    )
 )
 
 
-def referenced_services(entry: Any) -> set[str]:
-    """Return the services that an entry names besides its own."""
-    names: set[str] = set()
-    if isinstance(entry, ServiceRouterConfigEntry):
-        names = {route.destination.service for route in entry.routes or () if route.destination is not None}
-    elif isinstance(entry, ServiceSplitterConfigEntry):
-        names = {split.service for split in entry.splits or ()}
-    elif isinstance(entry, ServiceResolverConfigEntry):
-        if entry.redirect is not None:
-            names.add(entry.redirect.service)
-        for failover in (entry.failover or {}).values():
-            names.add(failover.service)
-            names.update(target.service for target in failover.targets or ())
-    return names - {""}
+class Conflict(RpcError):
+    """A contradiction between entries. Its text may tell of the `involved` services and gateways, and of no others."""
+
+    def __init__(self, text: str, involved: Iterable[ServiceRef] = ()) -> None:
+        super().__init__(text)
+        self.involved = frozenset(involved)
 
 
-def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, entry: Any, datacenter: str) -> None:
-    """Raise RpcError if writing `entry` under this kind and name would leave entries that contradict each other.
+class _After:
+    """The entries as they would be after a change."""
 
-    An `entry` of None removes the existing one. `lookup` finds an entry before the change, `entries` are all of them;
+    def __init__(self, before: Lookup, key: EntryKey, entry: Any) -> None:
+        self._visited: set[tuple[str, str]] = set()
+
+        def lookup(kind: str, name: str, namespace: str = "") -> Any:
+            if kind not in SHARED_KINDS:
+                self._visited.add((name, namespace))
+            return entry if (kind, name, namespace) == key else before(kind, name, namespace)
+
+        self.has_namespaces = not isinstance(before, WithoutNamespaces)
+        self.lookup: Lookup = lookup if self.has_namespaces else WithoutNamespaces(lookup)
+
+    def check(self, function: Callable[..., None], subject: Any, *arguments: Any) -> None:
+        """Run a check of a service or a gateway. Raises Conflict, with all that the check has looked at."""
+        self._visited = {(subject.name, subject.namespace)}
+        try:
+            function(self.lookup, subject, *arguments)
+        except RpcError as error:
+            raise Conflict(error.text, itertools.starmap(ServiceRef, self._visited)) from None
+
+
+def check_change(lookup: Lookup, entries: Iterable[Any], key: EntryKey, entry: Any, datacenter: str) -> None:
+    """Raise RpcError if writing `entry` under a key would leave entries that contradict each other.
+
+    An `entry` of None removes the existing one. `lookup` finds an entry before the change. `entries` are at least
+    those that lead to the key's service, directly or not; for the kinds that apply to all namespaces, all of them.
     `datacenter` is the name shown in errors.
     """
+    kind, changed = key.kind, ServiceRef(key.name, key.namespace)
     if kind in LINKING_KINDS and entry is not None:
-        _check_gateway_name(lookup, kind, name)
-    check_links(lookup, entries, kind, name, entry)
+        _check_gateway_name(lookup, key)
+    check_links(lookup, entries, kind, key.name, entry)
     if isinstance(entry, ServiceConfigEntry | ProxyConfigEntry):
-        _check_plain_connections(lookup, kind, name, entry)
-    kinds = (
-        *CHAIN_KINDS,
-        EntryKind.PROXY_DEFAULTS,
-        EntryKind.INGRESS_GATEWAY,
-        EntryKind.SERVICE_INTENTIONS,
-        EntryKind.EXPORTED_SERVICES,
-    )
-    if kind not in kinds:
+        _check_plain_connections(lookup, key, entry)
+    if kind not in _CHECKED_KINDS:
         return
-
-    def lookup_after(wanted_kind: str, wanted_name: str, namespace: str = "") -> Any:
-        is_changed = (wanted_kind, wanted_name, namespace) == (kind, name, "")
-        return entry if is_changed else lookup(wanted_kind, wanted_name, namespace)
-
-    if kind == EntryKind.SERVICE_INTENTIONS:
-        check_protocols(lookup_after, (entry,), (name,))
+    after = _After(lookup, key, entry)
+    if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_DEFAULTS):
+        after.check(check_protocol, changed)
+    if kind == EntryKind.INGRESS_GATEWAY and entry is not None:
+        after.check(_check_listeners, entry, None, datacenter)
+    if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.INGRESS_GATEWAY):
         return
-    after = [other for other in entries if (kind_of(other), getattr(other, "name", "")) != (kind, name)]
-    if entry is not None:
-        after.append(entry)
-    if kind == EntryKind.EXPORTED_SERVICES:
-        check_exports(lookup_after, after, None, datacenter)
-        return
-    if kind == EntryKind.SERVICE_DEFAULTS:
-        check_protocols(lookup_after, after, (name,))
-    elif kind == EntryKind.PROXY_DEFAULTS:
+    others = [other for other in entries if (kind_of(other), getattr(other, "name", ""), other.namespace) != key]
+    if kind == EntryKind.PROXY_DEFAULTS:
         # An intention may already be invalid, after a change to a service that its own service redirects to. Always
         # check, as servers of 0.1.0 do: they still validate log entries while a cluster is being upgraded.
-        check_protocols(lookup_after, after, {getattr(item, "name", "") for item in after})
-        if common_protocol(lookup_after) == common_protocol(lookup):
-            return  # Nothing else in proxy-defaults can invalidate a chain, and they touch every chain.
-    protocols: dict[str, str] = {}
-    affected = _affected_services(kind, name, after)
-    if kind in CHAIN_KINDS:
-        check_exports(lookup_after, after, affected, datacenter)
-    for service in affected:
-        chain = compile_chain(service, lookup_after, datacenter)
-        protocols[service] = chain.protocol
-        if not chain.default:
-            _check_ports(lookup_after, service, datacenter)
-        _check_routed_ports(lookup_after, service, datacenter)
-    for gateway in sorted(
-        (item for item in after if isinstance(item, IngressGatewayConfigEntry)), key=lambda g: g.name
-    ):
-        if kind == EntryKind.INGRESS_GATEWAY and gateway.name != name:
-            continue
-        _check_listeners(
-            gateway,
-            lookup_after,
-            protocols,
-            datacenter,
-            check_all=kind in (EntryKind.INGRESS_GATEWAY, EntryKind.PROXY_DEFAULTS),
-        )
+        for service in _services_with(others, (EntryKind.SERVICE_INTENTIONS,)):
+            after.check(check_protocol, service)
+        if common_protocol(after.lookup) != common_protocol(lookup):  # Nothing else in it can invalidate a chain.
+            _check_chains(after, others, _services_with(others, CHAIN_KINDS), datacenter, has_all_changed=True)
+        return
+    affected = _affected_services(changed, others, after.has_namespaces) if kind in CHAIN_KINDS else None
+    for service in find_exported(after.lookup, others, affected):
+        after.check(check_export, service, datacenter)
+    if affected is not None:
+        _check_chains(after, others, affected, datacenter, has_all_changed=False)
 
 
-def _check_plain_connections(
-    lookup: Lookup, kind: str, name: str, entry: ServiceConfigEntry | ProxyConfigEntry
+def _check_chains(
+    after: _After, entries: list[Any], services: list[ServiceRef], datacenter: str, has_all_changed: bool
 ) -> None:
+    """Check the chains of some services, and the ingress gateways in front of them."""
+    for service in services:
+        after.check(_check_chain, service, datacenter)
+    changed = None if has_all_changed else set(services)
+    for gateway in sorted((item for item in entries if isinstance(item, IngressGatewayConfigEntry)), key=_BY_NAME):
+        after.check(_check_listeners, gateway, changed, datacenter)
+
+
+def _check_plain_connections(lookup: Lookup, key: EntryKey, entry: ServiceConfigEntry | ProxyConfigEntry) -> None:
     """Check that services start accepting connections without TLS only where the mesh entry allows it."""
-    before, mesh = lookup(kind, name), lookup(EntryKind.MESH, "mesh")
+    before, mesh = lookup(*key), lookup(EntryKind.MESH, "mesh")
     if entry.mutual_tls_mode != PERMISSIVE or (before is not None and before.mutual_tls_mode == PERMISSIVE):
         return
     if not isinstance(mesh, MeshConfigEntry) or not mesh.allow_enabling_permissive_mutual_tls:
@@ -126,49 +136,65 @@ def _check_plain_connections(
         )
 
 
-def _check_gateway_name(lookup: Lookup, kind: str, name: str) -> None:
+def _check_gateway_name(lookup: Lookup, key: EntryKey) -> None:
+    kind, name, namespace = key
     for other in LINKING_KINDS:
-        if other != kind and lookup(other, name) is not None:
+        if other != kind and lookup(other, name, namespace) is not None:
             raise RpcError(
                 f'cannot create a "{kind}" config entry with name "{name}", a "{other}" config entry with that name '
                 "already exists"
             )
 
 
-def _affected_services(kind: str, name: str, entries: list[Any]) -> list[str]:
+def _services_with(entries: list[Any], kinds: Collection[str]) -> list[ServiceRef]:
+    """Return the services that have entries of some kinds, in order."""
+    return sorted({ServiceRef(item.name, item.namespace) for item in entries if kind_of(item) in kinds}, key=_BY_NAME)
+
+
+def _affected_services(changed: ServiceRef, entries: list[Any], has_namespaces: bool) -> list[ServiceRef]:
     """Return the services whose chains a change may alter: itself, and in order all that lead to it."""
-    if kind == EntryKind.INGRESS_GATEWAY:
-        return []
-    if kind == EntryKind.PROXY_DEFAULTS:
-        return sorted({entry.name for entry in entries if kind_of(entry) in CHAIN_KINDS})
-    affected, queue = {name}, {name}
+    sources: dict[ServiceRef, list[ServiceRef]] = {}
+    for entry in entries:
+        if kind_of(entry) in ROUTING_KINDS:
+            for service in chained_services(entry, has_namespaces):
+                sources.setdefault(service, []).append(ServiceRef(entry.name, entry.namespace))
+    affected, queue = {changed}, {changed}
     while queue:
-        queue = {
-            entry.name for entry in entries if kind_of(entry) in CHAIN_KINDS and referenced_services(entry) & queue
-        } - affected
+        queue = {source for service in queue for source in sources.get(service, ())} - affected
         affected |= queue
-    return [name, *sorted(affected - {name})]
+    return [changed, *sorted(affected - {changed}, key=_BY_NAME)]
 
 
-def _check_ports(lookup: Lookup, service: str, datacenter: str) -> None:
+def _compile(lookup: Lookup, service: ServiceRef, datacenter: str, port: str = "") -> CompiledDiscoveryChain:
+    return compile_chain(service.name, lookup, datacenter, port=port, namespace=service.namespace)
+
+
+def _check_chain(lookup: Lookup, service: ServiceRef, datacenter: str) -> None:
+    if not _compile(lookup, service, datacenter).default:
+        _check_ports(lookup, service, datacenter)
+    _check_routed_ports(lookup, service, datacenter)
+
+
+def _check_ports(lookup: Lookup, service: ServiceRef, datacenter: str) -> None:
     """Check that a chain compiles for each named port: they lead to the same instances as the default one."""
-    defaults = lookup(EntryKind.SERVICE_DEFAULTS, service)
+    defaults = lookup(EntryKind.SERVICE_DEFAULTS, service.name, service.namespace)
     for port in (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ():
         try:
-            compile_chain(service, lookup, datacenter, port=port.name)
+            _compile(lookup, service, datacenter, port.name)
         except RpcError as error:
-            context = f'Ports of service-defaults "{service}": port "{port.name}" has protocol "{port.protocol}"'
+            name = qualified(service.name, service.namespace)
+            context = f'Ports of service-defaults "{name}": port "{port.name}" has protocol "{port.protocol}"'
             raise error.prefixed(f"{context}, but ") from None
 
 
-def _check_routed_ports(lookup: Lookup, service: str, datacenter: str) -> None:
+def _check_routed_ports(lookup: Lookup, service: ServiceRef, datacenter: str) -> None:
     """Check that a chain compiles for each named port that its router has routes for."""
-    router = lookup(EntryKind.SERVICE_ROUTER, service)
+    router = lookup(EntryKind.SERVICE_ROUTER, service.name, service.namespace)
     routes = router.routes if isinstance(router, ServiceRouterConfigEntry) else None
     for port in sorted({match_of(route).port for route in routes or ()} - {""}):
-        context = f'service-router "{service}" has routes for port "{port}"'
+        context = f'service-router "{qualified(service.name, service.namespace)}" has routes for port "{port}"'
         try:
-            protocol = compile_chain(service, lookup, datacenter, port=port).protocol
+            protocol = _compile(lookup, service, datacenter, port).protocol
         except RpcError as error:
             raise error.prefixed(f"{context}, but ") from None
         if protocol not in L7_PROTOCOLS:
@@ -176,17 +202,17 @@ def _check_routed_ports(lookup: Lookup, service: str, datacenter: str) -> None:
 
 
 def _check_listeners(
-    gateway: IngressGatewayConfigEntry, lookup: Lookup, protocols: dict[str, str], datacenter: str, check_all: bool
+    lookup: Lookup, gateway: IngressGatewayConfigEntry, changed: set[ServiceRef] | None, datacenter: str
 ) -> None:
+    """Check the protocols of a gateway's services: of those that have `changed`, or of all."""
     for listener in gateway.listeners or ():
-        for service in listener.services or ():
-            if service.name == "*" or not (check_all or service.name in protocols):
+        for listed in listener.services or ():
+            service = ServiceRef(listed.name, resolve(listed.namespace, gateway.namespace))
+            if service.name == WILDCARD or (changed is not None and service not in changed):
                 continue
-            known_protocol = "" if service.port else protocols.get(service.name)
-            protocol = known_protocol or compile_chain(service.name, lookup, datacenter, port=service.port).protocol
-            if protocol != listener.protocol:
-                port = f' at port "{service.port}"' if service.port else ""
+            if (protocol := _compile(lookup, service, datacenter, listed.port).protocol) != listener.protocol:
+                port = f' at port "{listed.port}"' if listed.port else ""
                 raise RpcError(
-                    f'service "{service.name}"{port} has protocol "{protocol}", which does not match defined listener '
-                    f'protocol "{listener.protocol}"'
+                    f'service "{qualified(service.name, service.namespace)}"{port} has protocol "{protocol}", which '
+                    f'does not match defined listener protocol "{listener.protocol}"'
                 )

@@ -192,7 +192,9 @@ def check_links(lookup: Lookup, entries: Iterable[object], kind: str, name: str,
             if isinstance(other, ServiceIntentionsConfigEntry) and any(
                 item.name == name for item in required_providers(other)
             ):
+                # Permission for the mesh does not include reading the names in other namespaces.
+                name_shown = "(in another namespace)" if other.namespace else other.name
                 raise RpcError(
                     "cannot delete jwt provider config entry referenced by an intention. "
-                    f"Provider name: {name}, intention name: {other.name}"
+                    f"Provider name: {name}, intention name: {name_shown}"
                 )

@@ -11,6 +11,8 @@ from mesh.entries.traffic import count_set, methods_problem, regex_problem
 from mesh.lookup import Lookup
 from model.errors import RpcError
 from model.kinds import EntryKind
+from model.namespaces import qualified
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceConfigEntry, ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionHTTPHeaderPermission, IntentionHTTPPermission, IntentionPermission
 
@@ -65,22 +67,17 @@ def _header_problem(header: IntentionHTTPHeaderPermission) -> str:
     return f".Regex is invalid: {problem}" if problem else ""
 
 
-def check_protocols(lookup: Lookup, entries: Iterable[object], services: Iterable[str]) -> None:
-    """Raise RpcError when one of `services` has permissions, but no protocol that they apply to.
-
-    `lookup` and `entries` are as they would be after a change.
-    """
-    concerned = set(services)
-    for entry in entries:
-        if not isinstance(entry, ServiceIntentionsConfigEntry) or entry.name not in concerned:
-            continue
-        if not any(source.permissions for source in entry.sources or ()):
-            continue
-        protocol, defaults = protocol_of(lookup, entry.name), lookup(EntryKind.SERVICE_DEFAULTS, entry.name)
-        ports = (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ()
-        protocols = {protocol, *(port.protocol for port in ports)}
-        if not protocols & L7_PROTOCOLS:
-            raise RpcError(
-                f'service "{entry.name}" has protocol "{protocol}", which is incompatible with L7 intentions '
-                "permissions"
-            )
+def check_protocol(lookup: Lookup, service: ServiceRef) -> None:
+    """Raise RpcError when a service's intentions have permissions, but it has no protocol that they apply to."""
+    name, namespace = service.name, service.namespace
+    entry = lookup(EntryKind.SERVICE_INTENTIONS, name, namespace)
+    if not isinstance(entry, ServiceIntentionsConfigEntry) or not any(item.permissions for item in entry.sources or ()):
+        return
+    protocol = protocol_of(lookup, name, namespace=namespace)
+    defaults = lookup(EntryKind.SERVICE_DEFAULTS, name, namespace)
+    ports = (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ()
+    if not {protocol, *(port.protocol for port in ports)} & L7_PROTOCOLS:
+        raise RpcError(
+            f'service "{qualified(name, namespace)}" has protocol "{protocol}", which is incompatible with L7 '
+            "intentions permissions"
+        )

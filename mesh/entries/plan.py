@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.entries.graph import check_change, referenced_services
+from mesh.entries.graph import Conflict, check_change
+from mesh.entries.references import chained_services
 from mesh.entries.validation import normalize_entry
 from mesh.lookup import bind_lookup
 from mesh.proxy_code import unmark_entry
@@ -16,6 +17,7 @@ from model.errors import RpcError
 from model.go.json import to_json
 from model.kinds import SERVICE_ENTRY_KINDS, SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
+from model.namespaces import stored
 from model.structs.api_gateway import Status
 from model.structs.config_rpc import kind_of
 
@@ -60,7 +62,7 @@ class PlanError(Exception):
 def key_of(entry: Any) -> EntryKey:
     """Return an entry's kind, name and namespace, even if it has no such fields."""
     kind = kind_of(entry)
-    return EntryKey(kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, ""), entry.namespace)
+    return EntryKey(kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, ""), stored(entry.namespace))
 
 
 def write_sort_key(key: EntryKey) -> tuple[int, str]:
@@ -71,10 +73,10 @@ def write_sort_key(key: EntryKey) -> tuple[int, str]:
 def strip_server_fields(entry: Any) -> Any:
     """Return an entry without the fields that servers add, so that entries with equal settings are equal."""
     try:
-        entry = normalize_entry(entry)
+        entry = normalize_entry(entry, has_namespaces=True)
     except RpcError:  # An older server accepted it.
         pass
-    entry = unmark_entry(entry)
+    entry = unmark_entry(msgspec.structs.replace(entry, namespace=stored(entry.namespace)))
     added = {"hash": 0, "create_index": 0, "modify_index": 0, "status": Status()}
     return msgspec.structs.replace(
         entry, **{name: value for name, value in added.items() if name in entry.__struct_fields__}
@@ -86,6 +88,8 @@ def format_entry(entry: Any) -> dict[str, Any]:
     fields = to_json(strip_server_fields(entry))
     for added in ("CreateIndex", "ModifyIndex", "Hash", "Status"):
         fields.pop(added, None)
+    if not stored(entry.namespace):
+        fields = {key: value for key, value in fields.items() if key not in ("Namespace", "Partition")}
     name_field = {"Name": fields["Name"]} if "Name" in fields else {}
     return {
         "Kind": kind_of(entry),
@@ -111,6 +115,19 @@ def _simplify_numbers(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
+def _referenced_names(entry: Any) -> set[str]:
+    return {service.name for service in chained_services(entry)}
+
+
+def _check_step(state: Mapping[EntryKey, Any], entries: Iterable[Any], change: Change, datacenter: str) -> None:
+    """Raise RpcError for an impossible step. Plans know only `default`, and leave other namespaces to the servers."""
+    try:
+        check_change(bind_lookup(state.get), entries, change.key, change.after, datacenter)
+    except Conflict as conflict:
+        if not any(service.namespace for service in conflict.involved):
+            raise
+
+
 def _group_related(entries: Iterable[Any]) -> dict[EntryKey, Collection[EntryKey]]:
     """Return for each entry of a service the entries that its change may affect.
 
@@ -126,7 +143,7 @@ def _group_related(entries: Iterable[Any]) -> dict[EntryKey, Collection[EntryKey
             common[key] = None
             continue
         by_service.setdefault(key.name, []).append(key)
-        for name in (key.name, *referenced_services(entry)):
+        for name in (key.name, *_referenced_names(entry)):
             first, other = groups.setdefault(key.name, {key.name}), groups.setdefault(name, {name})
             if first is not other:
                 small, large = sorted((first, other), key=len)
@@ -161,9 +178,7 @@ def plan_changes(
             try:
                 others = related.get(change.key)
                 entries = state.values() if others is None else [state[key] for key in others if key in state]
-                check_change(
-                    bind_lookup(state.get), entries, change.key.kind, change.key.name, change.after, datacenter
-                )
+                _check_step(state, entries, change, datacenter)
             except RpcError as error:
                 reasons[change.key] = error.text
                 continue
@@ -191,7 +206,7 @@ def plan_without_routes(
     entries in `replaceable` are removed; it holds their new forms, or None for an obsolete entry. Raises `error`.
     """
     routes = {
-        key: {key.name, *referenced_services(current[key])}
+        key: {key.name, *_referenced_names(current[key])}
         for key in replaceable.keys() & current.keys()
         if key.kind in (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER)
     }

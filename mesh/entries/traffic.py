@@ -31,7 +31,7 @@ from model.filter.grammar import parse as parse_filter
 from model.go.durations import MILLISECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp
 from model.kinds import EntryKind
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import resolve, stored
 from model.structs import routing
 from model.structs.config_entries import IngressService
 
@@ -59,7 +59,9 @@ def require_name(name: str) -> None:
 # Resolvers
 
 
-def normalize_resolver(entry: routing.ServiceResolverConfigEntry) -> routing.ServiceResolverConfigEntry:
+def normalize_resolver(
+    entry: routing.ServiceResolverConfigEntry, has_namespaces: bool = False
+) -> routing.ServiceResolverConfigEntry:
     """Return the stored form of a service-resolver."""
     require_name(entry.name)
     for subset, definition in (entry.subsets or {}).items():
@@ -71,9 +73,9 @@ def normalize_resolver(entry: routing.ServiceResolverConfigEntry) -> routing.Ser
     if not _has_subset(entry, entry.default_subset):
         raise RpcError(f'DefaultSubset "{entry.default_subset}" is not a valid subset')
     if entry.redirect is not None:
-        _check_redirect(entry, entry.redirect)
+        _check_redirect(entry, entry.redirect, has_namespaces)
     for subset, failover in (entry.failover or {}).items():
-        _check_failover(entry, subset, failover)
+        _check_failover(entry, subset, failover, has_namespaces)
     _check_connection_settings(entry)
     check_localities(entry.prioritize_by_locality, None)
     return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_RESOLVER)
@@ -104,11 +106,22 @@ def _has_subset(entry: routing.ServiceResolverConfigEntry, name: str) -> bool:
     return not name or name in (entry.subsets or {})
 
 
-def _check_redirect(entry: routing.ServiceResolverConfigEntry, redirect: routing.ServiceResolverRedirect) -> None:
+def _lacks_subset(
+    entry: routing.ServiceResolverConfigEntry,
+    to: routing.ServiceResolverRedirect | routing.ServiceResolverFailover | routing.ServiceResolverFailoverTarget,
+) -> bool:
+    """Return whether a resolver refers to a subset of its own service that it does not define."""
+    is_own = to.service in ("", entry.name) and resolve(to.namespace, entry.namespace) == entry.namespace
+    return is_own and not _has_subset(entry, to.service_subset)
+
+
+def _check_redirect(
+    entry: routing.ServiceResolverConfigEntry, redirect: routing.ServiceResolverRedirect, has_namespaces: bool
+) -> None:
     if redirect == routing.ServiceResolverRedirect():
         raise RpcError("Redirect is empty")
     for field, value in (("Namespace", redirect.namespace), ("Partition", redirect.partition)):
-        if value not in ("", "default"):
+        if stored(value) and not has_namespaces:
             raise RpcError(f"Redirect: Setting {field} requires Consul Enterprise")
     if redirect.sameness_group:
         raise RpcError("Redirect: Setting SamenessGroup requires Consul Enterprise")
@@ -126,7 +139,7 @@ def _check_redirect(entry: routing.ServiceResolverConfigEntry, redirect: routing
         ):
             if value:
                 raise RpcError(f"Redirect.{field} defined without Redirect.Service")
-    elif redirect.service == entry.name and not _has_subset(entry, redirect.service_subset):
+    elif _lacks_subset(entry, redirect):
         raise RpcError(
             f'Redirect.ServiceSubset "{redirect.service_subset}" is not a valid subset of "{redirect.service}"'
         )
@@ -135,7 +148,10 @@ def _check_redirect(entry: routing.ServiceResolverConfigEntry, redirect: routing
 
 
 def _check_failover(
-    entry: routing.ServiceResolverConfigEntry, subset: str, failover: routing.ServiceResolverFailover
+    entry: routing.ServiceResolverConfigEntry,
+    subset: str,
+    failover: routing.ServiceResolverFailover,
+    has_namespaces: bool,
 ) -> None:
     bad = f'Bad Failover["{subset}"]'
     if subset != "*" and subset not in (entry.subsets or {}):
@@ -143,7 +159,7 @@ def _check_failover(
     if failover == routing.ServiceResolverFailover(policy=failover.policy):
         required = "one of Service, ServiceSubset, Namespace, Targets, SamenessGroup, or Datacenters is required"
         raise RpcError(f"{bad}: {required}")
-    if failover.namespace not in ("", DEFAULT_NAMESPACE):
+    if stored(failover.namespace) and not has_namespaces:
         raise RpcError(f"{bad}: Setting Namespace requires Consul Enterprise")
     if failover.sameness_group:
         raise RpcError(f"{bad}: Setting SamenessGroup requires Consul Enterprise")
@@ -153,7 +169,7 @@ def _check_failover(
         raise error.prefixed(f"{bad}: ") from None
     if failover.policy is not None and failover.policy.regions and failover.policy.mode != BY_LOCALITY:
         raise RpcError(f"{bad}: Failover-policy regions have no effect without the mode '{BY_LOCALITY}'")
-    if failover.service in ("", entry.name) and not _has_subset(entry, failover.service_subset):
+    if _lacks_subset(entry, failover):
         raise RpcError(
             f'{bad}: ServiceSubset "{failover.service_subset}" is not a valid subset of "{failover.service}"'
         )
@@ -169,11 +185,14 @@ def _check_failover(
             if value:
                 raise RpcError(f"{bad}: Targets cannot be set with {field}")
         for number, target in enumerate(failover.targets):
-            _check_target(entry, f"{bad}.Targets[{number}]", target)
+            _check_target(entry, f"{bad}.Targets[{number}]", target, has_namespaces)
 
 
 def _check_target(
-    entry: routing.ServiceResolverConfigEntry, bad: str, target: routing.ServiceResolverFailoverTarget
+    entry: routing.ServiceResolverConfigEntry,
+    bad: str,
+    target: routing.ServiceResolverFailoverTarget,
+    has_namespaces: bool,
 ) -> None:
     if target == routing.ServiceResolverFailoverTarget():
         raise RpcError(f"{bad}: one of Service, ServiceSubset, Namespace, Partition, Peer or Datacenter is required")
@@ -186,9 +205,9 @@ def _check_target(
             if value:
                 raise RpcError(f"{bad}: Peer cannot be set with {field}")
     for field, value in (("Namespace", target.namespace), ("Partition", target.partition)):
-        if value not in ("", "default"):
+        if stored(value) and not has_namespaces:
             raise RpcError(f"{bad}: Setting {field} requires Consul Enterprise")
-    if target.service in ("", entry.name) and not _has_subset(entry, target.service_subset):
+    if _lacks_subset(entry, target):
         raise RpcError(f'{bad}: ServiceSubset "{target.service_subset}" is not a valid subset of "{entry.name}"')
 
 

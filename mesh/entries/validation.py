@@ -3,10 +3,15 @@
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, traffic
+from mesh.entries.references import check_references
 from mesh.intention_changes import check_entry
 from mesh.intentions import normalize_intentions
-from model.errors import RpcError
+from model.errors import InvalidNamespace, RpcError
+from model.kinds import SHARED_KINDS
+from model.namespaces import DEFAULT_NAMESPACE, stored
 from model.structs import config_entries
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
@@ -16,6 +21,7 @@ from model.structs.api_gateway import (
     InlineCertificateConfigEntry,
     TCPRouteConfigEntry,
 )
+from model.structs.config_rpc import kind_of
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
 
@@ -37,7 +43,6 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
     config_entries.ServiceIntentionsConfigEntry: _normalize_intentions,
     ServiceRouterConfigEntry: traffic.normalize_router,
     ServiceSplitterConfigEntry: traffic.normalize_splitter,
-    ServiceResolverConfigEntry: traffic.normalize_resolver,
     config_entries.IngressGatewayConfigEntry: gateways.normalize_ingress,
     config_entries.TerminatingGatewayConfigEntry: gateways.normalize_terminating,
     JWTProviderConfigEntry: jwt_providers.normalize_provider,
@@ -51,6 +56,18 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
 }
 
 
-def normalize_entry(entry: Any) -> Any:
+def normalize_entry(entry: Any, has_namespaces: bool = False) -> Any:
     """Return an entry in its stored form. Raises RpcError when it is invalid in isolation."""
+    if entry.namespace:
+        entry = msgspec.structs.replace(entry, namespace=stored(entry.namespace))
+        check_namespace(kind_of(entry), entry.namespace)
+    check_references(entry, has_namespaces)
+    if isinstance(entry, ServiceResolverConfigEntry):
+        return traffic.normalize_resolver(entry, has_namespaces)
     return _NORMALIZERS[type(entry)](entry)
+
+
+def check_namespace(kind: str, namespace: str) -> None:
+    """Raise InvalidNamespace if a kind of entry cannot be in a namespace."""
+    if kind in SHARED_KINDS and stored(namespace):
+        raise InvalidNamespace(f'{kind} applies to all namespaces, so it can only be in "{DEFAULT_NAMESPACE}"')

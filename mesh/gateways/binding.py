@@ -1,6 +1,6 @@
 """Binds routes and certificates to the listeners of API gateways, and reports the result in their status. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,6 +12,7 @@ from mesh.gateways.tokens import providers_of
 from mesh.lookup import Lookup
 from model.go.time import GoTime
 from model.kinds import EntryKind
+from model.namespaces import resolve, spelled
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -26,29 +27,30 @@ from model.structs.api_gateway import (
     Status,
     TCPRouteConfigEntry,
 )
+from model.structs.catalog import ServiceRef
 
 BOUND_KINDS = (EntryKind.API_GATEWAY, EntryKind.BOUND_API_GATEWAY, EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE)
 """The entry kinds that `bind` needs in full; it looks up the others."""
 NO_REFERENCE = ResourceReference()
-BoundRoutes = dict[tuple[str, str], dict[ResourceReference, None]]
-"""The distinct routes of each gateway listener, in order. There may be thousands."""
+BoundRoutes = dict[tuple[ServiceRef, str], dict[ResourceReference, Route]]
+"""The distinct routes of each gateway listener, in order, as the gateway refers to them. There may be thousands."""
 
 
 class Changes(NamedTuple):
-    """The entries to write, and the names of the bound gateways to delete."""
+    """The entries to write, and the bound gateways to delete."""
 
     written: list[Any]
-    removed: list[str]
+    removed: list[BoundAPIGatewayConfigEntry]
 
 
 def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
     """Return the changes that bring bindings and statuses in line with the entries."""
     rows = list(entries)
-    gateways = {row.name: row for row in rows if isinstance(row, APIGatewayConfigEntry)}
-    bound = {row.name: row for row in rows if isinstance(row, BoundAPIGatewayConfigEntry)}
+    gateways = {_key(row): row for row in rows if isinstance(row, APIGatewayConfigEntry)}
+    bound = {_key(row): row for row in rows if isinstance(row, BoundAPIGatewayConfigEntry)}
     routes = sorted(
         (row for row in rows if isinstance(row, HTTPRouteConfigEntry | TCPRouteConfigEntry)),
-        key=lambda route: (route.kind, route.name),
+        key=lambda route: (route.kind, route.name, route.namespace),
     )
     written: list[Any] = []
     bound_routes: BoundRoutes = {}
@@ -62,11 +64,15 @@ def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
         written += _update_status(route, conditions, now)
     for gateway in gateways.values():
         written += _update_status(gateway, list(_gateway_conditions(gateway, bound_routes, lookup)), now)
-        new = _compose_bound_gateway(gateway, bound_routes, routes, lookup)
-        old = bound.get(gateway.name)
+        new = _compose_bound_gateway(gateway, bound_routes, lookup)
+        old = bound.get(_key(gateway))
         if old is None or msgspec.structs.replace(old, create_index=0, modify_index=0) != new:
             written.append(new)
-    return Changes(written, [name for name in bound if name not in gateways])
+    return Changes(written, [row for key, row in bound.items() if key not in gateways])
+
+
+def _key(gateway: APIGatewayConfigEntry | BoundAPIGatewayConfigEntry) -> ServiceRef:
+    return ServiceRef(gateway.name, gateway.namespace)
 
 
 def _update_status(entry: Any, conditions: list[Condition], now: GoTime) -> Iterator[Any]:
@@ -111,7 +117,8 @@ def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
         )
     wants_http = isinstance(route, HTTPRouteConfigEntry)
     is_udp = isinstance(route, TCPRouteConfigEntry) and route.protocol == UDP
-    if not is_udp and any((protocol_of(lookup, name, port) in L7_PROTOCOLS) != wants_http for name, port in services):
+    protocols = (protocol_of(lookup, service.name, port, service.namespace) for service, port in services)
+    if not is_udp and any((protocol in L7_PROTOCOLS) != wants_http for protocol in protocols):
         text = "route protocol does not match targeted service protocol"
         return _condition("Accepted", False, "InvalidDiscoveryChain", text)
     return _condition("Accepted", True, "Accepted", "route is valid")
@@ -120,11 +127,11 @@ def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
 def _bind_route(
     route: Route,
     parent: ResourceReference,
-    gateways: dict[str, APIGatewayConfigEntry],
+    gateways: dict[ServiceRef, APIGatewayConfigEntry],
     bound_routes: BoundRoutes,
     accepted: bool,
 ) -> Iterator[Condition]:
-    gateway = gateways.get(parent.name)
+    gateway = gateways.get(ServiceRef(parent.name, resolve(parent.namespace, route.namespace)))
     if gateway is None:
         yield _condition("Bound", False, "GatewayNotFound", "gateway was not found", parent)
         return
@@ -152,8 +159,10 @@ def _bind_route(
             "Bound", False, "FailedToBind", f"failed to bind route to gateway {parent.name}: {text}", parent
         )
         return
+    named = "" if route.namespace == gateway.namespace else spelled(route.namespace)
+    reference = ResourceReference(route.kind, route.name, namespace=named)
     for listener in matching:
-        bound_routes.setdefault((gateway.name, listener.name), {})[ResourceReference(route.kind, route.name)] = None
+        bound_routes.setdefault((_key(gateway), listener.name), {})[reference] = route
     yield _condition("Bound", True, "Bound", "successfully bound route", parent)
 
 
@@ -163,12 +172,15 @@ def _shares_host(listener: APIGatewayListener, route: Route) -> bool:
     return bool(common_hosts(listener.hostname or ANY, hosts))
 
 
-def _missing_certificates(listener: APIGatewayListener, lookup: Lookup) -> list[ResourceReference]:
-    return [
-        certificate
-        for certificate in listener.tls.certificates or ()
-        if lookup(certificate.kind or EntryKind.INLINE_CERTIFICATE, certificate.name) is None
-    ]
+def _is_missing(gateway: APIGatewayConfigEntry, certificate: ResourceReference, lookup: Lookup) -> bool:
+    namespace = resolve(certificate.namespace, gateway.namespace)
+    return lookup(certificate.kind or EntryKind.INLINE_CERTIFICATE, certificate.name, namespace) is None
+
+
+def _missing_certificates(
+    gateway: APIGatewayConfigEntry, listener: APIGatewayListener, lookup: Lookup
+) -> list[ResourceReference]:
+    return [item for item in listener.tls.certificates or () if _is_missing(gateway, item, lookup)]
 
 
 def _gateway_conditions(
@@ -177,7 +189,7 @@ def _gateway_conditions(
     valid = True
     for listener in gateway.listeners or ():
         reference = ResourceReference(EntryKind.API_GATEWAY, gateway.name, listener.name)
-        missing = _missing_certificates(listener, lookup)
+        missing = _missing_certificates(gateway, listener, lookup)
         for one in missing:
             valid = False
             text = f'certificate "{one.name}" not found'
@@ -186,13 +198,13 @@ def _gateway_conditions(
             yield _condition("ResolvedRefs", False, "InvalidJWTProviderRef", text, reference)
         elif not missing:
             yield _condition("ResolvedRefs", True, "ResolvedRefs", "resolved refs", reference)
-        routes = bound_routes.get((gateway.name, listener.name), {})
+        routes = bound_routes.get((_key(gateway), listener.name), {})
         if listener.protocol == "tcp" and len(routes) > 1:
             text = "TCP-based listeners currently only support binding a single route"
             yield _condition("Conflicted", True, "RouteConflict", text, reference)
         else:
             yield _condition("Conflicted", False, "NoConflict", "listener has no route conflicts", reference)
-    if (own := gateway.client_certificate) is not None and lookup(own.kind, own.name) is None:
+    if (own := gateway.client_certificate) is not None and _is_missing(gateway, own, lookup):
         valid = False
         yield _condition("ResolvedRefs", False, "InvalidClientCertificateRef", f'certificate "{own.name}" not found')
     if valid:
@@ -202,23 +214,27 @@ def _gateway_conditions(
 
 
 def _compose_bound_gateway(
-    gateway: APIGatewayConfigEntry,
-    bound_routes: BoundRoutes,
-    routes: Sequence[Route],
-    lookup: Lookup,
+    gateway: APIGatewayConfigEntry, bound_routes: BoundRoutes, lookup: Lookup
 ) -> BoundAPIGatewayConfigEntry:
     listeners: list[BoundAPIGatewayListener] = []
-    services: dict[str, dict[ResourceReference, None]] = {}
-    by_reference = {(route.kind, route.name): route for route in routes}
+    services: dict[tuple[str, str], dict[ResourceReference, None]] = {}
     for listener in gateway.listeners or ():
-        references = list(bound_routes.get((gateway.name, listener.name), ()))
-        missing = _missing_certificates(listener, lookup)
+        routes = bound_routes.get((_key(gateway), listener.name), {})
+        missing = _missing_certificates(gateway, listener, lookup)
         certificates = [certificate for certificate in listener.tls.certificates or () if certificate not in missing]
-        listeners.append(BoundAPIGatewayListener(listener.name, references or None, certificates or None))
-        for reference in references:
-            for service, _ in target_ports(by_reference[reference.kind, reference.name]):
-                services.setdefault(service, {})[reference] = None
-    references_by_service = {service: list(route_references) for service, route_references in sorted(services.items())}
+        listeners.append(BoundAPIGatewayListener(listener.name, list(routes) or None, certificates or None))
+        for reference, route in routes.items():
+            for service, _ in target_ports(route):
+                services.setdefault((spelled(service.namespace), service.name), {})[reference] = None
+    by_namespace: dict[str, dict[str, list[ResourceReference]]] = {}
+    for (namespace, name), references in sorted(services.items()):
+        by_namespace.setdefault(namespace, {})[name] = list(references)
+    own = by_namespace.pop(spelled(gateway.namespace), {})
     return BoundAPIGatewayConfigEntry(
-        EntryKind.BOUND_API_GATEWAY, gateway.name, listeners or None, references_by_service
+        EntryKind.BOUND_API_GATEWAY,
+        gateway.name,
+        listeners or None,
+        own,
+        namespace=gateway.namespace,
+        services_by_namespace=by_namespace or None,
     )

@@ -61,3 +61,8 @@ def link_key(gateway: ServiceRef, service: ServiceRef, port: int) -> LinkKey:
 def name_in_namespace(service: ServiceRef) -> NameInNamespace:
     """Return the key under which a service is indexed among those of all namespaces."""
     return ServiceName(service.name), service.namespace
+
+
+def kind_in_namespace(kind: str, namespace: str) -> tuple[str, str]:
+    """Return the key under which the configuration entries of a kind in a namespace are indexed."""
+    return kind, namespace

@@ -4,6 +4,7 @@ from typing import Annotated
 
 from model.codec.wire import OMIT, WIRE_OMIT, Name, NamespaceReference, OwnNamespace, ReadableDuration, Wire
 from model.go.time import ZERO_TIME, GoTime
+from model.namespaces import spelled
 from model.structs.config_entries import GatewayTLSConfig, IngressServiceConfig
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import (
@@ -117,7 +118,10 @@ class BoundAPIGatewayListener(Wire, frozen=True):
 
 
 class BoundAPIGatewayConfigEntry(Wire, frozen=True):
-    """bound-api-gateway: written only by the servers."""
+    """bound-api-gateway: written only by the servers.
+
+    `services` has the routes to each service of the gateway's namespace, `services_by_namespace` those to others.
+    """
 
     kind: str = ""
     name: str = ""
@@ -126,6 +130,13 @@ class BoundAPIGatewayConfigEntry(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     namespace: OwnNamespace = ""
+    services_by_namespace: Annotated[dict[str, dict[str, list[ResourceReference]]] | None, OMIT, WIRE_OMIT] = None
+
+    def routes_to(self, service: str, namespace: str) -> list[ResourceReference]:
+        """Return the routes that lead to a service of a namespace, given in stored form."""
+        is_own = namespace == self.namespace
+        services = self.services if is_own else (self.services_by_namespace or {}).get(spelled(namespace))
+        return (services or {}).get(service, [])
 
 
 class URLRewrite(Wire, frozen=True):

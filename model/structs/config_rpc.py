@@ -5,6 +5,7 @@ from typing import Annotated, Any
 from model.codec.wire import (
     HIDDEN,
     WIRE_OMIT,
+    RequestNamespace,
     Wire,
     WireError,
     compile_fields_to_wire,
@@ -220,6 +221,7 @@ class ConfigEntryRequest(Wire, frozen=True):
     judged_at: int = 0
     """In the log: one more than the applied index when the leader validated the change against all entries."""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ConfigDocumentsRequest(Wire, frozen=True):
@@ -228,6 +230,7 @@ class ConfigDocumentsRequest(Wire, frozen=True):
     datacenter: str = ""
     body: bytes = b""
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class ConfigDocumentsResponse(Wire, frozen=True):
@@ -302,6 +305,7 @@ def _request_to_wire(value: ConfigEntryRequest) -> bytes:
         "Datacenter": value.datacenter,
         "Entry": to_wire(value.entry),
         **({"JudgedAt": value.judged_at} if value.judged_at else {}),
+        **({"Namespace": value.namespace} if value.namespace else {}),
         "Op": value.op,
         "Token": value.token,
     }
@@ -314,14 +318,14 @@ def _request_from_wire(value: object) -> ConfigEntryRequest:
     body = parts[1]
     if not isinstance(body, dict):
         raise WireError("ConfigEntryRequest: expected a map")
-    texts = {key: body.get(key) or "" for key in ("Datacenter", "Op", "Token")}
+    texts = {key: body.get(key) or "" for key in ("Datacenter", "Namespace", "Op", "Token")}
     if not all(isinstance(text, str) for text in texts.values()):
-        raise WireError("ConfigEntryRequest: Datacenter, Op and Token must be text")
+        raise WireError("ConfigEntryRequest: Datacenter, Namespace, Op and Token must be text")
     judged_at = body.get("JudgedAt", 0)
     if not isinstance(judged_at, int):
         raise WireError("ConfigEntryRequest: JudgedAt must be a number")
     entry = from_wire(cls, body.get("Entry"))
-    return ConfigEntryRequest(texts["Op"], texts["Datacenter"], entry, judged_at, texts["Token"])
+    return ConfigEntryRequest(texts["Op"], texts["Datacenter"], entry, judged_at, texts["Token"], texts["Namespace"])
 
 
 def _response_to_wire(value: ConfigEntryResponse) -> bytes:

@@ -11,11 +11,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from model.commands import CommandType
-from model.structs.config_rpc import kind_of
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.query.context import Context
 from server.query.writes import propose
-from server.state.config_entries import content_hash, entry_name
+from server.state.config_entries import content_hash, entry_key
 
 MARKER = "own-config-entries"
 """The system metadata key that lists the entries, each with the index of the primary's entry of that name.
@@ -29,7 +28,7 @@ Owned = dict[str, int]
 
 def key_of(entry: Any) -> str:
     """Return the key under which an entry is recorded."""
-    return f"{kind_of(entry)}/{entry_name(entry)}"
+    return str(entry_key(entry))
 
 
 def load_owned(context: Context) -> Owned:

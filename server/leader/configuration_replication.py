@@ -4,11 +4,14 @@ elsewhere.
 Writes are forwarded to the primary datacenter (`server.query.dispatch`), so its entries apply everywhere.
 """
 
+import asyncio
 import logging
 from typing import Any, NamedTuple
 
 from model.errors import RpcError
 from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE
+from model.store.watches import Watch
 from model.structs.config_rpc import (
     ConfigEntryListAllRequest,
     ConfigEntryRequest,
@@ -54,11 +57,31 @@ class ConfigurationReplication:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self._namespaces_asked = ""
+        """What the last request named; only those entries are compared with its reply."""
 
     async def run(self) -> None:
         """Replicate until cancelled; returns at once in the primary datacenter."""
-        if self._context.primary_datacenter != self._context.datacenter:
-            await self.long_poll().run()
+        if self._context.primary_datacenter == self._context.datacenter:
+            return
+        long_poll = self.long_poll()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(long_poll.run())
+            await self._follow_namespaces(long_poll)
+
+    async def _follow_namespaces(self, long_poll: LongPoll[int]) -> None:
+        """Replicate again when the namespaces here have changed, as entries wait for theirs."""
+        fsm = self._context.fsm
+        _, known = fsm.store.namespaces.list_all()
+        while True:
+            watch = Watch()
+            _, index = fsm.store.namespaces.list_all(watch)
+            if index == known:
+                await watch.wait(fsm.store.watches, POLL_SETTINGS.wait)
+            else:
+                known = index
+                long_poll.refresh_now()
+                await asyncio.sleep(POLL_SETTINGS.least)
 
     def long_poll(self) -> LongPoll[int]:
         """Return the long poll that replicates the entries, now and after every change; its result is their
@@ -76,15 +99,20 @@ class ConfigurationReplication:
 
     def _request(self) -> ConfigEntryListAllRequest:
         context = self._context
+        self._namespaces_asked = ANY_NAMESPACE if context.fsm.store.namespaces.enabled else ""
         return ConfigEntryListAllRequest(
-            datacenter=context.primary_datacenter, token=context.acl.replication_secret(), allow_stale=True
+            datacenter=context.primary_datacenter,
+            token=context.acl.replication_secret(),
+            allow_stale=True,
+            namespace=self._namespaces_asked,
         )
 
     async def _replicate(self, reply: IndexedGenericConfigEntries) -> int:
         if reply.results_filtered_by_acls:  # Hidden entries would look like deleted ones.
             raise RpcError("the replication token may not read all configuration entries")
         context = self._context
-        local, remote = context.fsm.store.config_entries.list_kind()[0], list(reply.entries or ())
+        local, _ = context.fsm.store.config_entries.list_kind(namespace=self._namespaces_asked)
+        remote = list(reply.entries or ())
         if owned := own_entries.load_owned(context):
             still_owned = own_entries.still_owned(owned, local, remote)
             if still_owned and still_owned != owned:
@@ -98,6 +126,10 @@ class ConfigurationReplication:
                 for entries in (local, remote)
             )
         for change in diff_entries(local, remote):
+            namespace = change.entry.namespace
+            has_place = namespace == ANY_NAMESPACE or context.fsm.store.namespaces.is_writable(namespace)
+            if change.op == "upsert" and not has_place:
+                continue
             request = ConfigEntryRequest(op=change.op, datacenter=context.datacenter, entry=change.entry)
             try:
                 await copy_entry(context, request)

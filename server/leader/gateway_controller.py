@@ -8,7 +8,7 @@ from mesh.gateways.binding import BOUND_KINDS, Changes, bind
 from model.budget import charge
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE
 from model.store.topics import Topic
 from model.store.watches import ChangesDuringRead, Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
@@ -56,7 +56,8 @@ class GatewayController:
 
         def compute_changes() -> tuple[Changes, frozenset[Topic]]:
             lookup_watch = Watch()
-            rows = [row for kind in BOUND_KINDS for row in entries.list_kind(kind, lookup_watch)[0]]
+            listed = (row for kind in BOUND_KINDS for row in entries.list_kind(kind, lookup_watch, ANY_NAMESPACE)[0])
+            rows = [row for row in listed if store.namespaces.is_writable(row.namespace)]
             charge(_ENTRY_COST * len(rows))
             return bind(rows, entries.lookup(lookup_watch), now), frozenset(lookup_watch.topics)
 
@@ -70,8 +71,8 @@ class GatewayController:
         watch.track(*topics)
         for entry in changes.written:
             await self._propose("upsert-cas" if entry.modify_index else "upsert", entry)
-        for name in changes.removed:
-            await self._propose("delete", BoundAPIGatewayConfigEntry(kind=EntryKind.BOUND_API_GATEWAY, name=name))
+        for bound in changes.removed:
+            await self._propose("delete", BoundAPIGatewayConfigEntry(bound.kind, bound.name, namespace=bound.namespace))
         return bool(changes.written or changes.removed) or concurrent_changes.affects(watch)
 
     async def _propose(self, op: str, entry: object) -> None:

@@ -4,25 +4,28 @@ The leader checks that an entry is consistent with the others, before the log (`
 """
 
 import heapq
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from hashlib import blake2b
 from typing import Any, TypeVar
 
 import msgspec
 
+from mesh.entries.references import chained_services
 from mesh.intention_changes import apply_change, skip_check
 from mesh.intentions import WILDCARD
 from mesh.lookup import Lookup, WithoutNamespaces, bind_lookup
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.kinds import EntryKind
+from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey, ServiceName
-from model.namespaces import ANY_NAMESPACE
+from model.namespaces import ANY_NAMESPACE, stored
 from model.store import topics
+from model.store.row_keys import kind_in_namespace, name_in_namespace
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table, namespace_prefix
 from model.store.watches import Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import IntentionMutation, IntentionRequest
@@ -71,6 +74,13 @@ def _indexes_of(namespace: str) -> tuple[str, ...]:
     return (INDEX,) if namespace in ("", ANY_NAMESPACE) else (namespace_prefix(namespace) + INDEX, _INDEX_OF_OTHERS)
 
 
+def _served_namespaces(entry: Any) -> Sequence[str]:
+    """Return the namespace of a bound API gateway, and those of its services; none for other entries."""
+    if not isinstance(entry, BoundAPIGatewayConfigEntry):
+        return ()
+    return entry.namespace, *map(stored, entry.services_by_namespace or ())
+
+
 def _index_intentions(
     values_of: Callable[[ServiceIntentionsConfigEntry], Iterable[Value]],
 ) -> Callable[[Any], Iterable[Value]]:
@@ -97,10 +107,12 @@ class ConfigEntries:
         self.rows: Table[EntryKey, Any] = Table(journal, entry_key)
         self._by_kind = self.rows.add_index(lambda row: (kind_of(row),))
         self._by_namespace = self.rows.add_index(lambda row: (row.namespace,))
-        self._by_kind_and_namespace = self.rows.add_index(lambda row: ((kind_of(row), row.namespace),))
+        self._by_kind_and_namespace = self.rows.add_index(lambda row: (kind_in_namespace(kind_of(row), row.namespace),))
         self._by_destination = self.rows.add_index(
-            _index_intentions(lambda row: ((ServiceName(row.name), row.namespace),))
+            _index_intentions(lambda row: (name_in_namespace(ServiceRef(row.name, row.namespace)),))
         )
+        self._by_chained_service = self.rows.add_index(chained_services)
+        self._by_served_namespace = self.rows.add_index(_served_namespaces)
         self._by_intention_id = self.rows.add_index(
             _index_intentions(lambda row: {source.legacy_id for source in row.sources or ()} - {""})
         )
@@ -190,8 +202,15 @@ class ConfigEntries:
             watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind) if kind else topics.ENTRIES))
         if namespace == ANY_NAMESPACE:
             return self._by_kind.find(kind) if kind else self.rows.rows(), self.index
-        entries = self._by_kind_and_namespace.find((kind, namespace)) if kind else self._by_namespace.find(namespace)
-        return entries, self._own_index(namespace)
+        if not kind:
+            return self._by_namespace.find(namespace), self._own_index(namespace)
+        return self._by_kind_and_namespace.find(kind_in_namespace(kind, namespace)), self._own_index(namespace)
+
+    def gateways_into(self, namespace: str, watch: Watch | None) -> tuple[list[BoundAPIGatewayConfigEntry], int]:
+        """Return the bound API gateways in a namespace or with routes into it, and the index to wait from."""
+        if watch is not None:
+            watch.track(topics.within(namespace, topics.entries_of_kind(EntryKind.BOUND_API_GATEWAY)))
+        return self._by_served_namespace.find(namespace), self._own_index(namespace)
 
     def intentions_to(
         self, names: Iterable[str], watch: Watch | None = None, namespace: str = ""
@@ -200,11 +219,23 @@ class ConfigEntries:
 
         The index to wait from is `index_in(namespace)`.
         """
-        destinations = dict.fromkeys((ServiceName(name), namespace) for name in (WILDCARD, *names))
-        destinations[ServiceName(WILDCARD), ANY_NAMESPACE] = None
+        services = [*(ServiceRef(name, namespace) for name in (WILDCARD, *names)), ServiceRef(WILDCARD, ANY_NAMESPACE)]
+        destinations = dict.fromkeys(map(name_in_namespace, services))
         if watch is not None:
-            watch.track(*(topics.within(within, topics.intentions_to(name)) for name, within in destinations))
+            for name, within in destinations:
+                watch.track(topics.within(within, topics.intentions_to(name)))
         return [entry for destination in destinations for entry in self._by_destination.find(destination)]
+
+    def leading_to(self, service: ServiceRef) -> list[Any]:
+        """Return the routers, splitters, resolvers and ingress gateways that lead to a service, directly or not."""
+        keys: set[EntryKey] = set()
+        reached, queue = {service}, {service}
+        while queue:
+            found = {key for target in queue for key in self._by_chained_service.keys.get(target, ())}
+            queue = {ServiceRef(key.name, key.namespace) for key in found if key.kind in ROUTING_KINDS} - reached
+            keys |= found
+            reached |= queue
+        return list(map(self.rows.get, keys))
 
     def intentions_with_id(self, identifier: str) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries that have an intention with this ID."""
@@ -299,12 +330,12 @@ class ConfigEntries:
             number = prepared[1] if prepared is not None and prepared[0] is entry else content_hash(entry)
             entry = msgspec.structs.replace(entry, hash=number)
         self.rows.put(msgspec.structs.replace(entry, create_index=created, modify_index=index))
-        self._mark_changed(index, key)
+        self._mark_changed(index, key, old, entry)
 
     def delete(self, index: int, key: EntryKey) -> None:
         """Remove an entry, if it exists."""
-        if self.rows.delete(key) is not None:
-            self._mark_changed(index, key)
+        if (old := self.rows.delete(key)) is not None:
+            self._mark_changed(index, key, old)
 
     def purge(self, index: int, namespace: str, limit: int) -> int:
         """Remove at most `limit` entries of a namespace, the same on every server; return how many."""
@@ -313,8 +344,12 @@ class ConfigEntries:
             self.delete(index, key)
         return len(keys)
 
-    def _mark_changed(self, index: int, key: EntryKey) -> None:
-        self._indexes.set(index, *_indexes_of(key.namespace))
+    def _mark_changed(self, index: int, key: EntryKey, *versions: Any) -> None:
+        served = {namespace for entry in versions for namespace in _served_namespaces(entry)}
+        for namespace in sorted({key.namespace, *(name for name in served if self._namespaces.is_writable(name))}):
+            self._indexes.set(index, *_indexes_of(namespace))
+        for namespace in served:
+            self._journal.touch(topics.within(namespace, topics.entries_of_kind(key.kind)))
         lists = topics.touched_in(key.namespace, topics.ENTRIES, topics.entries_of_kind(key.kind))
         self._journal.touch(*lists, topics.entry(key))
         if key.kind == EntryKind.SERVICE_INTENTIONS:

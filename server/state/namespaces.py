@@ -82,12 +82,15 @@ class Namespaces:
         watch.track(topics.NAMESPACES)
         return [row.name for row in self._marked.find(True)]
 
+    def is_writable(self, namespace: str) -> bool:
+        """Return whether the namespace with this stored name exists, and is not being deleted."""
+        row = self.rows.get(namespace)
+        return not namespace or (row is not None and row.deleted_at is None and namespace != DEFAULT_NAMESPACE)
+
     def require_writable(self, namespace: str) -> None:
-        """Raise NamespaceNotFound unless the namespace with this stored name exists, and is not being deleted."""
-        if namespace:
-            row = self.rows.get(namespace)
-            if row is None or row.deleted_at is not None or namespace == DEFAULT_NAMESPACE:
-                raise NamespaceNotFound.of(namespace, is_being_deleted=row is not None)
+        """Raise NamespaceNotFound unless a namespace is writable."""
+        if namespace and not self.is_writable(namespace):
+            raise NamespaceNotFound.of(namespace, is_being_deleted=namespace in self.rows)
 
     def apply(self, index: int, request: NamespaceRequest) -> Namespace | None:
         """Apply a command, and return the namespace as it is afterwards. Raises RpcError."""

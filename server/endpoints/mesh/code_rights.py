@@ -34,17 +34,18 @@ def authorize_entry_code(store: Store, authz: Authorizer, entry: Any) -> Any:
         return unmark_entry(entry)
     if authz.allowed("mesh", "write"):
         return entry
-    if is_enabled(store, RESTRICT_PROXY_CODE) or _holds_keys(store, entry.name):
+    if is_enabled(store, RESTRICT_PROXY_CODE) or _holds_keys(store, entry.name, entry.namespace):
         require_mesh_write(authz, code)
-    stored, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, entry.name)
+    stored, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, entry.name, None, entry.namespace)
     is_known = code <= code_of_entry(stored) and not is_marked(stored.meta)
     return entry if is_known else mark_entry(entry)
 
 
-def _holds_keys(store: Store, name: str) -> bool:
+def _holds_keys(store: Store, name: str, namespace: str) -> bool:
     """Return whether a name is that of a gateway that holds other services' keys."""
     return any(
-        store.config_entries.get(kind, name)[0] is not None or store.catalog.has_instances(kind, name)
+        store.config_entries.get(kind, name, None, namespace)[0] is not None
+        or store.catalog.within(namespace).has_instances(kind, name)
         for kind in KEY_HOLDING_KINDS
     )
 
@@ -69,10 +70,10 @@ def _find_accepted_code(store: Store, node: str, service: NodeService) -> frozen
     """Return the code that applies to an instance already; marked code counts only if it stays marked."""
     keeps_mark = is_marked(service.proxy.config)
     code = code_of_entry(store.config_entries.get(EntryKind.PROXY_DEFAULTS, "global")[0])
-    defaults, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, defaults_name(service))
+    defaults, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, defaults_name(service), None, service.namespace)
     if defaults is not None and (keeps_mark or not is_marked(defaults.meta)):
         code |= code_of_entry(defaults)
-    instance = store.catalog.instance(node, service.id)
+    instance = store.catalog.within(service.namespace).instance(node, service.id)
     if instance is not None and instance.service.kind == service.kind:
         stored = instance.service.proxy
         if keeps_mark or not is_marked(stored.config):

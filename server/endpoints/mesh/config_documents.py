@@ -14,6 +14,7 @@ import msgspec
 
 from eventloop.memory import release_gradually
 from eventloop.offload import Unanswered, run_or_offload
+from mesh.documents.consul import ONLY_IN_DEFAULT
 from mesh.documents.state import Outcome, Rejected, State, SubmissionProblem
 from mesh.documents.submissions import (
     DOCUMENTS,
@@ -31,9 +32,10 @@ from mesh.entries.plan import Change, format_entry, key_of
 from model.acl.authorizer import Access
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
-from model.errors import PermissionDenied, RpcError
+from model.errors import InvalidNamespace, PermissionDenied, RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON
 from model.store.watches import Watch
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
@@ -48,8 +50,8 @@ from model.structs.config_rpc import (
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import require_current_servers
 from server.endpoints.mesh.config_entries import check_overrides
-from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_read, require_write
-from server.query.authorizer import Authorizer, authorizer
+from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_entry, require_read
+from server.query.authorizer import Authorizer, scope
 from server.query.context import Context
 from server.query.registry import WRITES, read, write
 from server.query.writes import propose
@@ -71,7 +73,19 @@ class _ConcurrentChange(Exception):
 @write("ConfigEntry.ApplyDocuments")
 async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> ConfigDocumentsResponse:
     """Write and delete documents, and update the entries compiled from all of them. Raises RpcError."""
-    authz = authorizer(context, args)
+    namespace, authz = scope(context, args, args.namespace)
+    if namespace:
+        raise InvalidNamespace(ONLY_IN_DEFAULT)
+    previous = NAMESPACES_IN_JSON.set(context.fsm.store.namespaces.enabled)
+    try:
+        return await _apply_documents(context, authz, args)
+    finally:
+        NAMESPACES_IN_JSON.reset(previous)
+
+
+async def _apply_documents(
+    context: Context, authz: Authorizer, args: ConfigDocumentsRequest
+) -> ConfigDocumentsResponse:
     _require_any_right(authz, "read")
     try:
         submitted = await asyncio.to_thread(parse_submission, args.body)
@@ -119,8 +133,10 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
 @read("ConfigEntry.ListDocuments")
 def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Watch | None) -> IndexedConfigDocuments:
     """Return the stored documents and their entries, if the token may read all of these."""
-    authz = authorizer(context, args)
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
     rows, index = context.fsm.store.metadata.list_all(watch)
+    if namespace not in ("", ANY_NAMESPACE):
+        return IndexedConfigDocuments(documents=[], index=index)
     try:
         entries_by_document = decode_generating_documents((row.key, row.value) for row in rows)
     except ValueError as error:
@@ -225,12 +241,12 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
     for change in outcome.changes:
         with hiding_name(change.key):
             if change.before is not None:
-                require_write(authz, change.before)
+                require_entry(store, authz, change.before)
             if change.after is not None:
                 authorize_entry(store, authz, change.after)
     for key, entry in outcome.concerned.items():
         with hiding_name(key):
-            require_write(authz, entry)
+            require_entry(store, authz, entry)
     if outcome.documents and not outcome.concerned:  # Others may come to depend on them.
         authz.require("operator", "write")
 
@@ -330,11 +346,13 @@ async def _write_entry(context: Context, token: str, change: Change) -> bool:
     """Write or delete an entry through the ordinary endpoint; False when it was changed concurrently."""
     index = change.before.modify_index if change.before is not None else 0
     if change.after is None:
-        request = ConfigEntryRequest(op="delete-cas", entry=change.before, token=token)
+        request = ConfigEntryRequest(op="delete-cas", entry=change.before, token=token, namespace=DEFAULT_NAMESPACE)
         return bool((await WRITES["ConfigEntry.Delete"](context, request)).deleted)
     entry = msgspec.structs.replace(change.after, modify_index=index)
     return bool(
-        await WRITES["ConfigEntry.Apply"](context, ConfigEntryRequest(op="upsert-cas", entry=entry, token=token))
+        await WRITES["ConfigEntry.Apply"](
+            context, ConfigEntryRequest(op="upsert-cas", entry=entry, token=token, namespace=DEFAULT_NAMESPACE)
+        )
     )
 
 

@@ -8,14 +8,16 @@ from typing import Any
 import msgspec
 
 from mesh.entries.defaults import check_proxy_defaults_name
-from mesh.entries.validation import normalize_entry
+from mesh.entries.graph import Conflict
+from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
 from mesh.lookup import Lookup
 from mesh.services import central_defaults
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
-from model.kinds import EntryKind
+from model.kinds import SHARED_KINDS, EntryKind
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE
 from model.store.watches import Watch
 from model.structs.catalog import ServiceID
 from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
@@ -36,12 +38,12 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import write_entry
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_read, require_write
 from server.endpoints.operator.rate_limits import check_limit
-from server.query.authorizer import Authorizer, authorizer, scope
+from server.query.authorizer import Authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection
 from server.query.writes import confirm_leadership
-from server.state.config_entries import entry_name, with_hash
+from server.state.config_entries import EVERY_DESTINATION, entry_key, entry_name, with_hash
 
 
 @write("ConfigEntry.Apply")
@@ -49,13 +51,46 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
     """Write an entry; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
-    entry = authorize_entry(context.fsm.store, authorizer(context, args), normalize_entry(args.entry))
+    store = context.fsm.store
+    entry, authz = _place_entry(context, args)
+    entry = authorize_entry(store, authz, normalize_entry(entry, store.namespaces.enabled))
     require_known_fields(context, entry)
     if isinstance(entry, GlobalRateLimitConfigEntry):
         check_limit(context, args.token, entry)
     await check_overrides(entry)
     request = ConfigEntryRequest(op=args.op or "upsert", datacenter=args.datacenter or context.datacenter, entry=entry)
-    return await write_entry(context, request)
+    return await _write(context, authz, request)
+
+
+def _may_be_any(kind: str, name: str) -> bool:
+    return (kind, name) == (EVERY_DESTINATION.kind, EVERY_DESTINATION.name)
+
+
+def _place_entry(context: Context, args: ConfigEntryRequest) -> tuple[Any, Authorizer]:
+    """Return the entry of a write with the namespace that it is for, and the caller's permissions there."""
+    kind, named = kind_of(args.entry), args.entry.namespace or args.namespace
+    if kind in SHARED_KINDS:
+        named = named or DEFAULT_NAMESPACE
+    namespace, authz = scope(context, args, named, _may_be_any(kind, entry_name(args.entry)))
+    check_namespace(kind, namespace)
+    return msgspec.structs.replace(args.entry, namespace=namespace), authz
+
+
+async def _write(context: Context, authz: Authorizer, request: ConfigEntryRequest) -> bool:
+    """Write or delete an entry. A refusal says nothing about what the token may not read in other namespaces."""
+    own = request.entry.namespace
+    if own != ANY_NAMESPACE:
+        context.fsm.store.namespaces.require_writable(own)
+    try:
+        return await write_entry(context, request)
+    except Conflict as conflict:
+        others = (item for item in conflict.involved if item.namespace != own)
+        if all(authz.within(item.namespace).service_read(item.name) for item in others):
+            raise
+        raise RpcError(
+            "the change contradicts the entries of a service or gateway in another namespace, which the token may not "
+            "read; a token that may read them gets the reason"
+        ) from None
 
 
 async def check_overrides(entry: Any) -> None:
@@ -87,14 +122,15 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
         raise RpcError("missing config entry")
     if isinstance(args.entry, ProxyConfigEntry):
         check_proxy_defaults_name(args.entry.name)
-    require_write(authorizer(context, args), args.entry)
+    entry, authz = _place_entry(context, args)
+    require_write(authz, entry)
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":
         await confirm_leadership(context)
-        if context.fsm.store.config_entries.get(kind_of(args.entry), entry_name(args.entry))[0] is None:
+        if context.fsm.store.config_entries.rows.get(entry_key(entry)) is None:
             return ConfigEntryDeleteResponse(deleted=True)  # Deletion is idempotent: clean-ups are repeated.
-    request = ConfigEntryRequest(op=op, datacenter=args.datacenter or context.datacenter, entry=args.entry)
-    return ConfigEntryDeleteResponse(deleted=await write_entry(context, request))
+    request = ConfigEntryRequest(op=op, datacenter=args.datacenter or context.datacenter, entry=entry)
+    return ConfigEntryDeleteResponse(deleted=await _write(context, authz, request))
 
 
 def _check_kind(kind: str) -> None:
@@ -102,12 +138,19 @@ def _check_kind(kind: str) -> None:
         raise RpcError(f'invalid config entry kind: "{kind}"')
 
 
+def _read_scope(context: Context, args: ConfigEntryQuery, may_be_any: bool) -> tuple[str, Authorizer]:
+    """Return the namespace in which to read; the entries that apply to all namespaces are found from each."""
+    namespace, authz = scope(context, args, args.namespace, may_be_any)
+    return "" if args.kind in SHARED_KINDS else namespace, authz
+
+
 @read("ConfigEntry.Get")
 def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> ConfigEntryResponse:
     """Return one entry."""
     _check_kind(args.kind)
-    require_read(authorizer(context, args), args.kind, args.name)
-    entry, index = context.fsm.store.config_entries.get(args.kind, args.name, watch)
+    namespace, authz = _read_scope(context, args, _may_be_any(args.kind, args.name))
+    require_read(authz, args.kind, args.name, namespace)
+    entry, index = context.fsm.store.config_entries.get(args.kind, args.name, watch, namespace)
     return ConfigEntryResponse(entry=with_hash(entry) if entry is not None else None, index=index)
 
 
@@ -133,7 +176,7 @@ def _readable_lookup(lookup: Lookup, authz: Authorizer, own: str) -> Lookup:
     """Return a lookup that finds the entries of other namespaces than `own` only if the token may read them."""
 
     def find(kind: str, name: str, namespace: str = "") -> Any:
-        is_readable = namespace == own or can_read(authz.within(namespace), kind, name)
+        is_readable = namespace == own or can_read(authz, kind, name, namespace)
         return lookup(kind, name, namespace) if is_readable else None
 
     return lookup if authz.allows_all else find
@@ -145,8 +188,8 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
     _check_kind(args.kind)
     if args.filter and args.kind != _FILTERABLE_KIND:
         raise _filter_error(args.kind)
-    entries, index = context.fsm.store.config_entries.list_kind(args.kind, watch)
-    authz = authorizer(context, args)
+    namespace, authz = _read_scope(context, args, may_be_any=True)
+    entries, index = context.fsm.store.config_entries.list_kind(args.kind, watch, namespace)
     return Selection(
         authz,
         entries,
@@ -167,7 +210,7 @@ def _filter_error(kind: str) -> RpcError:
 
 
 def _can_read(authz: Authorizer, entry: Any) -> bool:
-    return authz.allows_all or can_read(authz, kind_of(entry), getattr(entry, "name", ""))
+    return authz.allows_all or can_read(authz, kind_of(entry), getattr(entry, "name", ""), entry.namespace)
 
 
 @read("ConfigEntry.ListAll")
@@ -175,9 +218,9 @@ def list_all(context: Context, args: ConfigEntryListAllRequest, watch: Watch | N
     """Return the entries of several kinds, or of all."""
     if args.filter:
         raise _filter_error("")
-    entries, index = context.fsm.store.config_entries.list_kind("", watch)
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
+    entries, index = context.fsm.store.config_entries.list_kind("", watch, namespace)
     kinds = set(args.kinds or ())
-    authz = authorizer(context, args)
     matches = [entry for entry in entries if not kinds or kind_of(entry) in kinds]
     seen = [entry for entry in matches if _can_read(authz, entry)]
     hidden = len(seen) < len(matches)

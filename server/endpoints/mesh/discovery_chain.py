@@ -28,8 +28,8 @@ def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> D
     overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)
     datacenter = args.evaluate_in_datacenter or context.datacenter
     chain = compile_chain(args.name, lookup, datacenter, trust_domain, overrides, args.port, namespace)
-    address = store.virtual_ips.address(args.name, watch) if not namespace else ""
+    address = store.virtual_ips.address(args.name, watch, namespace=namespace)
     if address:
-        by_hand = store.virtual_ips.manual_ips(args.name)
+        by_hand = store.virtual_ips.manual_ips(args.name, namespace)
         chain = msgspec.structs.replace(chain, auto_virtual_ips=[address], manual_virtual_ips=by_hand)
     return DiscoveryChainResponse(chain=chain, index=max(entries.index_in(*visited), store.virtual_ips.index))

@@ -16,17 +16,20 @@ import msgspec
 from mesh.entries.graph import check_change
 from mesh.intention_changes import apply_change
 from mesh.intention_changes import check_change as check_intention
-from mesh.lookup import bind_lookup
 from model.commands import CommandType
 from model.errors import RpcError, StaleCommand
+from model.kinds import SHARED_KINDS
+from model.names import EntryKey
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
-from model.structs.config_rpc import ConfigEntryRequest, kind_of
+from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import IntentionRequest
 from server.compat import earlier_rules
 from server.compat.releases import Release
 from server.query.context import Context
 from server.query.writes import propose
-from server.state.config_entries import ConfigEntries, entry_name
+from server.state.config_entries import ConfigEntries, entry_key
+from server.state.store import Store
 
 MAX_ATTEMPTS = 10
 """Maximum attempts to validate a change; others only intervene while there are briefly two leaders."""
@@ -36,11 +39,20 @@ Derivation = Callable[[], ConfigEntryRequest | None]
 
 
 class _Entries:
-    """A snapshot of all entries. Most changes look up only a few, so they are sorted only for a full scan."""
+    """The entries that the change of one, or of an intention, concerns; for a thread.
 
-    def __init__(self, entries: ConfigEntries) -> None:
-        self._by_key = entries.rows.by_key()
-        self.lookup = bind_lookup(self._by_key.get)
+    Most changes look up only a few, so they are sorted only for a full scan. A lookup may see a concurrent change, but
+    then the command is stale anyway.
+    """
+
+    def __init__(self, store: Store, key: EntryKey | None) -> None:
+        entries = store.config_entries
+        self.lookup = entries.lookup()
+        if not store.namespaces.enabled or (key is not None and key.kind in SHARED_KINDS):
+            self._by_key = entries.rows.by_key()
+        else:
+            related = entries.leading_to(ServiceRef(key.name, key.namespace)) if key is not None else ()
+            self._by_key = {entry_key(entry): entry for entry in related}
 
     def __iter__(self) -> Iterator[Any]:
         return map(self._by_key.__getitem__, sorted(self._by_key))
@@ -88,8 +100,10 @@ async def _validate_and_propose(
             store = context.fsm.store
             judged_at = context.raft.applied_index + 1
             if prepare is not None:  # In a thread, as a change of all proxies touches the chain of every service.
-                entries = store.config_entries
-                await asyncio.to_thread(_validate, _Entries(entries), prepare(entries), store.catalog.has_first_release)
+                entries = _Entries(store, entry_key(request.entry) if isinstance(request, ConfigEntryRequest) else None)
+                await asyncio.to_thread(
+                    _validate, entries, prepare(store.config_entries), store.catalog.has_first_release
+                )
             try:
                 return await propose(context, command, msgspec.structs.replace(request, judged_at=judged_at))
             except StaleCommand:
@@ -100,19 +114,19 @@ async def _validate_and_propose(
 def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) -> None:
     if (change := derive()) is None:
         return
-    kind, name = kind_of(change.entry), entry_name(change.entry)
-    old = entries.lookup(kind, name)
+    key = entry_key(change.entry)
+    old = entries.lookup(*key)
     if change.op.endswith("-cas") and change.entry.modify_index != (old.modify_index if old is not None else 0):
         return  # It will have no effect.
     is_removal = change.op.startswith("delete")
     if is_removal and old is None:
         return
     entry = None if is_removal else change.entry
-    check_change(entries.lookup, entries, kind, name, entry, change.datacenter)
-    if has_first_release:
+    check_change(entries.lookup, entries, key, entry, change.datacenter)
+    if has_first_release and not key.namespace:
         try:
             earlier_rules.check_change(
-                Release.LIKE_CONSUL_1_14, entries.lookup, entries, kind, name, entry, change.datacenter
+                Release.LIKE_CONSUL_1_14, entries.lookup, entries, key.kind, key.name, entry, change.datacenter
             )
         except RpcError as error:
             raise error.prefixed("not possible until all servers are upgraded: ") from None

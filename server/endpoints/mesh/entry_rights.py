@@ -1,7 +1,13 @@
-"""The permissions that each kind of configuration entry requires."""
+"""The permissions that each kind of configuration entry requires.
+
+The entries of gateways need mesh:write in every namespace, as their hosts become names in the gateways' certificates.
+Outside `default` they also need the permission for a service of their name, so that mesh:write opens no namespace.
+"""
 
 from typing import Any
 
+from mesh.entries.references import WILDCARD, find_references, refers_to_entry
+from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
 from model.structs import config_entries
@@ -13,12 +19,12 @@ from model.structs.api_gateway import (
     InlineCertificateConfigEntry,
     TCPRouteConfigEntry,
 )
+from model.structs.catalog import ServiceRef
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
-from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
 from server.endpoints.mesh.code_rights import authorize_entry_code
 from server.query.authorizer import Authorizer
-from server.state.config_entries import entry_name
+from server.state.config_entries import entry_key, entry_name
 from server.state.store import Store
 
 _MESH_ENTRIES = (
@@ -48,56 +54,72 @@ _MESH_READ_KINDS = frozenset(
 
 
 def require_write(authz: Authorizer, entry: Any) -> None:
-    """Raise RpcError unless an entry may be written or deleted."""
+    """Raise RpcError unless an entry may be deleted from its namespace; writing may need more, for its content."""
+    own = authz.within(entry.namespace)
     if isinstance(entry, BoundAPIGatewayConfigEntry):
         raise PermissionDenied("only writeable by controller")
     if isinstance(entry, _MESH_ENTRIES):
-        authz.require("mesh", "write")
+        own.require("mesh", "write")
+        if entry.namespace:
+            own.require("service", "write", entry_name(entry))
     elif isinstance(entry, config_entries.GlobalRateLimitConfigEntry):
-        authz.require("operator", "write")
+        own.require("operator", "write")
     elif isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
-        authz.require("intention", "write", entry_name(entry))
+        own.require("intention", "write", entry_name(entry))
     else:
-        authz.require("service", "write", entry_name(entry))
-        for name in sorted(_referenced_services(entry)):
-            authz.require("service", "read", name)
+        own.require("service", "write", entry_name(entry))
+
+
+def require_entry(store: Store, authz: Authorizer, entry: Any) -> None:
+    """Raise RpcError unless a token may write an entry, and refer to what it refers to."""
+    require_write(authz, entry)
+    _require_references(authz, entry, store.namespaces.enabled)
 
 
 def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
     """Return an entry as it is stored. Raises RpcError unless a token may write it with this content."""
-    require_write(authz, entry)
+    require_entry(store, authz, entry)
+    own = authz.within(entry.namespace)
     if isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
-        require_destination(store, authz, entry.name)
+        require_destination(store, own, entry.name, entry.namespace)
         for identifier in {source.legacy_id for source in entry.sources or ()} - {""}:
             holders = store.config_entries.intentions_with_id(identifier)
-            if holders and all(holder.name != entry.name for holder in holders):  # Writes by this ID would be diverted.
-                authz.require("intention", "write", holders[0].name)
-    return authorize_entry_code(store, authz, entry)
+            if holders and entry_key(entry) not in map(entry_key, holders):  # Writes by this ID would be diverted.
+                require_write(authz, holders[0])
+    return authorize_entry_code(store, own, entry)
 
 
-def require_destination(store: Store, authz: Authorizer, name: str) -> None:
+def require_destination(store: Store, authz: Authorizer, name: str, namespace: str = "") -> None:
     """Raise RpcError if new intentions would apply to a differently spelled service without permission for it."""
-    if not authz.allows_all and store.config_entries.get(EntryKind.SERVICE_INTENTIONS, name)[0] is None:
-        authz.require("intention", "write", store.catalog.service_spelling(name))
+    if (
+        not authz.allows_all
+        and store.config_entries.get(EntryKind.SERVICE_INTENTIONS, name, None, namespace)[0] is None
+    ):
+        authz.require("intention", "write", store.catalog.within(namespace).service_spelling(name))
 
 
-def can_read(authz: Authorizer, kind: str, name: str) -> bool:
+def can_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -> bool:
     """Return whether an entry may be read."""
     try:
-        require_read(authz, kind, name)
+        require_read(authz, kind, name, namespace)
     except RpcError:
         return False
     return True
 
 
-def require_read(authz: Authorizer, kind: str, name: str) -> None:
+def require_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -> None:
     """Raise RpcError unless an entry may be read."""
     if kind not in CONFIG_ENTRY_KINDS or kind in _PUBLIC_KINDS:
         return
-    if kind == EntryKind.JWT_PROVIDER and authz.allowed_some("service", "write"):
+    if kind == EntryKind.JWT_PROVIDER and any(
+        writer.allowed_some("service", "write") for writer in (authz, authz.within(authz.home))
+    ):
         return  # Their proxies verify JWTs.
+    authz = authz.within(namespace)
     if kind in _MESH_READ_KINDS:
         authz.require("mesh", "read")
+        if namespace:
+            authz.require("service", "read", name)
     elif kind == EntryKind.RATE_LIMIT:
         authz.require("operator", "read")
     elif kind == EntryKind.SERVICE_INTENTIONS:
@@ -106,20 +128,21 @@ def require_read(authz: Authorizer, kind: str, name: str) -> None:
         authz.require("service", "read", name)
 
 
-def _referenced_services(entry: Any) -> set[str]:
-    """Return the other services that an entry of a discovery chain refers to."""
-    services: set[str] = set()
-    if isinstance(entry, ServiceRouterConfigEntry):
-        destinations = [route.destination for route in entry.routes or () if route.destination is not None]
-        services = {destination.service for destination in destinations}
-        services |= {mirror.name for destination in destinations for mirror in destination.mirrors or ()}
-    elif isinstance(entry, ServiceSplitterConfigEntry):
-        services = {split.service for split in entry.splits or ()}
-    elif isinstance(entry, ServiceResolverConfigEntry):
-        services = {failover.service for failover in (entry.failover or {}).values()}
-        services |= {
-            target.service for failover in (entry.failover or {}).values() for target in failover.targets or ()
-        }
-        if entry.redirect is not None:
-            services.add(entry.redirect.service)
-    return services - {"", entry.name}
+def _require_references(authz: Authorizer, entry: Any, has_namespaces: bool) -> None:
+    """Raise RpcError unless an entry may refer to the services, gateways and certificates that it names."""
+    is_for_gateway = isinstance(entry, _MESH_ENTRIES)
+    is_terminating = isinstance(entry, config_entries.TerminatingGatewayConfigEntry)
+    needed: set[tuple[str, str, Access]] = set()
+    for reference in find_references(entry):
+        target = reference.target(entry) if has_namespaces else ServiceRef(reference.name)
+        if not target.name or target == ServiceRef(entry_name(entry), entry.namespace):
+            continue
+        if is_for_gateway and not entry.namespace and not target.namespace:
+            continue  # Within `default`, mesh:write suffices, as in Consul.
+        # A terminating gateway stands in for its services. A gateway serves its routes, and presents its certificates.
+        needed.add((target.namespace, target.name, "write" if is_terminating or refers_to_entry(reference) else "read"))
+    for namespace, name, access in sorted(needed):
+        if is_for_gateway and name == WILDCARD:
+            authz.within(namespace).require_every("service", access)
+        else:
+            authz.within(namespace).require("service", access, name)

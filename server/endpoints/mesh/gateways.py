@@ -14,7 +14,7 @@ def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) ->
     """Return whether a link is valid: a wildcard listener accepts only services with its protocol."""
     if not row.from_wildcard or row.gateway_kind != ServiceKind.INGRESS_GATEWAY:
         return True
-    return protocol_of(store.config_entries.lookup(watch), row.service.name) == row.protocol
+    return protocol_of(store.config_entries.lookup(watch), row.service.name, "", row.service.namespace) == row.protocol
 
 
 def services_behind(
@@ -77,16 +77,19 @@ def api_gateway_instances(
 
     Each has the port of a listener with such a route, and appears once per such listener.
     """
-    entries, index = store.config_entries.list_kind(EntryKind.BOUND_API_GATEWAY, watch)
+    entries, index = store.config_entries.gateways_into(namespace, watch)
     instances: list[Instance] = []
     for bound in entries:
-        routes = (bound.services or {}).get(service)
-        gateway, _ = store.config_entries.get(EntryKind.API_GATEWAY, bound.name, watch)
-        if not routes or gateway is None:
+        routes = bound.routes_to(service, namespace)
+        if not routes:
+            continue
+        gateway, gateway_index = store.config_entries.get(EntryKind.API_GATEWAY, bound.name, watch, bound.namespace)
+        index = max(index, gateway_index)
+        if gateway is None:
             continue
         names = {item.name for item in bound.listeners or () if not set(routes).isdisjoint(item.routes or ())}
         ports = sorted({listener.port for listener in gateway.listeners or () if listener.name in names})
-        rows, gateway_index = store.catalog.service_instances(bound.name, watch)
+        rows, gateway_index = store.catalog.within(bound.namespace).service_instances(bound.name, watch)
         index = max(index, gateway_index)
         instances += [
             msgspec.structs.replace(row, service=msgspec.structs.replace(row.service, port=port))

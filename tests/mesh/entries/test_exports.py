@@ -8,6 +8,7 @@ from mesh.entries.graph import check_change
 from mesh.entries.validation import normalize_entry
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
+from model.names import EntryKey
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, kind_of
 
 AWAY = {"Kind": "service-resolver", "Name": "api", "Redirect": {"Datacenter": "dc2"}}
@@ -30,7 +31,9 @@ def write(*raws: dict[str, Any]) -> str:
         entry = normalize_entry(decode_weakly(cls, raw, ignored=ignored))
         key = kind_of(entry), raw["Name"]
         try:
-            check_change(lambda kind, name, namespace="": known.get((kind, name)), known.values(), *key, entry, "dc1")
+            check_change(
+                lambda kind, name, namespace="": known.get((kind, name)), known.values(), EntryKey(*key), entry, "dc1"
+            )
         except RpcError as error:
             return error.text if number == len(raws) else f"already refused: {raw}"
         known[key] = entry

@@ -32,8 +32,8 @@ class Entries:
         changes = bind(self.rows.values(), lambda kind, name, namespace="": self.rows.get((kind, name)), now)
         for entry in changes.written:
             self.rows[entry.kind, entry.name] = entry
-        for name in changes.removed:
-            del self.rows["bound-api-gateway", name]
+        for entry in changes.removed:
+            del self.rows[entry.kind, entry.name]
         return len(changes.written) + len(changes.removed)
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import msgspec
@@ -21,6 +22,7 @@ from server.leader.gateway_controller import GatewayController
 from server.query.writes import propose
 from tests.server.endpoints.fake import FakeServer
 from tests.server.leader.config_secondary import Secondary
+from tests.support.namespaces import create_command
 
 WEB = ServiceConfigEntry(kind="service-defaults", name="web", protocol="http")
 ROUTER = ServiceRouterConfigEntry(kind="service-router", name="web")
@@ -123,3 +125,25 @@ async def test_local_entries_of_the_first_release_stay_until_rewritten(
     await secondary.call("ConfigEntry.Delete", entry=db)
     await secondary.copy()
     assert protocols() == {"web": "http2"} and own_entries.load_owned(secondary) == {}
+
+
+async def test_an_entry_waits_for_its_namespace_and_holds_up_no_other() -> None:
+    primary = FakeServer()
+    secondary = Secondary(primary)
+    await secondary.raft.propose(create_command("shop"))
+    for name in ("lab", "shop"):
+        await primary.raft.propose(create_command(name))
+        await primary.call("ConfigEntry.Apply", entry=WEB, namespace=name)
+    rows = secondary.store.config_entries.rows
+
+    async def wait_for(*namespaces: str) -> None:
+        async with asyncio.timeout(30):
+            while tuple(row.namespace for row in rows) != namespaces:
+                await asyncio.sleep(0.005)
+
+    replication = asyncio.create_task(ConfigurationReplication(secondary).run())
+    await wait_for("shop")
+    await secondary.raft.propose(create_command("lab"))
+    await wait_for("lab", "shop")
+    replication.cancel()
+    await asyncio.wait([replication])

@@ -65,7 +65,7 @@ def read(flags: Flags) -> int:
         del entry_body["Protocol"]
     for path in entry_body.get("Expose", {}).get("Paths") or ():
         path.setdefault("ParsedFromCheck", False)
-    leading_fields = {key: entry_body[key] for key in ("Kind", "Name") if key in entry_body}
+    leading_fields = {key: entry_body[key] for key in ("Kind", "Name", "Partition", "Namespace") if key in entry_body}
     print(json.dumps(leading_fields | entry_body, indent=4, ensure_ascii=False))
     return 0
 
@@ -81,14 +81,16 @@ def list_entries(flags: Flags) -> int:
     if not flags["kind"]:
         return fail("Must specify the -kind parameter")
     filters = {"filter": flags["filter"]} if flags["filter"] else {}
-    for entry in create_client(flags).get(f"/v1/config/{flags['kind']}", **filters):
-        print(printable(entry.get("Name", "mesh")))
+    api = create_client(flags)
+    for entry in api.get(f"/v1/config/{flags['kind']}", **filters):
+        prefix = f"{entry.get('Namespace', 'default')}/" if api.namespace == "*" else ""
+        print(printable(prefix + entry.get("Name", "mesh")))
     return 0
 
 
 def delete(flags: Flags) -> int:
     """Delete an entry."""
-    kind, name = flags["kind"], flags["name"]
+    kind, name, namespace = flags["kind"], flags["name"], ""
     if flags["filename"]:
         if kind or name:
             return fail("Must specify either -filename, or -kind and -name, not both")
@@ -98,6 +100,9 @@ def delete(flags: Flags) -> int:
 
             return delete_documents(flags, documents)
         kind, name = _kind_and_name(documents[0].value)
+        namespace = next(
+            (str(item or "") for key, item in documents[0].value.items() if key.lower() == "namespace"), ""
+        )
     if not kind:
         return fail("Must specify the -kind parameter")
     if not name:
@@ -107,8 +112,9 @@ def delete(flags: Flags) -> int:
     if flags["modify-index"] and not flags["cas"]:
         return fail("Cannot specify -modify-index without -cas")
     params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
+    api = create_client(flags)
     try:
-        is_deleted = create_client(flags).call("DELETE", f"/v1/config/{kind}/{name}", params)
+        is_deleted = (api.within(namespace) if namespace else api).call("DELETE", f"/v1/config/{kind}/{name}", params)
     except ApiError as error:
         if "referenced by" not in str(error) or params is not None:
             raise

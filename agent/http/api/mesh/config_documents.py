@@ -47,6 +47,8 @@ async def list_documents(request: ApiRequest) -> ApiResponse:
 async def apply(request: ApiRequest) -> ApiResponse:
     """Write and delete documents of other meshes."""
     raw = await request.raw_body(MAX_DOCUMENTS)
-    args = ConfigDocumentsRequest(datacenter=request.datacenter, body=raw, token=request.token)
+    args = ConfigDocumentsRequest(
+        datacenter=request.datacenter, body=raw, token=request.token, namespace=request.namespace
+    )
     reply: ConfigDocumentsResponse = await request.call("ConfigEntry.ApplyDocuments", args)
     return ApiResponse(reply.body, 200, JSON)

@@ -45,7 +45,8 @@ async def apply(request: ApiRequest) -> bool:
     if request.has("cas"):
         op = "upsert-cas"
         entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
-    return bool(await request.call("ConfigEntry.Apply", ConfigEntryRequest(op=op, entry=entry)))
+    args = ConfigEntryRequest(op=op, entry=entry, namespace=request.namespace)
+    return bool(await request.call("ConfigEntry.Apply", args))
 
 
 def _split_path(request: ApiRequest) -> tuple[str, str | None]:
@@ -120,5 +121,6 @@ async def delete(request: ApiRequest) -> Any:
     if request.has("cas"):
         op = "delete-cas"
         fields["modify_index"] = parse_unsigned(request.param("cas"))
-    reply = await request.call("ConfigEntry.Delete", ConfigEntryRequest(op=op, entry=cls(**fields)))
+    args = ConfigEntryRequest(op=op, entry=cls(**fields), namespace=request.namespace)
+    reply = await request.call("ConfigEntry.Delete", args)
     return reply.deleted if op == "delete-cas" else {}
