@@ -69,8 +69,8 @@ def has_namespace_rules(policy: ACLPolicy) -> bool:
     return any(rules != empty_rules() for rules in blocks.values())
 
 
-def check_policy_rules(text: str, namespace: str) -> None:
-    """Raise RulesError unless rules are valid for a policy in a namespace, given in stored form."""
+def check_policy_rules(text: str, namespace: str) -> Rules:
+    """Parse the rules for a policy in a namespace, given in stored form. Raises RulesError if it may not have them."""
     rules = parse_rules(text, with_namespaces=True)
     if namespace:
         _check_unshared(rules, f'in the namespace "{namespace}"')
@@ -81,6 +81,7 @@ def check_policy_rules(text: str, namespace: str) -> None:
             raise RulesError(f'Invalid rules: {block}: only policies in "default" may set a namespace\'s own policy')
         if not block.covers(DEFAULT_NAMESPACE):
             _check_unshared(inner, f"in {block}")
+    return rules
 
 
 def _check_unshared(rules: Rules, where: str) -> None:

@@ -1,9 +1,11 @@
 """Reports the grants of a policy's rules, and their problems, for the rule editor."""
 
 import re
+from collections.abc import Iterator
 from typing import NamedTuple
 
-from model.acl.rules import CLUSTER_RESOURCES, NAMED_RESOURCES, RulesError, parse_rules
+from model.acl.namespace_rules import check_policy_rules
+from model.acl.rules import CLUSTER_RESOURCES, NAMED_RESOURCES, Block, Rules, RulesError, parse_rules
 from model.parsers.config_json import HclError
 from model.parsers.hcl import parse_hcl
 
@@ -19,6 +21,8 @@ class Grant(NamedTuple):
     name: str
     is_prefix: bool
     level: str
+    block: Block | None = None
+    """The namespaces that it is for, if not the policy's own."""
 
 
 class RuleReport(NamedTuple):
@@ -33,21 +37,28 @@ class RuleReport(NamedTuple):
     grants: tuple[Grant, ...]
 
 
-def report_rules(text: str) -> RuleReport:
-    """Check the rules of a policy."""
+def report_rules(text: str, namespace: str | None = None) -> RuleReport:
+    """Check the rules of a policy in a namespace, given in stored form; None while namespaces are not enabled."""
     try:
-        rules = parse_rules(text)
+        rules = parse_rules(text) if namespace is None else check_policy_rules(text, namespace)
     except RulesError as error:
         return RuleReport(*_locate_error(str(error), text), (), ())
-    grants = [Grant(kind, "", False, level.name.lower()) for kind, level in rules.cluster.items()]
+    grants = list(_grants(rules, None))
+    for block, inner in rules.blocks.items():
+        grants += _grants(inner, block)
+    return RuleReport("", 0, _find_unknown_keys(text, namespace is not None), tuple(grants))
+
+
+def _grants(rules: Rules, block: Block | None) -> Iterator[Grant]:
+    yield from (Grant(kind, "", False, level.name.lower(), block) for kind, level in rules.cluster.items())
     for kind, named in rules.named.items():
         for rows, is_prefix in ((named.exact, False), (named.prefix, True)):
-            grants += [Grant(kind, name, is_prefix, level.name.lower()) for name, level in rows.items()]
-    return RuleReport("", 0, _find_unknown_keys(text), tuple(grants))
+            yield from (Grant(kind, name, is_prefix, level.name.lower(), block) for name, level in rows.items())
 
 
-def _find_unknown_keys(text: str) -> tuple[str, ...]:
-    existing = {*CLUSTER_RESOURCES, *NAMED_RESOURCES, *(f"{name}_prefix" for name in NAMED_RESOURCES)}
+def _find_unknown_keys(text: str, has_namespaces: bool) -> tuple[str, ...]:
+    labelled = (*NAMED_RESOURCES, "namespace") if has_namespaces else tuple(NAMED_RESOURCES)
+    existing = {*CLUSTER_RESOURCES, *labelled, *(f"{name}_prefix" for name in labelled)}
     try:
         parsed = parse_hcl(text, lenient=True) if text.strip() else {}
     except HclError:

@@ -13,6 +13,8 @@ from typing import NamedTuple
 import msgspec
 
 from model.acl.identities import READ_ALL_SERVICES, RESERVED_PREFIX, node_policy, service_policy, synthetic_policy
+from model.acl.namespace_rules import check_policy_rules
+from model.acl.rules import RulesError
 from model.errors import RpcError
 from model.go.text import go_quote
 from model.structs.acl import (
@@ -125,6 +127,15 @@ def check_templated_policy(given: ACLTemplatedPolicy, where: str) -> ACLTemplate
     check_variable(template, name, f"{where}: TemplateVariables.Name")
     variables = ACLTemplatedPolicyVariables(name=name) if name else None
     return msgspec.structs.replace(given, template_id=template.id, template_variables=variables)
+
+
+def check_namespace(template: Template, namespace: str, where: str) -> None:
+    """Raise RpcError if a template's rules are not allowed in a namespace, given in stored form."""
+    try:
+        if namespace:
+            check_policy_rules(template.rules, namespace)
+    except RulesError as error:
+        raise RpcError(f"{where} {template.name}: {error}") from None
 
 
 def check_variable(template: Template, name: str, where: str) -> None:

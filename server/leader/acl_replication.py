@@ -2,6 +2,9 @@
 
 For each kind it waits in the primary datacenter for a change of the whole list, compares the list with the local
 state by hashes, and fetches what differs. Tokens that are local to a datacenter are not replicated.
+
+The rows outside `default` are replicated separately, once this datacenter has namespaces: so a datacenter without
+them never asks for such rows, and a missing namespace or permission does not hold up the rows of `default`.
 """
 
 import asyncio
@@ -16,6 +19,9 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
+from model.namespaces import ANY_NAMESPACE
+from model.store import topics
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLPolicyBatchDeleteRequest,
     ACLPolicyBatchGetRequest,
@@ -44,6 +50,8 @@ BLOCKING_WAIT = 60.0
 MIN_PAUSE = 1.0
 MAX_PAUSE = 60.0
 """Seconds between rounds: the minimum, and the maximum after failures."""
+NAMESPACE_LAG = 2.0
+"""Seconds for which a new row waits for its namespace, before the round counts as failed."""
 BATCH_SIZE = 128
 """Rows that are fetched or written at a time."""
 
@@ -111,10 +119,11 @@ def diff_hashes(local: dict[str, bytes], remote: dict[str, bytes]) -> tuple[list
 
 
 class AclReplication:
-    """The ACL replication during one leadership."""
+    """The ACL replication during one leadership: of `default`, or with the `namespace` "*" of all others."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, namespace: str = "") -> None:
         self._context = context
+        self._namespace = namespace
 
     async def run(self) -> None:
         """Replicate until cancelled; returns at once in the primary datacenter."""
@@ -133,8 +142,17 @@ class AclReplication:
             async with asyncio.TaskGroup() as tasks:
                 for kind in kinds:
                     tasks.create_task(self.long_poll(kind).run())
+                await self._until_namespaces_are_enabled()
+                for kind in kinds:
+                    tasks.create_task(AclReplication(self._context, ANY_NAMESPACE).long_poll(kind).run())
         finally:
             acl.replication = msgspec.structs.replace(acl.replication, running=False)
+
+    async def _until_namespaces_are_enabled(self) -> None:
+        while not (store := self._context.fsm.store).namespaces.enabled:
+            watch = Watch()
+            watch.track(topics.NAMESPACES)
+            await watch.until_fired(store.watches)
 
     def long_poll(self, kind: ReplicatedKind) -> LongPoll[int]:
         """Return the long poll that replicates the rows of a kind, now and after every change of the list; its
@@ -149,6 +167,8 @@ class AclReplication:
             except RaftError as error:
                 raise RpcError(str(error)) from None
             self._update_status(last_success=self._now(), **{kind.progress: reply.index})
+            if reply.results_filtered_by_acls:
+                record_failure(RpcError("the replication token lacks permission 'acl:write' in some namespaces"))
             return int(reply.index)
 
         def record_failure(error: Exception) -> None:
@@ -157,7 +177,7 @@ class AclReplication:
         poll_settings = PollSettings(
             wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE
         )
-        description = f"the ACL {kind.rows} of the primary datacenter"
+        description = f"the ACL {kind.rows} of the primary datacenter" + ("'s namespaces" if self._namespace else "")
         return LongPoll(
             context,
             f"{kind.method}List",
@@ -175,12 +195,31 @@ class AclReplication:
     def _now(self) -> GoTime:
         return GoTime.from_unix_nanoseconds(self._context.now_nanoseconds() // SECOND * SECOND)
 
-    async def _replicate(self, kind: ReplicatedKind, rows: list[Any]) -> None:
+    async def _replicate(self, kind: ReplicatedKind, listed: list[Any]) -> None:
         """Make the local rows the same as those of the primary datacenter. Raises RpcError and RaftError."""
-        changed, deleted = diff_hashes(self._local_hashes(kind), {_id(row): row.hash or b"" for row in rows})
-        await self._copy(kind, changed)
-        for batch in _split_batches(deleted):
+        rows = {_id(row): row for row in listed if self._covers(row)}
+        remote = {identifier: row.hash or b"" for identifier, row in rows.items()}
+        changed, deleted = diff_hashes(self._local_hashes(kind), remote)
+        for batch in _split_batches(deleted):  # First, as a new row may have the name of a deleted one.
             await propose(self._context, kind.delete, kind.delete_request(batch))
+        acl = self._context.fsm.store.acl
+        early = {identifier for identifier in changed if not acl.is_active(rows[identifier].namespace)}
+        await self._copy(kind, (identifier for identifier in changed if identifier not in early))
+        if early:  # Namespaces are replicated on their own.
+            await self._wait_for_namespaces({rows[identifier].namespace for identifier in early})
+            await self._copy(kind, sorted(early))
+
+    def _covers(self, row: Any) -> bool:
+        return bool(row.namespace) == bool(self._namespace)
+
+    async def _wait_for_namespaces(self, names: set[str]) -> None:
+        """Wait a moment until these namespaces exist here. Raises RpcError if they do not."""
+        deadline = asyncio.get_running_loop().time() + NAMESPACE_LAG
+        while missing := [name for name in names if not self._context.fsm.store.acl.is_active(name)]:
+            watch = Watch()
+            watch.track(topics.NAMESPACES)
+            if not await watch.wait(self._context.fsm.store.watches, deadline - asyncio.get_running_loop().time()):
+                raise RpcError(f'the namespace "{min(missing)}" has not been replicated yet, or is being deleted')
 
     async def _copy(self, kind: ReplicatedKind, identifiers: Iterable[str]) -> None:
         """Replicate rows after those that they link to, so that a token never arrives without its permissions."""
@@ -195,22 +234,26 @@ class AclReplication:
     def _local_hashes(self, kind: ReplicatedKind) -> dict[str, bytes]:
         acl = self._context.fsm.store.acl
         if kind is TOKENS:
-            return {row.accessor_id: row.hash or b"" for row in acl.tokens if not row.local}
+            return {row.accessor_id: row.hash or b"" for row in acl.tokens if not row.local and self._covers(row)}
         rows: Iterable[Any] = acl.policies if kind is POLICIES else acl.roles
-        return {row.id: row.hash or b"" for row in rows}
+        return {row.id: row.hash or b"" for row in rows if self._covers(row)}
 
     async def _fetch(self, kind: ReplicatedKind, identifiers: list[str]) -> list[Any]:
         request = self._request(kind.get_request, **{kind.ids: identifiers})
         reply = await self._context.call(f"{kind.method}BatchRead", request)
         if getattr(reply, "redacted", False):
             raise RpcError("the replication token lacks permission 'acl:write', so it receives no secrets")
-        return list(getattr(reply, kind.rows) or ())
+        return [row for row in getattr(reply, kind.rows) or () if self._covers(row)]
 
     def _request(self, request: Callable[..., Query], **fields: Any) -> Query:
         """Return the arguments of a call to the primary datacenter."""
         acl = self._context.acl
         return request(
-            datacenter=acl.settings.primary_datacenter, token=acl.replication_secret(), allow_stale=True, **fields
+            datacenter=acl.settings.primary_datacenter,
+            token=acl.replication_secret(),
+            allow_stale=True,
+            namespace=self._namespace,
+            **fields,
         )
 
 

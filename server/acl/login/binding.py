@@ -5,9 +5,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from model.acl.namespace_rules import check_policy_rules
-from model.acl.rules import RulesError
-from model.acl.templates import TEMPLATES, check_variable
+from model.acl.templates import TEMPLATES, check_namespace, check_variable
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import FilterError, compile_filter
@@ -79,11 +77,10 @@ def _check_variables(rule: ACLBindingRule, shape: Shape) -> None:
         check_variable(TEMPLATES[rule.bind_name], sample, "BindVars.Name")
     except (hil.HilError, RpcError) as error:
         raise InvalidRule(f"Invalid Binding Rule: invalid BindVars: {error}") from None
-    if rule.namespace:
-        try:
-            check_policy_rules(TEMPLATES[rule.bind_name].rules, rule.namespace)
-        except RulesError as error:
-            raise InvalidRule(f"Invalid Binding Rule: BindName {rule.bind_name}: {error}") from None
+    try:
+        check_namespace(TEMPLATES[rule.bind_name], rule.namespace, "BindName")
+    except RpcError as error:
+        raise InvalidRule(f"Invalid Binding Rule: {error}") from None
 
 
 def compute_bindings(rules: Iterable[ACLBindingRule], identity: Identity) -> list[Binding]:

@@ -8,9 +8,7 @@ import msgspec
 
 from model.acl.authorizer import Access
 from model.acl.identities import RESERVED_PREFIX
-from model.acl.namespace_rules import check_policy_rules
-from model.acl.rules import RulesError
-from model.acl.templates import templated_policy
+from model.acl.templates import TEMPLATES, check_namespace
 from model.budget import charge
 from model.errors import ACLDisabled, ACLNotFound, RpcError
 from model.go.text import go_quote
@@ -195,16 +193,13 @@ def normalize_node_identities(
 
 
 def check_confined(holder: ACLToken | ACLRole) -> None:
-    """Raise RpcError if the identities or templated policies of a token or role would reach beyond its namespace."""
+    """Raise RpcError if the identities or valid templated policies of a token or role would leave its namespace."""
     if not holder.namespace:
         return
     if holder.node_identities:
         raise RpcError(f'Node identities are not allowed in the namespace "{holder.namespace}": only in "default"')
     for given in holder.templated_policies or ():
-        try:
-            check_policy_rules(templated_policy(given, holder.namespace).rules, holder.namespace)
-        except RulesError as error:
-            raise RpcError(f"Templated policy {given.template_name}: {error}") from None
+        check_namespace(TEMPLATES[given.template_name], holder.namespace, "Templated policy")
 
 
 def _is_valid_name(name: str) -> bool:

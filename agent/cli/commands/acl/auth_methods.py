@@ -42,7 +42,16 @@ def _fields_from_flags(flags: Flags) -> Row:
     fields = {"Description": flags["description"], "DisplayName": flags["display-name"]}
     fields["TokenLocality"] = flags["token-locality"]
     fields["MaxTokenTTL"] = format_duration(flags["max-token-ttl"]) if flags["max-token-ttl"] else ""
+    fields["NamespaceRules"] = _namespace_rules(flags)
     return {key: value for key, value in fields.items() if value}
+
+
+def _namespace_rules(flags: Flags) -> list[Row]:
+    """Return the rule in the -namespace-rule flags, if any. Raises CommandError."""
+    selector, namespace = flags["namespace-rule-selector"], flags["namespace-rule-bind-namespace"]
+    if selector:
+        require_flags(flags, "namespace-rule-bind-namespace")
+    return [{"Selector": selector, "BindNamespace": namespace}] if namespace else []
 
 
 def _parse_config(flags: Flags) -> Row:
@@ -110,7 +119,7 @@ def update_method(flags: Flags) -> int:
     if flags["no-merge"]:
         body["Config"] = _complete_config(flags, existing["Type"])
     else:
-        names = ("Description", "DisplayName", "TokenLocality", "MaxTokenTTL")
+        names = ("Description", "DisplayName", "TokenLocality", "MaxTokenTTL", "NamespaceRules")
         body |= {key: existing[key] for key in names if existing.get(key)}
         kubernetes = _kubernetes_config(flags)
         if kubernetes and existing["Type"] != "kubernetes":

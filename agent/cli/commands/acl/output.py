@@ -9,10 +9,11 @@ Row = dict[str, Any]
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)T(\d\d:\d\d:\d\d(?:\.\d+)?)(Z|([+-]\d\d):(\d\d))")
 _INDEXES = ("CreateIndex", "ModifyIndex")
+_TENANT = ("Namespace?", "Partition?")
 _GRANTS = ("Policies?", "Roles?", "ServiceIdentities?", "NodeIdentities?", "TemplatedPolicies?")
-POLICY = ("ID", "Name", "Description", "Rules", "Datacenters", "Hash", *_INDEXES)
+POLICY = ("ID", "Name", "Description", "Rules", "Datacenters", "Hash", *_INDEXES, *_TENANT)
 POLICY_IN_LIST = tuple(name for name in POLICY if name != "Rules")
-ROLE = ("ID", "Name", "Description", *(name for name in _GRANTS if name != "Roles?"), "Hash", *_INDEXES)
+ROLE = ("ID", "Name", "Description", *(name for name in _GRANTS if name != "Roles?"), "Hash", *_INDEXES, *_TENANT)
 TOKEN = (
     *_INDEXES,
     "AccessorID",
@@ -25,6 +26,8 @@ TOKEN = (
     "ExpirationTime?",
     "CreateTime",
     "Hash",
+    *_TENANT,
+    "AuthMethodNamespace?",
 )
 TOKEN_IN_LIST = tuple(name for name in TOKEN if name != "ExpirationTTL?")
 EXPANDED = (
@@ -32,6 +35,8 @@ EXPANDED = (
     "ExpandedRoles",
     "NamespaceDefaultPolicies",
     "NamespaceDefaultRoles",
+    "NamespaceDefaultPolicyIDs?",
+    "NamespaceDefaultRoleIDs?",
     "AgentACLDefaultPolicy",
     "AgentACLDownPolicy",
     "ResolvedByAgent",
@@ -45,9 +50,10 @@ METHOD_IN_LIST = (
     "Description?",
     "TokenLocality?",
     *_INDEXES,
+    *_TENANT,
 )
-METHOD = (*METHOD_IN_LIST[:-2], "Config", *_INDEXES)
-RULE = ("ID", "Description", "AuthMethod", "Selector", "BindType", "BindName", "BindVars?", *_INDEXES)
+METHOD = (*METHOD_IN_LIST[:-4], "Config", *_INDEXES, "NamespaceRules?", *_TENANT)
+RULE = ("ID", "Description", "AuthMethod", "Selector", "BindType", "BindName", "BindVars?", *_INDEXES, *_TENANT)
 """The JSON fields of each kind of object, in order; those with a question mark are omitted if empty."""
 _DEFAULT_VALUES: Row = {"CreateIndex": 0, "ModifyIndex": 0, "Local": False}
 _NULLABLE = ("Datacenters", "Hash", "Config", *EXPANDED[:4])
@@ -106,6 +112,10 @@ def _index_pairs(row: Row, with_hash: bool = True) -> list[tuple[str, Any]]:
     return [*pairs, ("Create Index", row.get("CreateIndex", 0)), ("Modify Index", row.get("ModifyIndex", 0))]
 
 
+def _namespace_pairs(row: Row) -> list[tuple[str, Any]]:
+    return [("Namespace", row["Namespace"])] if row.get("Namespace") else []
+
+
 def format_datacenters(identity: Row) -> str:
     """Return the datacenters of a service identity."""
     return ", ".join(identity.get("Datacenters") or ["all"])
@@ -147,9 +157,10 @@ def format_templated_policy(row: Row) -> str:
 def format_token_fields(row: Row, meta: bool = False) -> list[str]:
     """Format a token without its policies, roles and identities."""
     pairs: list[tuple[str, Any]] = [("AccessorID", row["AccessorID"]), ("SecretID", row.get("SecretID", ""))]
-    pairs += [("Description", row["Description"]), ("Local", str(row["Local"]).lower())]
+    pairs += [*_namespace_pairs(row), ("Description", row["Description"]), ("Local", str(row["Local"]).lower())]
     if row.get("AuthMethod"):
-        pairs.append(("Auth Method", row["AuthMethod"]))
+        where = f" (Namespace: {row['AuthMethodNamespace']})" if row.get("AuthMethodNamespace") else ""
+        pairs.append(("Auth Method", row["AuthMethod"] + where))
     pairs.append(("Create Time", format_time(row["CreateTime"])))
     if row.get("ExpirationTime"):
         pairs.append(("Expiration Time", format_time(row["ExpirationTime"])))
@@ -174,7 +185,7 @@ def format_tokens(rows: list[Row], meta: bool = False) -> list[str]:
 
 def format_policy(row: Row, meta: bool = False) -> list[str]:
     """Format a policy."""
-    pairs = [("ID", row["ID"]), ("Name", row["Name"]), ("Description", row["Description"])]
+    pairs = [("ID", row["ID"]), ("Name", row["Name"]), *_namespace_pairs(row), ("Description", row["Description"])]
     pairs.append(("Datacenters", ", ".join(row.get("Datacenters") or ())))
     return [*_align_pairs([*pairs, *(_index_pairs(row) if meta else [])], 14), "Rules:", row.get("Rules") or ""]
 
@@ -183,7 +194,7 @@ def format_policies(rows: list[Row], meta: bool = False) -> list[str]:
     """Format a list of policies."""
     lines = []
     for row in rows:
-        pairs = [("ID", row["ID"]), ("Description", row["Description"])]
+        pairs = [("ID", row["ID"]), *_namespace_pairs(row), ("Description", row["Description"])]
         pairs.append(("Datacenters", ", ".join(row.get("Datacenters") or ())))
         lines += _format_list_item(row["Name"], _align_pairs([*pairs, *(_index_pairs(row) if meta else [])], 14))
     return [*lines, ""]
@@ -191,7 +202,7 @@ def format_policies(rows: list[Row], meta: bool = False) -> list[str]:
 
 def format_role(row: Row, meta: bool = False) -> list[str]:
     """Format a role."""
-    pairs = [("ID", row["ID"]), ("Name", row["Name"]), ("Description", row["Description"])]
+    pairs = [("ID", row["ID"]), ("Name", row["Name"]), *_namespace_pairs(row), ("Description", row["Description"])]
     head = _align_pairs([*pairs, *(_index_pairs(row) if meta else [])], 14)
     return [*head, *_format_links(row, "Policies"), *_format_identities(row), ""]
 
@@ -200,7 +211,7 @@ def format_roles(rows: list[Row], meta: bool = False) -> list[str]:
     """Format a list of roles."""
     lines = []
     for row in rows:
-        pairs = [("ID", row["ID"]), ("Description", row["Description"])]
+        pairs = [("ID", row["ID"]), *_namespace_pairs(row), ("Description", row["Description"])]
         head = _align_pairs([*pairs, *(_index_pairs(row) if meta else [])], 14)
         lines += _format_list_item(row["Name"], [*head, *_format_links(row, "Policies"), *_format_identities(row)])
     return [*lines, ""]
@@ -208,19 +219,25 @@ def format_roles(rows: list[Row], meta: bool = False) -> list[str]:
 
 def format_method(row: Row, meta: bool = False) -> list[str]:
     """Format an auth method."""
-    pairs = [("Name", row["Name"]), ("Type", row["Type"])]
+    pairs = [("Name", row["Name"]), ("Type", row["Type"]), *_namespace_pairs(row)]
     pairs += [("DisplayName", row["DisplayName"])] if row.get("DisplayName") else []
     pairs.append(("Description", row.get("Description", "")))
     pairs += [(name, row[name]) for name in ("MaxTokenTTL", "TokenLocality") if row.get(name)]
     config = json.dumps(row.get("Config") or {}, indent=2, ensure_ascii=False, sort_keys=True)
-    return [*_align_pairs([*pairs, *(_index_pairs(row, False) if meta else [])], 15), "Config:", config]
+    head = _align_pairs([*pairs, *(_index_pairs(row, False) if meta else [])], 15)
+    return [*head, *_format_namespace_rules(row.get("NamespaceRules") or []), "Config:", config]
+
+
+def _format_namespace_rules(rules: list[Row]) -> list[str]:
+    pairs = [(name, rule.get(name, "")) for rule in rules for name in ("Selector", "BindNamespace")]
+    return _format_list_item("NamespaceRules", _align_pairs(pairs, 15)) if rules else []
 
 
 def format_methods(rows: list[Row], meta: bool = False) -> list[str]:
     """Format a list of auth methods."""
     lines = []
     for row in rows:
-        pairs = [("Type", row["Type"])]
+        pairs = [("Type", row["Type"]), *_namespace_pairs(row)]
         pairs += [("DisplayName", row["DisplayName"])] if row.get("DisplayName") else []
         pairs.append(("Description", row.get("Description", "")))
         lines += _format_list_item(row["Name"], _align_pairs([*pairs, *(_index_pairs(row, False) if meta else [])], 14))
@@ -230,7 +247,8 @@ def format_methods(rows: list[Row], meta: bool = False) -> list[str]:
 def _rule_pairs(row: Row, meta: bool) -> list[tuple[str, Any]]:
     names = ("AuthMethod", "Description", "BindType", "BindName", "Selector")
     variables = [("BindVars", f"Name: {row['BindVars'].get('Name', '')}")] if row.get("BindVars") else []
-    return [*((name, row.get(name, "")) for name in names), *variables, *(_index_pairs(row, False) if meta else [])]
+    pairs = [*_namespace_pairs(row), *((name, row.get(name, "")) for name in names)]
+    return [*pairs, *variables, *(_index_pairs(row, False) if meta else [])]
 
 
 def format_rule(row: Row, meta: bool = False) -> list[str]:

@@ -66,6 +66,15 @@ _METHOD = (
     F("kubernetes-host", "Address of the Kubernetes API."),
     F("kubernetes-service-account-jwt", "Token of a service account that may verify logins, or @FILE."),
     F("max-token-ttl", "How long tokens created by a login are valid.", "duration", None),
+    F(
+        "namespace-rule-bind-namespace",
+        "Namespace in which logins get their tokens; it can contain variables, such as ${value.team}. "
+        "Only for auth methods in default. It replaces all namespace rules.",
+    ),
+    F(
+        "namespace-rule-selector",
+        "Expression for the logins that -namespace-rule-bind-namespace is for; by default, all.",
+    ),
     F("token-locality", "Whether tokens created by a login are local or global.", names="|local|global|"),
 )
 

@@ -4,23 +4,17 @@ from agent.cli.commands.acl.output import Row, format_datacenters, format_templa
 from agent.cli.terminal import printable
 
 _LAYER = "Authorizer Layer"
+_NAMESPACE_DEFAULTS = f"{_LAYER} 1: Token Namespace's Defaults (Inherited)"
 _DEFAULTS = f"{_LAYER} 2: Agent Configuration Defaults (Inherited)"
 
 
 def format_expanded_token(row: Row, meta: bool = False) -> list[str]:
-    """Format an expanded token: its policies and roles, and the agent's defaults."""
-    policies = {item["ID"]: item for item in row.get("ExpandedPolicies") or ()}
-    roles = {item["ID"]: item for item in row.get("ExpandedRoles") or ()}
-    lines = [*format_token_fields(row, meta), *_format_grants(row, policies, "")]
-    links = [roles[link["ID"]] for link in row.get("Roles") or () if link["ID"] in roles]
-    if links:
-        lines.append("Roles:")
-        for role in links:
-            lines += [f"\tRole Name: {role['Name']}", f"\t\tID: {role['ID']}"]
-            lines += [f"\t\tDescription: {role['Description']}", *_format_grants(role, policies, "\t\t")]
+    """Format an expanded token: its policies and roles, the defaults of its namespace, and the agent's."""
     return [
-        *lines,
+        *format_token_fields(row, meta),
+        *_format_holder(row, row),
         f"=== End of {_LAYER} 0: Token ===",
+        *_format_namespace_defaults(row),
         f"=== Start of {_DEFAULTS} ===",
         "Description: Defaults of the agent that responded; other agents may have different ones",
         f'Resolved By Agent: "{row.get("ResolvedByAgent", "")}"',
@@ -34,6 +28,36 @@ def format_expanded_token(row: Row, meta: bool = False) -> list[str]:
         "",
         "",
     ]
+
+
+def _format_namespace_defaults(token: Row) -> list[str]:
+    policies, roles = (
+        [{"ID": one} for one in token.get(f"NamespaceDefault{kind}IDs") or ()] for kind in ("Policy", "Role")
+    )
+    if not policies and not roles:
+        return []
+    return [
+        f"=== Start of {_NAMESPACE_DEFAULTS} ===",
+        f'Description: Apply to all tokens of the namespace "{token["Namespace"]}" where no rule above matches',
+        "",
+        *_format_holder({"Namespace": "default", "Policies": policies, "Roles": roles}, token),
+        f"=== End of {_NAMESPACE_DEFAULTS} ===",
+    ]
+
+
+def _format_holder(holder: Row, token: Row) -> list[str]:
+    """Format the policies, identities and roles of a token or a namespace; the expanded `token` has their rules."""
+    expanded = token.get("ExpandedPolicies") or ()
+    policies = {item["ID"]: item for item in expanded if item.get("Namespace") == holder.get("Namespace")}
+    roles = {item["ID"]: item for item in token.get("ExpandedRoles") or ()}
+    lines = _format_grants(holder, policies, "")
+    linked = [roles[link["ID"]] for link in holder.get("Roles") or () if link["ID"] in roles]
+    if linked:
+        lines.append("Roles:")
+        for role in linked:
+            lines += [f"\tRole Name: {role['Name']}", f"\t\tID: {role['ID']}"]
+            lines += [f"\t\tDescription: {role['Description']}", *_format_grants(role, policies, "\t\t")]
+    return lines
 
 
 def _format_grants(row: Row, policies: dict[str, Row], indent: str) -> list[str]:

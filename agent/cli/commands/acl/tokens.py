@@ -100,7 +100,7 @@ def read(flags: Flags) -> int:
         if flags["accessor-id"] or flags["id"]:
             raise CommandError("Cannot use -self with -accessor-id")
         row = api.get("/v1/acl/token/self")
-        accessor = row["AccessorID"]
+        accessor, api = row["AccessorID"], api.within(row.get("Namespace", ""))
     else:
         row, accessor = None, _resolve_token_id(flags, api)
     if flags["expanded"]:  # Not supported by `token/self`.

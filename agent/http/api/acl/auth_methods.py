@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from agent.http.api.acl.routes import acl_route, deletion_result, not_found, read_options, read_response
+from agent.http.api.acl.routes import acl_route, deletion_result, not_found, read_options, read_response, write_options
 from agent.http.descriptions import DC, READ, WRITE, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
 from model.structs.acl import (
@@ -60,7 +60,7 @@ async def set_method(request: ApiRequest) -> Any:
         if method.name not in ("", request.rest):
             raise HttpError(400, "AuthMethod Name in URL and payload do not match")
         method = msgspec.structs.replace(method, name=request.rest)
-    args = ACLAuthMethodSetRequest(auth_method=method, datacenter=request.datacenter)
+    args = ACLAuthMethodSetRequest(auth_method=method, **write_options(request))
     return await request.call("ACL.AuthMethodSet", args)
 
 
@@ -84,7 +84,7 @@ async def read_method(request: ApiRequest) -> Any:
 async def delete_method(request: ApiRequest) -> Any:
     """Delete an auth method, its binding rules and the tokens of its logins."""
     name = request.require_rest("auth method name")
-    args = ACLAuthMethodDeleteRequest(auth_method_name=name, datacenter=request.datacenter)
+    args = ACLAuthMethodDeleteRequest(auth_method_name=name, **write_options(request))
     return deletion_result("auth method", await request.call("ACL.AuthMethodDelete", args))
 
 
@@ -114,7 +114,7 @@ async def set_rule(request: ApiRequest) -> Any:
     if rule.id not in ("", request.rest):
         raise HttpError(400, "BindingRule ID in URL and payload do not match")
     rule = msgspec.structs.replace(rule, id=request.rest)
-    args = ACLBindingRuleSetRequest(binding_rule=rule, datacenter=request.datacenter)
+    args = ACLBindingRuleSetRequest(binding_rule=rule, **write_options(request))
     return await request.call("ACL.BindingRuleSet", args)
 
 
@@ -138,7 +138,7 @@ async def read_rule(request: ApiRequest) -> Any:
 async def delete_rule(request: ApiRequest) -> Any:
     """Remove a binding rule."""
     rule_id = request.require_rest("binding rule ID")
-    args = ACLBindingRuleDeleteRequest(binding_rule_id=rule_id, datacenter=request.datacenter)
+    args = ACLBindingRuleDeleteRequest(binding_rule_id=rule_id, **write_options(request))
     return deletion_result("binding rule", await request.call("ACL.BindingRuleDelete", args))
 
 
@@ -147,7 +147,7 @@ async def login(request: ApiRequest) -> Any:
     """Log in: exchange a credential for a token. The request needs no token."""
     auth = await request.body(ACLLoginParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
     # Not `request.call`, which would add a token: a login needs none.
-    return await request.agent.delegate.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=request.datacenter))
+    return await request.agent.delegate.call("ACL.Login", ACLLoginRequest(auth=auth, **write_options(request)))
 
 
 @acl_route("GET", "/v1/internal/ui/oidc-auth-methods", Operation(query=READ, answer=list[ACLAuthMethodListStub]))
@@ -166,7 +166,7 @@ async def oidc_methods(request: ApiRequest) -> Any:
 async def oidc_auth_url(request: ApiRequest) -> Any:
     """The address of the OpenID provider's login page, which returns to `RedirectURI`."""
     auth = await request.body(ACLOIDCAuthURLParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
-    args = ACLOIDCAuthURLRequest(auth=auth, datacenter=request.datacenter)
+    args = ACLOIDCAuthURLRequest(auth=auth, **write_options(request))
     return await request.agent.delegate.call("ACL.OIDCAuthURL", args)
 
 
@@ -174,7 +174,7 @@ async def oidc_auth_url(request: ApiRequest) -> Any:
 async def oidc_callback(request: ApiRequest) -> Any:
     """Complete an OpenID login, and return its token."""
     auth = await request.body(ACLOIDCCallbackParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
-    args = ACLOIDCCallbackRequest(auth=auth, datacenter=request.datacenter)
+    args = ACLOIDCCallbackRequest(auth=auth, **write_options(request))
     return await request.agent.delegate.call("ACL.OIDCCallback", args)
 
 

@@ -5,7 +5,15 @@ from typing import Any
 
 import msgspec
 
-from agent.http.api.acl.routes import acl_route, deletion_result, not_found, read_options, read_response
+from agent.http.api.acl.routes import (
+    acl_route,
+    deletion_result,
+    not_found,
+    read_options,
+    read_response,
+    require_acl_read,
+    write_options,
+)
 from agent.http.descriptions import READ, WRITE, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
 from model.acl.rule_report import report_rules
@@ -109,7 +117,7 @@ async def create_policy(request: ApiRequest) -> Any:
 
 
 async def _set_policy(request: ApiRequest, policy: ACLPolicy) -> Any:
-    return await request.call("ACL.PolicySet", ACLPolicySetRequest(policy=policy, datacenter=request.datacenter))
+    return await request.call("ACL.PolicySet", ACLPolicySetRequest(policy=policy, **write_options(request)))
 
 
 @acl_route("GET", "/v1/acl/policy/name/", Operation("{name}", READ, answer=ACLPolicy), prefix=True)
@@ -140,7 +148,7 @@ async def policy(request: ApiRequest) -> Any:
         return await _set_policy(request, msgspec.structs.replace(body, id=request.rest))
     request.require_rest("policy ID")
     if request.method == "DELETE":
-        args = ACLPolicyDeleteRequest(policy_id=request.rest, datacenter=request.datacenter)
+        args = ACLPolicyDeleteRequest(policy_id=request.rest, **write_options(request))
         return deletion_result("policy", await request.call("ACL.PolicyDelete", args))
     return await _read_policy(request, policy_id=request.rest)
 
@@ -170,7 +178,7 @@ async def _set_role(request: ApiRequest) -> Any:
     if body.id not in ("", request.rest):
         raise HttpError(400, "Role ID in URL and payload do not match")
     role = msgspec.structs.replace(body, id=request.rest)
-    return await request.call("ACL.RoleSet", ACLRoleSetRequest(role=role, datacenter=request.datacenter))
+    return await request.call("ACL.RoleSet", ACLRoleSetRequest(role=role, **write_options(request)))
 
 
 @acl_route(
@@ -210,7 +218,7 @@ async def role(request: ApiRequest) -> Any:
         return await _set_role(request)
     request.require_rest("role ID")
     if request.method == "DELETE":
-        args = ACLRoleDeleteRequest(role_id=request.rest, datacenter=request.datacenter)
+        args = ACLRoleDeleteRequest(role_id=request.rest, **write_options(request))
         return deletion_result("role", await request.call("ACL.RoleDelete", args))
     return await _read_role(request, role_id=request.rest)
 
@@ -228,6 +236,7 @@ async def role(request: ApiRequest) -> Any:
             Param("role", "Only tokens with the role that has this ID."),
             Param("servicename", "Only tokens with the identity of this service."),
             Param("authmethod", "Only tokens of this auth method."),
+            Param("authmethod-ns", "The namespace of that auth method; by default, any."),
         ),
         answer=list[ACLTokenListStub],
     ),
@@ -241,6 +250,7 @@ async def tokens(request: ApiRequest) -> Any:
         role=request.param("role"),
         service_name=request.param("servicename"),
         auth_method=request.param("authmethod"),
+        auth_method_namespace=request.param("authmethod-ns") if request.agent.namespaces.enabled else "",
         **read_options(request),
     )
     return await request.answer("ACL.TokenList", args, lambda reply: read_response(request, reply.tokens or [], reply))
@@ -257,7 +267,7 @@ async def _decode_token(request: ApiRequest) -> ACLToken:
 
 
 async def _set_token(request: ApiRequest, token: ACLToken, create: bool) -> Any:
-    args = ACLTokenSetRequest(acl_token=token, create=create, datacenter=request.datacenter)
+    args = ACLTokenSetRequest(acl_token=token, create=create, **write_options(request))
     return await request.call("ACL.TokenSet", args)
 
 
@@ -276,14 +286,22 @@ async def _read_token(request: ApiRequest, identifier: str, kind: str) -> Any:
     return read_response(request, _expand_token(reply) if args.expanded else reply.found_token, reply)
 
 
+def _with_defaults(own: list[Any] | None, defaults: list[Any] | None) -> list[Any] | None:
+    """Return a token's policies or roles, followed by the others that it has from its namespace."""
+    if not defaults:
+        return own
+    own_keys = {(row.namespace, row.id) for row in own or ()}
+    return [*(own or ()), *(row for row in defaults if (row.namespace, row.id) not in own_keys)]
+
+
 def _expand_token(reply: ACLTokenResponse) -> dict[str, Any]:
     body: dict[str, Any] = to_json(reply.found_token)
     return {
         **body,
-        "ExpandedPolicies": to_json(reply.expanded_policies),
-        "ExpandedRoles": to_json(reply.expanded_roles),
-        "NamespaceDefaultPolicyIDs": None,
-        "NamespaceDefaultRoleIDs": None,
+        "ExpandedPolicies": to_json(_with_defaults(reply.expanded_policies, reply.default_policies)),
+        "ExpandedRoles": to_json(_with_defaults(reply.expanded_roles, reply.default_roles)),
+        "NamespaceDefaultPolicyIDs": reply.namespace_default_policy_ids,
+        "NamespaceDefaultRoleIDs": reply.namespace_default_role_ids,
         "AgentACLDefaultPolicy": reply.agent_acl_default_policy,
         "AgentACLDownPolicy": reply.agent_acl_down_policy,
         "ResolvedByAgent": reply.resolved_by_agent,
@@ -307,7 +325,7 @@ async def token(request: ApiRequest) -> Any:
     accessor, _, clone = request.rest.partition("/")
     if request.method == "PUT" and clone == "clone":
         body = msgspec.structs.replace(await _decode_token(request), accessor_id=accessor)
-        args = ACLTokenSetRequest(acl_token=body, datacenter=request.datacenter)
+        args = ACLTokenSetRequest(acl_token=body, **write_options(request))
         return await request.call("ACL.TokenClone", args)
     if request.method == "PUT":
         body = await _decode_token(request)
@@ -316,7 +334,7 @@ async def token(request: ApiRequest) -> Any:
         return await _set_token(request, msgspec.structs.replace(body, accessor_id=request.rest), create=False)
     request.require_rest("token AccessorID")
     if request.method == "DELETE":
-        delete_args = ACLTokenDeleteRequest(token_id=request.rest, datacenter=request.datacenter)
+        delete_args = ACLTokenDeleteRequest(token_id=request.rest, **write_options(request))
         return deletion_result("token", await request.call("ACL.TokenDelete", delete_args))
     return await _read_token(request, request.rest, "accessor")
 
@@ -364,22 +382,23 @@ JUDGED = {
     "Error": str,
     "Line": int,
     "Ignored": [str],
-    "Grants": [{"Kind": str, "Name": str, "Prefix": bool, "Level": str}],
+    "Grants": [{"Kind": str, "Name": str, "Prefix": bool, "Level": str, "Namespace": str, "NamespacePrefix": bool}],
 }
 
 
 @acl_route("POST", "/v1/internal/ui/policy-check", Operation(body=PolicyText, answer=JUDGED))
 async def check_policy(request: ApiRequest) -> Any:
     """Check ACL rules: the permissions that they grant, or the error and its line."""
-    await request.require("acl", "read")
+    namespace = await require_acl_read(request)
     text = await request.body(PolicyText, "Policy decoding failed: ", limit=SMALL_BODY)
-    return partial(_report_rules, text.rules)
+    return partial(_report_rules, text.rules, namespace if request.agent.namespaces.enabled else None)
 
 
-def _report_rules(rules: str) -> dict[str, Any]:
-    report = report_rules(rules)
+def _report_rules(rules: str, namespace: str | None) -> dict[str, Any]:
+    report = report_rules(rules, namespace)
     grants = [
         {"Kind": grant.kind, "Name": grant.name, "Prefix": grant.is_prefix, "Level": grant.level}
+        | ({"Namespace": grant.block.label, "NamespacePrefix": grant.block.is_prefix} if grant.block else {})
         for grant in report.grants
     ]
     return {"Error": report.error, "Line": report.line, "Ignored": list(report.ignored), "Grants": grants}

@@ -37,6 +37,18 @@ def read_options(request: ApiRequest) -> dict[str, Any]:
     return options
 
 
+def write_options(request: ApiRequest) -> dict[str, Any]:
+    """Return the datacenter and the namespace that a write names."""
+    return {"datacenter": request.datacenter, "namespace": request.namespace}
+
+
+async def require_acl_read(request: ApiRequest) -> str:
+    """Return the namespace of a request that the agent answers itself. Raises RpcError without `acl:read` there."""
+    namespace, authz = await request.scope()
+    authz.require("acl", "read")
+    return namespace
+
+
 def not_found(what: str) -> HttpError:
     """Return the error for reading a "policy", "role" … that does not exist."""
     return HttpError(404, f"Requested {what} does not exist: {ACLNotFound.TEXT}")

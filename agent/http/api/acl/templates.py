@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from agent.http.api.acl.routes import acl_route, not_found
+from agent.http.api.acl.routes import acl_route, not_found, require_acl_read
 from agent.http.descriptions import DC, Operation
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
-from model.acl.templates import TEMPLATES, Template, check_variable, templated_policy
+from model.acl.templates import TEMPLATES, Template, check_namespace, check_variable, templated_policy
 from model.errors import RpcError
 from model.structs.acl import ACLPolicy, ACLTemplatedPolicy, ACLTemplatedPolicyVariables
 
@@ -25,7 +25,7 @@ def _template_row(template: Template) -> dict[str, str]:
 @acl_route("GET", "/v1/acl/templated-policies", Operation(query=(DC,), answer=dict[str, Any]))
 async def templated_policies(request: ApiRequest) -> Any:
     """All templated policies by name."""
-    await request.require("acl", "read")
+    await require_acl_read(request)
     return {name: _template_row(TEMPLATES[name]) for name in sorted(TEMPLATES)}
 
 
@@ -45,7 +45,7 @@ def _find_template(request: ApiRequest) -> Template:
 )
 async def read_template(request: ApiRequest) -> Any:
     """A templated policy: its rules, and the JSON schema of its variables."""
-    await request.require("acl", "read")
+    await require_acl_read(request)
     return _template_row(_find_template(request))
 
 
@@ -57,12 +57,14 @@ async def read_template(request: ApiRequest) -> Any:
 )
 async def preview(request: ApiRequest) -> Any:
     """The policy that a template generates from the given variables; nothing is written."""
-    await request.require("acl", "read")
+    namespace = await require_acl_read(request)
     template = _find_template(request)
     prefix = "Failed to decode request body: "
     variables = await request.body(ACLTemplatedPolicyVariables, prefix, may_be_empty=True, limit=SMALL_BODY)
     try:
         check_variable(template, variables.name, "Name")
+        check_namespace(template, namespace, "Templated policy")
     except RpcError as error:
         raise HttpError(400, error.text) from None
-    return templated_policy(ACLTemplatedPolicy(template_name=template.name, template_variables=variables))
+    given = ACLTemplatedPolicy(template_name=template.name, template_variables=variables)
+    return templated_policy(given, namespace, request.agent.namespaces.enabled)
