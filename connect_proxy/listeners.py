@@ -18,12 +18,12 @@ from connect_proxy.inbound_tls import InboundTls
 from connect_proxy.relay import Side
 from connect_proxy.session import MuxStream, Session, negotiated_alpn
 from eventloop.tasks import Tasks
-from mesh.intentions import caller_of, decide, format_side
+from mesh.intentions import caller_of, decide
 from mesh.naming import ServiceIdentity
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
 from mesh.snapshot.requests import Authorization
 from model.go.errors import accept_text, format_address, system_text
-from model.namespaces import stored
+from model.namespaces import qualified
 from model.structs.catalog import ServiceRef
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -57,7 +57,7 @@ class CallerIdentity(NamedTuple):
     peer: str
 
     def __str__(self) -> str:
-        name = format_side(ServiceRef(self.identity.service, stored(self.identity.namespace)))
+        name = qualified(self.identity.service, self.identity.namespace)
         return f"{name} (peer {self.peer})" if self.peer else name
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from mesh.entries.jwt_providers import check_requirements
 from mesh.entries.permissions import check_permissions
-from mesh.intentions import WILDCARD, destination_of, format_side, normalize_intentions, source_of, with_source
+from mesh.intentions import WILDCARD, destination_of, normalize_intentions, source_of, with_source
 from model.errors import InvalidNamespace, MalformedId, RpcError
 from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, check_name
@@ -159,7 +159,7 @@ def check_entry(entry: Entry) -> None:
             raise RpcError(f"{field}.Description exceeds maximum length 512")
         callers = source_of(entry, source)
         if (callers, source.peer) in names:
-            raise RpcError(f'{field} defines "{format_side(callers)}" more than once')
+            raise RpcError(f'{field} defines "{callers}" more than once')
         names.add((callers, source.peer))
     check_requirements(entry)
 

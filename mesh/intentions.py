@@ -41,11 +41,6 @@ def covers(side: ServiceRef, service: ServiceRef) -> bool:
     return side.name in (service.name, WILDCARD) and side.namespace in (service.namespace, ANY_NAMESPACE)
 
 
-def format_side(side: ServiceRef) -> str:
-    """Return a service or a wildcard as messages have it: `shop/web`, but `web` in `default`."""
-    return f"{side.namespace}/{side.name}" if side.namespace else side.name
-
-
 def destination_of(entry: ServiceIntentionsConfigEntry) -> ServiceRef:
     """Return the destination of an entry's intentions."""
     return ServiceRef(entry.name, entry.namespace)

@@ -7,7 +7,7 @@ calls only what its proxies register.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from mesh.intentions import WILDCARD, decide, for_destination
+from mesh.intentions import WILDCARD, decide, for_destination, for_source
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import IntentionDecisionSummary
 from model.structs.intentions import Intention
@@ -25,23 +25,23 @@ class CallGraph(NamedTuple):
     service or ingress gateway, the services that are registered as called by it. `intentions` are in order.
     """
 
-    services: Sequence[str]
-    transparent: frozenset[str]
-    calls: Mapping[str, frozenset[str]]
+    services: Sequence[ServiceRef]
+    transparent: frozenset[ServiceRef]
+    calls: Mapping[ServiceRef, frozenset[ServiceRef]]
     intentions: Sequence[Intention]
     default_allow: bool
 
 
 class Edges(NamedTuple):
-    """The other ends of calls by name: the reason why each is listed, and the decision of intentions."""
+    """The other ends of calls: the reason why each is listed, and the decision of intentions."""
 
-    sources: dict[str, str]
-    decisions: dict[str, IntentionDecisionSummary]
+    sources: dict[ServiceRef, str]
+    decisions: dict[ServiceRef, IntentionDecisionSummary]
 
 
-def summarize_decision(mesh: CallGraph, source: str, destination: str) -> IntentionDecisionSummary:
+def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: ServiceRef) -> IntentionDecisionSummary:
     """Summarize the decision of intentions about calls from `source` to `destination`."""
-    allowed, intention = decide(mesh.intentions, ServiceRef(source), ServiceRef(destination), mesh.default_allow)
+    allowed, intention = decide(mesh.intentions, source, destination, mesh.default_allow)
     if intention is None:
         return IntentionDecisionSummary(allowed=allowed, default_allow=mesh.default_allow)
     return IntentionDecisionSummary(
@@ -58,33 +58,36 @@ def allows_some_calls(decision: IntentionDecisionSummary) -> bool:
     return decision.allowed or decision.has_permissions
 
 
-def upstreams(mesh: CallGraph, name: str) -> Edges:
+def upstreams(mesh: CallGraph, name: ServiceRef) -> Edges:
     """Return the services that a service or an ingress gateway calls."""
     others = mesh.services if name in mesh.transparent else ()
-    return _edges(mesh, [(name, other) for other in {*mesh.calls.get(name, ()), *others}], end=1)
+    mesh = mesh._replace(intentions=for_source(mesh.intentions, name))
+    return _edges(mesh, [(name, other) for other in _in_order({*mesh.calls.get(name, ()), *others})], end=1)
 
 
-def downstreams(mesh: CallGraph, name: str) -> Edges:
+def downstreams(mesh: CallGraph, name: ServiceRef) -> Edges:
     """Return the services and gateways that call a service."""
     callers = {caller for caller, targets in mesh.calls.items() if name in targets}
-    return _edges(mesh, [(other, name) for other in {*callers, *mesh.transparent}], end=0)
+    return _edges(mesh, [(other, name) for other in _in_order({*callers, *mesh.transparent})], end=0)
 
 
-def registered_calls(mesh: CallGraph) -> Iterator[tuple[str, str, IntentionDecisionSummary]]:
+def registered_calls(mesh: CallGraph) -> Iterator[tuple[ServiceRef, ServiceRef, IntentionDecisionSummary]]:
     """Yield every registered call, by caller, with its intention decision."""
-    relevant: dict[str, CallGraph] = {}
-    for source, targets in sorted(mesh.calls.items()):
-        for destination in sorted(targets - {source}):
+    relevant: dict[ServiceRef, CallGraph] = {}
+    for source in _in_order(mesh.calls):
+        for destination in _in_order(mesh.calls[source] - {source}):
             if destination not in relevant:
-                relevant[destination] = mesh._replace(
-                    intentions=for_destination(mesh.intentions, ServiceRef(destination))
-                )
+                relevant[destination] = mesh._replace(intentions=for_destination(mesh.intentions, destination))
             yield source, destination, summarize_decision(relevant[destination], source, destination)
 
 
-def _edges(mesh: CallGraph, pairs: Iterable[tuple[str, str]], end: int) -> Edges:
+def _in_order(services: Iterable[ServiceRef]) -> list[ServiceRef]:
+    return sorted(services, key=lambda service: (service.namespace, service.name))
+
+
+def _edges(mesh: CallGraph, pairs: Iterable[tuple[ServiceRef, ServiceRef]], end: int) -> Edges:
     edges = Edges({}, {})
-    for pair in sorted(pairs):
+    for pair in pairs:
         source, destination = pair
         if source == destination:
             continue
@@ -100,8 +103,10 @@ def _edges(mesh: CallGraph, pairs: Iterable[tuple[str, str]], end: int) -> Edges
     return edges
 
 
-def _edge_reason(mesh: CallGraph, source: str, destination: str, decision: IntentionDecisionSummary) -> str:
+def _edge_reason(
+    mesh: CallGraph, source: ServiceRef, destination: ServiceRef, decision: IntentionDecisionSummary
+) -> str:
     if decision.has_exact:
         return SPECIFIC_INTENTION
-    intention = decide(mesh.intentions, ServiceRef(source), ServiceRef(destination), mesh.default_allow).by
+    intention = decide(mesh.intentions, source, destination, mesh.default_allow).by
     return DEFAULT_ALLOW if intention is None else WILDCARD_INTENTION

@@ -12,14 +12,12 @@ import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
-from mesh.intentions import format_side
 from mesh.naming import ServiceIdentity
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
 from model.metrics import METRICS, Metrics
-from model.namespaces import spelled, stored
-from model.structs.catalog import ServiceRef
+from model.namespaces import qualified, spelled, stored
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, LeafRequest, LeafResponse
 from rpc.caller import Caller
@@ -139,7 +137,7 @@ class LeafCertificates:
             if key not in self._retry_times:
                 log.warning(
                     "cannot renew a certificate, the current one is still valid: service=%s error=%s",
-                    format_side(ServiceRef(key.service, key.namespace)),
+                    qualified(key.service, key.namespace),
                     error,
                 )
             self._retry_times[key] = loop.time() + RETRY_INTERVAL

@@ -15,6 +15,7 @@ from model.codec.wire import Wire
 from model.errors import (
     ClusterUnavailable,
     ConnectDisabled,
+    InvalidNamespace,
     NoPathToDatacenter,
     NotReadyForConsistentReads,
     RateLimited,
@@ -23,8 +24,10 @@ from model.errors import (
 )
 from model.filter import BAD_FILTER
 from model.go.json import JsonError, from_json
+from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE, spelled, stored
 from model.parsers.config_entry_input import parse_entry
-from model.structs.catalog import CheckServiceNode
+from model.structs.catalog import CheckServiceNode, ServiceRef
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import Intention
 
@@ -71,19 +74,25 @@ class ApiClient(Protocol):
         """Send a request and return status, body and headers."""
 
 
-def explain_with(api: ApiClient, call: Call, now: float) -> Explanation:
+def explain_with(api: ApiClient, call: Call, now: float, namespace: str = "") -> Explanation:
     """Explain a call with what an agent's API shows.
 
-    Raises ApiRefusal, InvalidResponse and RegexpError.
+    Its services are as a user wrote them: those without a namespace are in `namespace`, or else in the token's. Raises
+    ApiRefusal, InvalidNamespace, InvalidResponse and RegexpError.
     """
     try:
-        return explain(call, ApiCluster(api), now)
+        cluster = ApiCluster(api)
+        if cluster.has_namespaces:
+            call = call.within(namespace or cluster.find_token_namespace())
+        elif stored(namespace):
+            raise InvalidNamespace(f'"{namespace}" does not exist, as namespaces are not enabled')
+        return explain(call, cluster, now)
     except ApiRefusal as error:
         if not isinstance(classify(str(error)), _CLUSTER_ERRORS):
             raise
         findings = Findings()
         findings.hidden("servers-unavailable", f"The servers cannot be queried: {error}")
-        return Explanation(call.source, call.destination, "unknown", tuple(findings))
+        return Explanation(str(call.source), str(call.destination), "unknown", tuple(findings))
 
 
 class ApiCluster:
@@ -97,6 +106,25 @@ class ApiCluster:
         self._is_agent_hidden = isinstance(info, Unknown)
         self._agent_info: dict[str, Any] = {} if isinstance(info, Unknown) else info or {}
         self.datacenter = str((self._agent_info.get("Config") or {}).get("Datacenter", ""))
+        # Every token may read this kind, and only a cluster with namespaces accepts the parameter.
+        status, body, _ = api.request("GET", f"/v1/config/{EntryKind.MESH}", {"ns": ANY_NAMESPACE, "stale": True})
+        if status >= 429:
+            raise ApiRefusal(status, body)
+        self.has_namespaces = status == 200
+
+    def find_token_namespace(self) -> str:
+        """Return the namespace of the client's token; `default` without one, or without ACLs."""
+        try:
+            token = self._fetch("/v1/acl/token/self") if self._api.token else None
+        except ApiRefusal as error:
+            if error.status != 401:
+                raise
+            token = None
+        return spelled(token.get("Namespace", "") if isinstance(token, dict) else "")
+
+    def _named(self, namespace: str) -> str:
+        """Return the parameter `ns` for a namespace: without one, the token's would apply."""
+        return spelled(namespace) if self.has_namespaces else ""
 
     def _fetch(self, path: str, params: dict[str, Any] | None = None, body: Any = None) -> Any:
         """Return a response's JSON; None for what does not exist. Each request is sent once."""
@@ -135,37 +163,45 @@ class ApiCluster:
         if query.kind:
             return self._gateways(query)
         family = "connect" if query.connect else "service"
-        params = {"dc": query.datacenter, "peer": query.peer, "filter": query.filter}
-        rows = self._fetch(f"/v1/health/{family}/{query.service}", params)
+        params = {
+            "dc": query.datacenter,
+            "peer": query.peer,
+            "filter": query.filter,
+            "ns": self._named(query.service.namespace),
+        }
+        rows = self._fetch(f"/v1/health/{family}/{query.service.name}", params)
         return _convert(rows, lambda data: [_to_struct(CheckServiceNode, item) for item in data or ()])
 
     def _gateways(self, query: InstanceQuery) -> Sequence[CheckServiceNode] | Unknown:
-        """Return all instances of a kind, whatever the names of their services."""
-        services = self._fetch("/v1/internal/ui/services", {"dc": query.datacenter})
+        """Return all instances of a kind in `default`, whatever the names of their services."""
+        services = self._fetch("/v1/internal/ui/services", {"dc": query.datacenter, "ns": self._named("")})
         if isinstance(services, Unknown):
             return services
         result: list[CheckServiceNode] = []
         for name in [item["Name"] for item in services or () if item.get("Kind") == query.kind][:MAX_GATEWAYS]:
-            rows = self.instances(InstanceQuery(name, query.datacenter))
+            rows = self.instances(InstanceQuery(ServiceRef(name), query.datacenter))
             if isinstance(rows, Unknown):
                 return rows
             result += rows
         return result
 
-    def chain(self, service: str, way: CallPath) -> CompiledDiscoveryChain | Unknown:
-        params = {"compile-dc": way.datacenter, "port": way.port}
-        response = self._fetch(f"/v1/discovery-chain/{service}", params, {"OverrideProtocol": way.protocol})
+    def chain(self, service: ServiceRef, way: CallPath) -> CompiledDiscoveryChain | Unknown:
+        params = {"compile-dc": way.datacenter, "port": way.port, "ns": self._named(service.namespace)}
+        response = self._fetch(f"/v1/discovery-chain/{service.name}", params, {"OverrideProtocol": way.protocol})
         return _convert(response, lambda data: _to_struct(CompiledDiscoveryChain, (data or {}).get("Chain") or {}))
 
-    def intentions(self, service: str) -> Sequence[Intention] | Unknown:
-        response = self._fetch("/v1/connect/intentions/match", {"by": "destination", "name": service})
-        return _convert(
-            response, lambda data: [_to_struct(Intention, item) for item in (data or {}).get(service) or ()]
-        )
+    def intentions(self, service: ServiceRef) -> Sequence[Intention] | Unknown:
+        name = self._format(service)
+        response = self._fetch("/v1/connect/intentions/match", {"by": "destination", "name": name})
+        return _convert(response, lambda data: [_to_struct(Intention, item) for item in (data or {}).get(name) or ()])
 
-    def default_allow(self, undecided: tuple[str, str] | None = None) -> bool | None:
+    def _format(self, service: ServiceRef) -> str:
+        """Return a service as the routes of intentions take it."""
+        return f"{spelled(service.namespace)}/{service.name}" if self.has_namespaces else service.name
+
+    def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         if undecided is not None:
-            source, destination = undecided
+            source, destination = map(self._format, undecided)
             response = self._fetch("/v1/connect/intentions/check", {"source": source, "destination": destination})
             if not isinstance(response, Unknown) and response is not None:
                 return bool(response.get("Allowed"))
@@ -174,8 +210,8 @@ class ApiCluster:
             return None
         return not settings["ACLsEnabled"] or settings.get("ACLDefaultPolicy") != "deny"
 
-    def entry(self, kind: str, name: str) -> Any | Unknown:
-        response = self._fetch(f"/v1/config/{kind}/{name}")
+    def entry(self, kind: str, name: str, namespace: str = "") -> Any | Unknown:
+        response = self._fetch(f"/v1/config/{kind}/{name}", {"ns": self._named(namespace)})
         return _convert(response, lambda data: None if data is None else parse_entry(data))
 
     def peering(self, peer: str) -> str | Unknown | None:
@@ -185,9 +221,15 @@ class ApiCluster:
         return _convert(response, lambda data: None if data is None else str(data.get("State", "")))
 
     def proxies(
-        self, service: str, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
     ) -> Sequence[ProxyReport] | Unknown:
-        params = {"service": service, "node": list(nodes), "endpoint": list(endpoints), "dc": datacenter}
+        params = {
+            "service": service.name,
+            "ns": self._named(service.namespace),
+            "node": list(nodes),
+            "endpoint": list(endpoints),
+            "dc": datacenter,
+        }
         response = self._fetch("/v1/internal/ui/proxies", params)
         if response is None:  # An older agent.
             return Unknown("unasked")

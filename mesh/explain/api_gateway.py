@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from mesh.entries.api_gateways import hosts_of
 from mesh.explain.authorization import check_tokens
-from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
+from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown, service_of
 from mesh.explain.findings import Findings
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain
@@ -16,6 +16,7 @@ from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.gateway_routes import Rank, ranked_matches
 from mesh.snapshot.requests import RequestMatch
 from model.kinds import EntryKind
+from model.namespaces import resolve
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -27,6 +28,7 @@ from model.structs.api_gateway import (
     TCPService,
     URLRewrite,
 )
+from model.structs.catalog import ServiceRef
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import HTTPHeaderModifiers, ServiceRouteDestination
 
@@ -39,17 +41,23 @@ class _GatewayPath(NamedTuple):
 
     listener: APIGatewayListener
     services: Sequence[HTTPService | TCPService]
+    namespace: str
+    """That of the route."""
     rule: HTTPRouteRule = HTTPRouteRule()
     match: RequestMatch = RequestMatch()
     host: str = ANY
     rank: Rank = ()
 
+    def resolve(self, service: HTTPService | TCPService) -> ServiceRef:
+        """Return the service that the route refers to."""
+        return ServiceRef(service.name, resolve(service.namespace, self.namespace))
+
 
 def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> list[Branch]:
     """Return the branches that calls take from a gateway into the mesh, and report what stops them earlier."""
     gateway, bound = (
-        cluster.entry(EntryKind.API_GATEWAY, call.source),
-        cluster.entry(EntryKind.BOUND_API_GATEWAY, call.source),
+        cluster.entry(EntryKind.API_GATEWAY, call.source.name, call.source.namespace),
+        cluster.entry(EntryKind.BOUND_API_GATEWAY, call.source.name, call.source.namespace),
     )
     ways: list[_GatewayPath] = []
     hidden = [item for item in (gateway, bound) if isinstance(item, Unknown)]
@@ -60,7 +68,7 @@ def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> l
         return []
     names = _names_leading_to(call.destination, ways, cluster)
     taken = _match_paths(call.request, ways) if call.request is not None else ways
-    leading = [way for way in taken if any(service.name in names for service in way.services)]
+    leading = [way for way in taken if any(way.resolve(service) in names for service in way.services)]
     if not leading:
         subject = "this request" if names else "any call"
         findings.fault("no-gateway-route", f"No route of {call.source} sends {subject} to {call.destination}")
@@ -82,24 +90,27 @@ def _list_paths(
     references = {item.name: item.routes or () for item in bound.listeners or ()}
     for listener in gateway.listeners or ():
         neighbours = [item.hostname or ANY for item in gateway.listeners or () if item.port == listener.port]
-        entries = [cluster.entry(item.kind, item.name) for item in references.get(listener.name, ())]
+        entries = [
+            cluster.entry(item.kind, item.name, resolve(item.namespace, gateway.namespace))
+            for item in references.get(listener.name, ())
+        ]
         hidden += [item for item in entries if isinstance(item, Unknown)]
         routes = [item for item in entries if isinstance(item, HTTPRouteConfigEntry | TCPRouteConfigEntry)]
         routes.sort(key=lambda route: route.create_index)
         own_host = listener.hostname or ANY
         for route in routes[:1] if listener.protocol in ("tcp", "udp") else routes:
             if isinstance(route, TCPRouteConfigEntry):
-                yield _GatewayPath(listener, route.services or ())
+                yield _GatewayPath(listener, route.services or (), route.namespace)
                 continue
             for host in common_hosts(own_host, hosts_of(route)):
                 if most_specific_listener(host, neighbours) == own_host:
                     for rank, match, rule in ranked_matches(route):
-                        yield _GatewayPath(listener, rule.services or (), rule, match, host, rank)
+                        yield _GatewayPath(listener, rule.services or (), route.namespace, rule, match, host, rank)
 
 
-def _names_leading_to(destination: str, ways: Sequence[_GatewayPath], cluster: Cluster) -> set[str]:
+def _names_leading_to(destination: ServiceRef, ways: Sequence[_GatewayPath], cluster: Cluster) -> set[ServiceRef]:
     """Return the services of routes that are the destination, or else those whose chains lead to it."""
-    names = sorted({service.name for way in ways for service in way.services if service.name})
+    names = sorted({way.resolve(service) for way in ways for service in way.services if service.name}, key=str)
     if destination in names:
         return {destination}
     chains = {name: cluster.chain(name, CallPath()) for name in names[:MAX_CHAINS]}
@@ -107,7 +118,7 @@ def _names_leading_to(destination: str, ways: Sequence[_GatewayPath], cluster: C
         name
         for name, chain in chains.items()
         if not isinstance(chain, Unknown)
-        and any(item.service == destination for item in (chain.targets or {}).values())
+        and any(service_of(item) == destination for item in (chain.targets or {}).values())
     }
 
 
@@ -130,7 +141,9 @@ def _match_paths(request: Request, ways: Sequence[_GatewayPath]) -> Iterator[_Ga
             yield min(matching, key=lambda way: way.rank)
 
 
-def _follow(call: Call, way: _GatewayPath, names: set[str], cluster: Cluster, findings: Findings) -> Iterator[Branch]:
+def _follow(
+    call: Call, way: _GatewayPath, names: set[ServiceRef], cluster: Cluster, findings: Findings
+) -> Iterator[Branch]:
     """Report what a path requires, and yield its branches in the mesh."""
     listener, described = way.listener, describe_match(way.match)
     words = f"The listener {listener.name} of {call.source}"
@@ -143,10 +156,10 @@ def _follow(call: Call, way: _GatewayPath, names: set[str], cluster: Cluster, fi
         return
     if is_aborted(way.rule.filters.fault, which, findings):
         return
-    for service in (item for item in way.services if item.name in names):
-        chain = cluster.chain(service.name, CallPath(port=service.port.lower()))
+    for service in (item for item in way.services if way.resolve(item) in names):
+        chain = cluster.chain(way.resolve(service), CallPath(port=service.port.lower()))
         if service.outside:
-            _check_outside(call, service, cluster, findings)
+            _check_outside(call, way, service, cluster, findings)
         elif isinstance(chain, Unknown):
             report_missing_chain(call, chain, findings)
         elif chain.nodes:  # The gateway does the routing, so of the service's own routes only the default one applies.
@@ -156,14 +169,17 @@ def _follow(call: Call, way: _GatewayPath, names: set[str], cluster: Cluster, fi
                 yield branch._replace(request=request)
 
 
-def _check_outside(call: Call, service: HTTPService | TCPService, cluster: Cluster, findings: Findings) -> None:
-    rows = cluster.instances(InstanceQuery(service.name))
+def _check_outside(
+    call: Call, way: _GatewayPath, service: HTTPService | TCPService, cluster: Cluster, findings: Findings
+) -> None:
+    name = way.resolve(service)
+    rows = cluster.instances(InstanceQuery(name))
     if not isinstance(rows, Unknown) and not endpoints_of(rows, wan=False, port_name=service.port.lower()):
-        findings.fault("check-failing" if rows else "destination-unknown", f"{service.name} has no healthy instance")
+        findings.fault("check-failing" if rows else "destination-unknown", f"{name} has no healthy instance")
         return
     has_tls = isinstance(service, HTTPService) and service.tls is not None
     unseen = "whether that responds" + (", with a certificate that the gateway trusts," if has_tls else "")
-    text = f"{call.source} calls {service.name} outside the mesh: {unseen} cannot be checked from here"
+    text = f"{call.source} calls {name} outside the mesh: {unseen} cannot be checked from here"
     findings.hidden("gateway-calls-directly", text)
 
 

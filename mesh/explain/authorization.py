@@ -1,20 +1,24 @@
 """Checks whether intentions allow the call, and reports the deciding one."""
 
+from collections.abc import Sequence
+
 from mesh.chains import L7_PROTOCOLS
 from mesh.computed_headers import Claim, parse_header
-from mesh.explain.facts import Call, CallPath, Cluster, Unknown
+from mesh.explain.facts import Call, CallPath, Cluster, Unknown, format_pair
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import ALL_REQUESTS, Request, describe_match, has_token, permission_matches
-from mesh.intentions import PLAIN_CALLERS, decide, rules_of
+from mesh.intentions import PLAIN_CALLERS, WILDCARD, decide, destination_side, plain_intention, rules_of, source_side
 from mesh.snapshot.draft import request_normalization
 from mesh.snapshot.requests import JwtRequirement, Permission, Rule
 from model.kinds import EntryKind
+from model.namespaces import stored
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import MeshConfigEntry
+from model.structs.intentions import Intention
 from model.structs.jwt import JWTProviderConfigEntry
 
 
-def check_intentions(call: Call, service: str, cluster: Cluster, findings: Findings) -> bool:
+def check_intentions(call: Call, service: ServiceRef, cluster: Cluster, findings: Findings) -> bool:
     """Report the decision of a service's intentions; returns whether it depends on request permissions."""
     intentions = cluster.intentions(service)
     if isinstance(intentions, Unknown):
@@ -22,31 +26,57 @@ def check_intentions(call: Call, service: str, cluster: Cluster, findings: Findi
             text = f"The intentions for {service} are not visible: {intentions.reason}"
             findings.hidden("not-visible", text)
         return False
-    intention = decide(
-        intentions, ServiceRef(call.source), ServiceRef(service), default_allow=False, peer=call.source_peer
-    ).by
-    if intention is None and call.source == PLAIN_CALLERS:
+    is_plain = call.source.name == PLAIN_CALLERS
+    intention = (
+        plain_intention(intentions, service)
+        if is_plain
+        else decide(intentions, call.source, service, default_allow=False, peer=call.source_peer).by
+    )
+    names = {**call._replace(destination=service).placeholders(), "PEER": call.source_peer}
+    if intention is None and is_plain:
         findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
         return False
     if intention is None:
         reason = f"No intention covers calls from {call.source} to {service}"
         allowed = cluster.default_allow(None if call.source_peer else (call.source, service))
         kind = "peer-source-denied" if call.source_peer else "default-denies"
-        _check_default(reason, kind, allowed, findings, SRC=call.source, DST=service, PEER=call.source_peer)
+        _check_default(reason, kind, allowed, findings, **names)
+        if allowed is not False:
+            _report_narrow_denial(call, service, intentions, findings)
         return False
     (rule,) = rules_of([intention])
-    words = f"The intention {intention.source_name} → {intention.destination_name}"
+    words = f"The intention {_describe_intention(intention)}"
     if rule.permissions:
         _check_permissions(call, service, rule, words, cluster, findings)
     elif rule.action != "allow":
         kind = "peer-source-denied" if call.source_peer else "intention-denies"
-        findings.fault(kind, f"{words} denies the call", SRC=call.source, DST=service, PEER=call.source_peer)
+        findings.fault(kind, f"{words} denies the call", **names)
     elif check_tokens(call, rule.jwt, words, cluster, findings):
         findings.note("allowed", f"{words} allows the call")
     return bool(rule.permissions)
 
 
-def _check_permissions(call: Call, service: str, rule: Rule, words: str, cluster: Cluster, findings: Findings) -> None:
+def _describe_intention(intention: Intention) -> str:
+    return " → ".join(format_pair(source_side(intention), destination_side(intention)))
+
+
+def _report_narrow_denial(call: Call, service: ServiceRef, intentions: Sequence[Intention], findings: Findings) -> None:
+    """Report a denial that was written for `*`, and so covers only `default` or the destination's namespace."""
+    for intention in intentions:
+        is_wildcard = (intention.source_name, intention.source_peer) == (WILDCARD, call.source_peer)
+        if is_wildcard and intention.action == "deny" and stored(intention.source_ns) in ("", service.namespace):
+            namespace, destination = intention.source_ns, f"{intention.destination_ns}/{intention.destination_name}"
+            text = (
+                f"The intention {namespace}/* → {destination} denies only callers in the namespace {namespace}, "
+                f"so it does not cover {call.source}"
+            )
+            findings.add(Level.WARNING, "denial-too-narrow", text, DST=destination)
+            return
+
+
+def _check_permissions(
+    call: Call, service: ServiceRef, rule: Rule, words: str, cluster: Cluster, findings: Findings
+) -> None:
     """Check the permissions for requests, by the protocol of the called service, as its proxy applies them."""
     chain = cluster.chain(service, CallPath())
     if not isinstance(chain, Unknown) and chain.protocol not in L7_PROTOCOLS:

@@ -11,6 +11,7 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyRepo
 from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
+from mesh.intentions import covers
 from mesh.naming import PREPARED_QUERY
 from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
 from mesh.services.localities import locality_of
@@ -21,7 +22,8 @@ from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS, SERF_HEALTH, EntryKind, ServiceKind
 from model.names import ServiceName
-from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
+from model.namespaces import resolve, spelled
+from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, ServiceRef, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
 
@@ -47,7 +49,7 @@ def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -
     if any(service.connect.native for service in services):
         return CallPath(place=locality_of(rows[0]))
     proxies = cluster.instances(InstanceQuery(call.source, connect=True))
-    sidecars = [] if isinstance(proxies, Unknown) else [row for row in proxies if _is_sidecar(row, call.source)]
+    sidecars = [] if isinstance(proxies, Unknown) else [row for row in proxies if _is_sidecar(row, call.source.name)]
     if not sidecars and not call.peer and accepts_plain_calls(call.destination, cluster):
         text = f"{call.source} has no sidecar: it can call those of {call.destination} at their ports, without TLS"
         findings.note("plain-call", text)
@@ -122,12 +124,13 @@ class _ProxyCheck:
                     "source-proxy-failing",
                     f"The caller's proxy is unhealthy: {describe_check(check)}",
                     ID=self._service.proxy.destination_service_id or self._service.id,
+                    NAMESPACE=self._service.namespace,
                 )
         report = None
         if not self._findings.has_fault:
             report = find_report(self._service.id, node, self._reports, self._call, self._findings)
         if report is not None:
-            check_proxy(self._service, report.state, self._call.destination, now, self._findings)
+            check_proxy(self._service, report.state, self._call.destination.name, now, self._findings)
         nodes = (node,) if report is not None else ()
         redelivers = report is not None and report.state.redelivers
         if self._service.kind != CONNECT_PROXY:
@@ -135,7 +138,7 @@ class _ProxyCheck:
         for problem in service_problems(self._service):
             if "duplicates by local bind" in problem:
                 self._findings.fault("port-taken", f"{self._service.id}: {problem}")
-            elif "duplicates of" in problem and f'name="{self._call.destination}"' in problem:
+            elif "duplicates of" in problem and f'name="{self._call.destination.name}"' in problem:
                 self._findings.fault("upstream-twice", f"{self._service.id}: {problem}")
         upstream = self._upstream()
         if upstream is None:
@@ -156,16 +159,27 @@ class _ProxyCheck:
 
     def _serves_destination(self) -> bool:
         """Return whether a gateway calls the destination: an ingress gateway only calls services of its entry."""
-        entry = self._cluster.entry(self._service.kind, self._service.service)
+        entry = self._cluster.entry(self._service.kind, self._service.service, self._call.source.namespace)
         if self._service.kind != ServiceKind.INGRESS_GATEWAY or isinstance(entry, Unknown):
             return True
         listeners = (entry.listeners if entry is not None else None) or ()
-        served = {service.name for listener in listeners for service in listener.services or ()}
-        if served & {self._call.destination, "*"}:
+        served = (service for listener in listeners for service in listener.services or ())
+        if any(covers(self._referred(item.name, item.namespace), self._call.destination) for item in served):
             return True
         text = f"The gateway {self._service.service} does not serve {self._call.destination}"
         self._findings.fault("gateway-does-not-serve", text)
         return False
+
+    def _referred(self, name: str, namespace: str) -> ServiceRef:
+        """Return the service that the proxy's registration or entry refers to."""
+        return ServiceRef(name, resolve(namespace, self._call.source.namespace) if self._cluster.has_namespaces else "")
+
+    def _service_of(self, upstream: Upstream) -> ServiceRef:
+        return self._referred(upstream.destination_name, upstream.destination_namespace)
+
+    def _describe_upstream(self, upstream: Upstream) -> str:
+        peer = upstream.destination_peer
+        return str(self._service_of(upstream)) + (f" of the peer {peer}" if peer else "")
 
     def _upstream(self) -> Upstream | None:
         """Return the upstream for calls to the destination, and report what is wrong with it."""
@@ -173,7 +187,8 @@ class _ProxyCheck:
         upstreams = [
             item
             for item in proxy.upstreams or ()
-            if ServiceName(item.destination_name) == ServiceName(name) and item.destination_type != PREPARED_QUERY
+            if ServiceName(item.destination_name) == ServiceName(name.name) and item.destination_type != PREPARED_QUERY
+            if self._service_of(item).namespace == name.namespace
             if self._call.peer in ("", item.destination_peer)
         ]
         # By default a call goes to the default port of this cluster's own service.
@@ -183,15 +198,18 @@ class _ProxyCheck:
             self._check_ports(bound)
             self._check_named_ports(bound)
             return bound[0]
+        implied = Upstream(
+            destination_name=name.name, destination_namespace=spelled(name.namespace), destination_peer=self._call.peer
+        )
         if proxy.mode == TRANSPARENT or self._is_transparent_by_default():
             self._check_virtual_address()
-            return upstreams[0] if upstreams else Upstream(destination_name=name, destination_peer=self._call.peer)
+            return upstreams[0] if upstreams else implied
         if upstreams:
             text = f"{self._service.id} declares the upstream {name} without a local port"
             self._findings.fault("upstream-without-port", text)
             return upstreams[0]
-        others = ", ".join(sorted(map(_describe_upstream, proxy.upstreams or ()))) or "none"
-        description = _describe_upstream(Upstream(destination_name=name, destination_peer=self._call.peer))
+        others = ", ".join(sorted(map(self._describe_upstream, proxy.upstreams or ()))) or "none"
+        description = self._describe_upstream(implied)
         text = f"{self._service.id} does not declare {description} as an upstream (declared: {others})"
         self._findings.fault("upstream-missing", text)
         return None
@@ -204,27 +222,31 @@ class _ProxyCheck:
         if peer:
             return path._replace(gateway_mode=(proxy.upstreams or [upstream])[0].mesh_gateway.mode)
         routers = (proxy.config or {}).get(UPSTREAM_ROUTERS)
-        router = routers.get(upstream.destination_name) if isinstance(routers, dict) else None
+        is_neighbour = self._call.destination.namespace == self._call.source.namespace
+        router = routers.get(upstream.destination_name) if isinstance(routers, dict) and is_neighbour else None
         return path._replace(port=upstream.destination_port.lower(), router=router if isinstance(router, str) else "")
 
     def _with_defaults(self, upstream: Upstream) -> ConnectProxyConfig:
         """Return the proxy with one upstream, and with what the entries add to its registration."""
 
         def lookup(kind: str, name: str, namespace: str = "") -> Any:
-            entry = self._cluster.entry(kind, name)
+            entry = self._cluster.entry(kind, name, namespace)
             return None if isinstance(entry, Unknown) else entry
 
         proxy = msgspec.structs.replace(self._service.proxy, upstreams=[upstream])
-        service = msgspec.structs.replace(self._service, proxy=proxy)
-        defaults = resolve_defaults(lookup, self._call.source, upstreams_of(service), proxy.mode)
-        return with_defaults(service, defaults).proxy
+        source, has_namespaces = self._call.source, self._cluster.has_namespaces
+        service = msgspec.structs.replace(self._service, proxy=proxy, namespace=source.namespace)
+        upstreams = upstreams_of(service, has_namespaces)
+        defaults = resolve_defaults(lookup, source.name, upstreams, proxy.mode, source.namespace)
+        return with_defaults(service, defaults, has_namespaces).proxy
 
     def _is_transparent_by_default(self) -> bool:
         """Return whether the entries make the proxy transparent, as its registration has no mode."""
         if self._service.proxy.mode:
             return False
-        for kind, name in ((EntryKind.SERVICE_DEFAULTS, self._call.source), (EntryKind.PROXY_DEFAULTS, "global")):
-            entry = self._cluster.entry(kind, name)
+        common = EntryKind.PROXY_DEFAULTS, ServiceRef("global")
+        for kind, subject in ((EntryKind.SERVICE_DEFAULTS, self._call.source), common):
+            entry = self._cluster.entry(kind, subject.name, subject.namespace)
             mode = getattr(entry, "mode", "")
             if mode:
                 return bool(mode == TRANSPARENT)
@@ -266,7 +288,7 @@ class _ProxyCheck:
         rows = self._cluster.instances(InstanceQuery(name, peer=peer, connect=True))
         if isinstance(rows, Unknown) or not rows:
             return  # The check of the destination reports it.
-        need = Endpoints(name, self._cluster.datacenter, peer=peer)
+        need = Endpoints(name.name, self._cluster.datacenter, peer=peer, namespace=name.namespace)
         if not need.extract(IndexedCheckServiceNodes(nodes=list(rows))).virtual:
             text = f"{name} has no virtual address, which transparent proxies need to reach it"
             self._findings.fault("no-virtual-address", text)
@@ -290,8 +312,3 @@ def _accepts_plain_connections(row: CheckServiceNode) -> bool:
     if service is None or service.kind != CONNECT_PROXY or service.proxy.mode == TRANSPARENT:
         return False
     return bool(direct_addresses([row]))
-
-
-def _describe_upstream(upstream: Upstream) -> str:
-    peer = upstream.destination_peer
-    return upstream.destination_name + (f" of the peer {peer}" if peer else "")

@@ -20,27 +20,37 @@ _NOT_QUERIED = Unknown("unasked")
 class EntriesOnly:
     """Looks up entries by kind and name. Instances and proxies are unknown."""
 
+    has_namespaces = True
+
     def __init__(self, entries: Mapping[EntryKey, Any], datacenter: str = "dc1") -> None:
         self.entries = entries
         self.datacenter = datacenter
         self.lookup = bind_lookup(entries.get)
 
-    def entry(self, kind: str, name: str) -> Any | Unknown:
-        return self.lookup(kind, name)
+    def entry(self, kind: str, name: str, namespace: str = "") -> Any | Unknown:
+        return self.lookup(kind, name, namespace)
 
-    def chain(self, service: str, path: CallPath) -> CompiledDiscoveryChain | Unknown:
+    def chain(self, service: ServiceRef, path: CallPath) -> CompiledDiscoveryChain | Unknown:
         try:
             datacenter = path.datacenter or self.datacenter
-            return compile_chain(service, self.lookup, datacenter, "", Overrides(protocol=path.protocol), path.port)
+            return compile_chain(
+                service.name,
+                self.lookup,
+                datacenter,
+                "",
+                Overrides(protocol=path.protocol),
+                path.port,
+                service.namespace,
+            )
         except RpcError as error:
             return Unknown("broken", error.text)
 
-    def intentions(self, service: str) -> Sequence[Intention] | Unknown:
+    def intentions(self, service: ServiceRef) -> Sequence[Intention] | Unknown:
         entries: Iterable[Any] = self.entries.values()
         written = [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
-        return for_destination(intentions_of(written), ServiceRef(service))
+        return for_destination(intentions_of(written), service)
 
-    def default_allow(self, undecided: tuple[str, str] | None = None) -> bool | None:
+    def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         return None
 
     def instances(self, query: InstanceQuery) -> Sequence[CheckServiceNode] | Unknown:
@@ -50,6 +60,6 @@ class EntriesOnly:
         return _NOT_QUERIED
 
     def proxies(
-        self, service: str, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
     ) -> Sequence[ProxyReport] | Unknown:
         return _NOT_QUERIED

@@ -3,12 +3,14 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from mesh.chains import UDP
 from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
-from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
+from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, service_of, target_for
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.proxies import check_proxy, find_report
@@ -21,7 +23,8 @@ from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.redelivery import RETRIES
 from model.go.errors import format_address
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
-from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService
+from model.namespaces import stored
+from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService, ServiceRef
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
 
@@ -38,11 +41,11 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     _check_tls(cluster, findings)
     if peer := path.peer or call.peer:
         mode = MeshGatewayConfig(mode=path.gateway_mode)
-        target = DiscoveryTarget(service=call.destination, peer=peer, mesh_gateway=mode)
+        target = msgspec.structs.replace(target_for(call.destination), peer=peer, mesh_gateway=mode)
         check_target(target, call.source, cluster, findings)
     else:
         branches = _list_branches(call, path, cluster, findings)
-        _Destination(call._replace(source=PLAIN_CALLERS) if path.plain else call, cluster, now, path).check(
+        _Destination(call._replace(source=ServiceRef(PLAIN_CALLERS)) if path.plain else call, cluster, now, path).check(
             branches, findings
         )
     levels = {item.level for item in findings}
@@ -52,16 +55,16 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         findings = Findings(item for item in findings if item.kind not in VISIBLE_ELSEWHERE_KINDS)
     if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy reports the same.
         findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
-    return Explanation(call.source, call.destination, works, tuple(sorted(findings, key=_sort_key)))
+    return Explanation(str(call.source), str(call.destination), works, tuple(sorted(findings, key=_sort_key)))
 
 
 def _list_branches(call: Call, path: CallPath, cluster: Cluster, findings: Findings) -> list[Branch]:
     """Return the branches that calls take, and report the effects of the routes on their way."""
     if path.plain:
-        return [Branch("", (DiscoveryTarget(service=call.destination),))]
+        return [Branch("", (target_for(call.destination),))]
     if path.api_gateway:
         return list_gateway_branches(call, cluster, findings)
-    chain = cluster.chain(path.router, path) if path.router else None
+    chain = cluster.chain(ServiceRef(path.router, call.source.namespace), path) if path.router else None
     if isinstance(chain, CompiledDiscoveryChain) and chain.has_router:
         findings.note("own-router", f"{call.source} has routes of its own for {call.destination}: {path.router}")
     elif not (isinstance(chain, Unknown) and chain.why == "rights"):
@@ -112,7 +115,7 @@ class _Destination(NamedTuple):
 
     def _check_branch(self, branch: Branch, findings: Findings) -> None:
         datacenter, name = self.cluster.datacenter, self.call.destination
-        if branch.targets[0].service != name:
+        if service_of(branch.targets[0]) != name:
             findings.note(
                 "redirected",
                 f"{branch.which or 'Calls'} to {name} go to {describe_target(branch.targets[0], datacenter)}",
@@ -127,10 +130,11 @@ class _Destination(NamedTuple):
         if reached.peer:  # A peer does not report the state of its proxies.
             return
         call, rules = self.call._replace(request=branch.request or self.call.request), Findings()
-        authorizes_requests = check_intentions(call, reached.service, self.cluster, rules)
-        check_extensions(call, reached.service, rows, self.cluster, rules)
+        service = service_of(reached)
+        authorizes_requests = check_intentions(call, service, self.cluster, rules)
+        check_extensions(call, service, rows, self.cluster, rules)
         results = self._check_instances(reached, rows[:MAX_PROXIES], authorizes_requests)
-        own_chain = self.cluster.chain(reached.service, CallPath(port=self.way.port))
+        own_chain = self.cluster.chain(service, CallPath(port=self.way.port))
         received = self.protocol if isinstance(own_chain, Unknown) else own_chain.protocol
         redelivery = Redelivery(self.way, self.protocol, received)
         skipped = [item for item in results if redelivery.skips(item)]
@@ -139,16 +143,16 @@ class _Destination(NamedTuple):
             applied = Findings() if all(item.is_proxy_down for item in skipped) else rules
             if not applied.has_fault and self._check_failover(branch, reached, findings):
                 findings.merge(applied)
-                redelivery.report(skipped, reached.service, findings)
+                redelivery.report(skipped, service, findings)
                 return
         findings.merge(rules)
         if 0 < len(skipped) <= branch.retries and not all(item.has_fault for item in others):
-            redelivery.report(skipped, reached.service, findings)
+            redelivery.report(skipped, service, findings)
             results = others
         _merge_findings(results, findings, is_partial=len(rows) > MAX_PROXIES)
         if len(rows) > MAX_PROXIES:
-            text = f"Only {MAX_PROXIES} of {len(rows)} instances of {reached.service} were checked"
-            findings.hidden("instances-unseen", text, SRC=self.call.source, DST=self.call.destination)
+            text = f"Only {MAX_PROXIES} of {len(rows)} instances of {service} were checked"
+            findings.hidden("instances-unseen", text, **self.call.placeholders())
 
     def _check_failover(self, branch: Branch, reached: DiscoveryTarget, findings: Findings) -> bool:
         """Return whether calls that reach no instance of a target work at a later one; if so, report on that."""
@@ -171,7 +175,7 @@ class _Destination(NamedTuple):
         """Return the findings about each healthy instance of a target."""
         nodes = tuple(dict.fromkeys(row.node.node for row in rows if row.node is not None))
         datacenter = target.datacenter if target.datacenter != self.cluster.datacenter else ""
-        reports = self.cluster.proxies(target.service, nodes, datacenter=datacenter) if nodes else ()
+        reports = self.cluster.proxies(service_of(target), nodes, datacenter=datacenter) if nodes else ()
         unreachable = self._find_unreachable(rows)
         results = []
         for row in rows:
@@ -181,7 +185,7 @@ class _Destination(NamedTuple):
             elif row.service is not None and self.protocol == UDP:
                 row_findings.fault("udp-not-received", f"{row.service.id} accepts no datagrams: only sidecars do")
             elif row.service is not None and row.service.kind == ServiceKind.TERMINATING_GATEWAY:
-                self._check_terminating_gateway(row, row.service, target.service, datacenter, row_findings)
+                self._check_terminating_gateway(row, row.service, service_of(target), datacenter, row_findings)
             if not row_findings.has_fault:
                 self._check_endpoint(row, unreachable, row_findings)
             results.append(row_findings)
@@ -231,7 +235,12 @@ class _Destination(NamedTuple):
         return sorted(others, key=target_distance)
 
     def _check_terminating_gateway(
-        self, row: CheckServiceNode, gateway: NodeService, service: str, datacenter: str, findings: InstanceFindings
+        self,
+        row: CheckServiceNode,
+        gateway: NodeService,
+        service: ServiceRef,
+        datacenter: str,
+        findings: InstanceFindings,
     ) -> None:
         """Check that a terminating gateway runs and reaches the service, which is outside the mesh."""
         node = row.node.node if row.node is not None else ""
@@ -241,12 +250,14 @@ class _Destination(NamedTuple):
             for item in (() if isinstance(rows, Unknown) else rows[:MAX_PROXIES])
             if item.service is not None
         ]
-        reports = self.cluster.proxies(gateway.service, (node,), endpoints, datacenter)
+        reports = self.cluster.proxies(
+            ServiceRef(gateway.service, stored(gateway.namespace)), (node,), endpoints, datacenter
+        )
         report = find_report(gateway.id, node, reports, self.call, findings)
         if report is None:
             return
         findings.state = report.state
-        check_proxy(gateway, report.state, service, self.now, findings)
+        check_proxy(gateway, report.state, service.name, self.now, findings)
         failures = report.endpoints or {}
         for endpoint, reason in failures.items():
             text = f"The gateway {gateway.id} cannot connect to {service} at {endpoint}: {reason}"

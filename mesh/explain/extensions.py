@@ -16,19 +16,19 @@ from mesh.extensions.rules import KINDS, PLAIN_CALLERS, decode_arguments, valida
 from mesh.services.central_defaults import resolve_defaults
 from mesh.snapshot.requests import JwtRequirement
 from model.go.weak_decode import WeakError
-from model.structs.catalog import EnvoyExtension
+from model.structs.catalog import EnvoyExtension, ServiceRef
 from model.structs.config_rpc import ServiceConfigResponse
 
 
-def _defaults(service: str, cluster: Cluster) -> ServiceConfigResponse:
+def _defaults(service: ServiceRef, cluster: Cluster) -> ServiceConfigResponse:
     def lookup(kind: str, name: str, namespace: str = "") -> Any:
-        entry = cluster.entry(kind, name)
+        entry = cluster.entry(kind, name, namespace)
         return None if isinstance(entry, Unknown) else entry
 
-    return resolve_defaults(lookup, service, [])
+    return resolve_defaults(lookup, service.name, [], namespace=service.namespace)
 
 
-def accepts_plain_calls(service: str, cluster: Cluster) -> bool:
+def accepts_plain_calls(service: ServiceRef, cluster: Cluster) -> bool:
     """Return whether the entries let the sidecars of a service accept calls without TLS at their own ports."""
     defaults = _defaults(service, cluster)
     return defaults.mutual_tls_mode == PERMISSIVE and any(
@@ -36,7 +36,7 @@ def accepts_plain_calls(service: str, cluster: Cluster) -> bool:
     )
 
 
-def check_extensions(call: Call, service: str, rows: Rows, cluster: Cluster, findings: Findings) -> None:
+def check_extensions(call: Call, service: ServiceRef, rows: Rows, cluster: Cluster, findings: Findings) -> None:
     """Report the extensions that can allow or deny calls to the instances of a service."""
     extensions = [*(_defaults(service, cluster).envoy_extensions or ())]
     for row in rows:
@@ -76,7 +76,7 @@ def _may_refuse(arguments: Arguments | None, reads_http: bool) -> bool:
     return isinstance(arguments, Wasm) and arguments.listener_type != "outbound"
 
 
-def _check_fault(call: Call, service: str, fault: Fault, findings: Findings) -> None:
+def _check_fault(call: Call, service: ServiceRef, fault: Fault, findings: Findings) -> None:
     if not fault.status:
         return
     is_partial = fault.percent < 100
@@ -88,4 +88,4 @@ def _check_fault(call: Call, service: str, fault: Fault, findings: Findings) -> 
         is_partial = is_partial or call.request is None
         share += f" with the header {fault.header.name}"
     text = f"The extension lictor/fault of {service} answers {share} with {fault.status}"
-    findings.add(Level.PARTIAL if is_partial else Level.FAULT, "fault-injected", text, SERVICE=service)
+    findings.add(Level.PARTIAL if is_partial else Level.FAULT, "fault-injected", text, SERVICE=str(service))

@@ -6,8 +6,10 @@ from typing import Annotated, Any, Literal, NamedTuple, Protocol
 from mesh.explain.requests import Request
 from mesh.services.localities import UNKNOWN_LOCALITY
 from model.codec.wire import WIRE_OMIT, Wire
-from model.structs.catalog import CheckServiceNode, Locality
-from model.structs.discovery_chain import CompiledDiscoveryChain
+from model.errors import InvalidNamespace
+from model.namespaces import check_name, partition_problem, resolve, spelled, stored
+from model.structs.catalog import CheckServiceNode, Locality, ServiceRef
+from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
 from model.structs.intentions import Intention
 
 
@@ -17,11 +19,48 @@ class Call(NamedTuple):
     If `peer` is set, the destination is a service that it exports; if `source_peer` is set, the source is in that peer.
     """
 
-    source: str
-    destination: str
+    source: ServiceRef
+    destination: ServiceRef
     request: Request | None = None
     peer: str = ""
     source_peer: str = ""
+
+    def within(self, namespace: str) -> "Call":
+        """Return the call between two services as a user wrote them: `NAMESPACE/SERVICE`, or a name in `namespace`.
+
+        Raises InvalidNamespace.
+        """
+        source, destination = (_parse_service(end.name, namespace) for end in (self.source, self.destination))
+        return self._replace(source=source, destination=destination)
+
+    def placeholders(self) -> dict[str, str]:
+        """Return the two services for the commands in an advice."""
+        return dict(zip(("SRC", "DST"), format_pair(self.source, self.destination), strict=True))
+
+
+def _parse_service(text: str, namespace: str) -> ServiceRef:
+    *outer, name = text.split("/")
+    named = outer.pop() if outer else namespace
+    if problem := partition_problem("/".join(outer)):
+        raise InvalidNamespace(problem)
+    check_name(named)
+    return ServiceRef(name, resolve(named, namespace))
+
+
+def format_pair(source: ServiceRef, destination: ServiceRef) -> list[str]:
+    """Return two names for users; if one has a namespace, the other has one too, even `default`."""
+    is_plain = not source.namespace and not destination.namespace
+    return [end.name if is_plain else f"{spelled(end.namespace)}/{end.name}" for end in (source, destination)]
+
+
+def service_of(target: DiscoveryTarget) -> ServiceRef:
+    """Return the service of a chain's target."""
+    return ServiceRef(target.service, stored(target.namespace))
+
+
+def target_for(service: ServiceRef) -> DiscoveryTarget:
+    """Return the target of calls that no chain applies to."""
+    return DiscoveryTarget(service=service.name, namespace=spelled(service.namespace))
 
 
 class Unknown(NamedTuple):
@@ -41,7 +80,7 @@ class InstanceQuery(NamedTuple):
     An empty datacenter is the caller's. `filter` is the expression of a subset.
     """
 
-    service: str = ""
+    service: ServiceRef = ServiceRef()
     datacenter: str = ""
     peer: str = ""
     connect: bool = False
@@ -142,7 +181,11 @@ class ProxyReports(Wire, frozen=True):
 
 
 class Cluster(Protocol):
-    """The queries of a cluster."""
+    """The queries of a cluster. Namespaces are in stored form."""
+
+    @property
+    def has_namespaces(self) -> bool:
+        """Whether namespaces are enabled; until then, one in an upstream has no effect."""
 
     @property
     def datacenter(self) -> str:
@@ -151,27 +194,27 @@ class Cluster(Protocol):
     def instances(self, query: InstanceQuery) -> Sequence[CheckServiceNode] | Unknown:
         """Return instances with their checks, including failing ones."""
 
-    def chain(self, service: str, path: CallPath) -> CompiledDiscoveryChain | Unknown:
+    def chain(self, service: ServiceRef, path: CallPath) -> CompiledDiscoveryChain | Unknown:
         """Return the discovery chain of a service."""
 
-    def intentions(self, service: str) -> Sequence[Intention] | Unknown:
+    def intentions(self, service: ServiceRef) -> Sequence[Intention] | Unknown:
         """Return the intentions about calls to a service, by precedence."""
 
-    def default_allow(self, undecided: tuple[str, str] | None = None) -> bool | None:
+    def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         """Return whether services may call each other where no intention matches; None: unknown.
 
         `undecided` are a caller and a service without a matching intention: an agent may reveal the default for them
         when it hides it in general.
         """
 
-    def entry(self, kind: str, name: str) -> Any | Unknown:
+    def entry(self, kind: str, name: str, namespace: str = "") -> Any | Unknown:
         """Return a configuration entry; None when there is none."""
 
     def peering(self, peer: str) -> str | Unknown | None:
         """Return the state of the connection to a peer, such as "ACTIVE"; None without such a peer."""
 
     def proxies(
-        self, service: str, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
     ) -> Sequence[ProxyReport] | Unknown:
         """Return what the agents of `nodes` report about the proxies of a service; see `ProxyQuery`.
 

@@ -5,6 +5,8 @@ import re
 import shlex
 from typing import Any, NamedTuple
 
+from model.namespaces import stored
+
 
 class Level(enum.StrEnum):
     """The effect of a finding on the call."""
@@ -106,6 +108,7 @@ ADVICE = {
     "intention-denies": "Allow it: lictor intention create -replace SRC DST",
     "peer-source-denied": "Allow it: add SRC with Peer = PEER to the Sources of service-intentions of DST.",
     "default-denies": "Allow it: lictor intention create SRC DST",
+    "denial-too-narrow": "To deny callers from all namespaces: lictor intention create -deny '*/*' DST",
     "permission-denies": "Change that permission, or add one that allows the request before it.",
     "no-permission-matches": "Add a permission that allows the request.",
     "permissions-decide": "Describe a request with -path, -method and -header.",
@@ -150,8 +153,11 @@ class Findings(list[Finding]):
     """A list of findings without duplicates."""
 
     def add(self, level: Level, kind: str, text: str, **names: str) -> None:
-        """Add a finding; `names` are for the placeholders of its advice."""
-        advice = _PLACEHOLDER.sub(lambda match: shlex.quote(names.get(match[0], match[0])), ADVICE[kind])
+        """Add a finding; `names` are for the placeholders of its advice, and `NAMESPACE` is that of `ID`."""
+        values = {key: shlex.quote(name) for key, name in names.items()}
+        if stored(names.get("NAMESPACE", "")):
+            values["ID"] += f" -namespace={values['NAMESPACE']}"
+        advice = _PLACEHOLDER.sub(lambda match: values.get(match[0], match[0]), ADVICE[kind])
         self._append_once(Finding(level, kind, text, advice))
 
     def _append_once(self, finding: Finding) -> None:

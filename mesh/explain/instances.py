@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mesh import naming
-from mesh.explain.facts import Cluster, InstanceQuery, Unknown
+from mesh.explain.facts import Call, Cluster, InstanceQuery, Unknown, service_of
 from mesh.explain.findings import Findings
 from mesh.intentions import WILDCARD
 from mesh.services.idle_sidecars import remove_advice
@@ -19,7 +19,7 @@ from model.kinds import (
     WARNING,
     ServiceKind,
 )
-from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
+from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta, ServiceRef
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
 
@@ -48,7 +48,7 @@ def describe_check(check: HealthCheck) -> str:
 
 def describe_target(target: DiscoveryTarget, local_datacenter: str) -> str:
     """Describe a target for users."""
-    words = target.service + (f" (subset {target.service_subset})" if target.service_subset else "")
+    words = str(service_of(target)) + (f" (subset {target.service_subset})" if target.service_subset else "")
     if target.peer:
         return f"{words} of the peer {target.peer}"
     return (
@@ -58,12 +58,12 @@ def describe_target(target: DiscoveryTarget, local_datacenter: str) -> str:
     )
 
 
-def check_target(target: DiscoveryTarget, source: str, cluster: Cluster, findings: Findings) -> Rows:
+def check_target(target: DiscoveryTarget, source: ServiceRef, cluster: Cluster, findings: Findings) -> Rows:
     """Report why a target gets no traffic from a service, if that is so; return the instances that get traffic."""
     local_datacenter = cluster.datacenter
     is_remote = bool(local_datacenter) and not target.peer and target.datacenter not in ("", local_datacenter)
     datacenter = target.datacenter if is_remote else ""
-    query = InstanceQuery(target.service, datacenter, target.peer, connect=True, filter=target.subset.filter)
+    query = InstanceQuery(service_of(target), datacenter, target.peer, connect=True, filter=target.subset.filter)
     rows = cluster.instances(query)
     words = describe_target(target, local_datacenter)
     if isinstance(rows, Unknown):
@@ -99,19 +99,21 @@ def check_target(target: DiscoveryTarget, source: str, cluster: Cluster, finding
 _DISTANCES = ("in the same zone", "in the same region, as none is in the same zone", "elsewhere, as none is nearby")
 
 
-def report_locality(target: DiscoveryTarget, source: str, locality: Locality, rows: Rows, findings: Findings) -> None:
+def report_locality(
+    target: DiscoveryTarget, source: ServiceRef, locality: Locality, rows: Rows, findings: Findings
+) -> None:
     """Report which healthy instances get traffic, when nearby ones are preferred."""
     if target.prioritize_by_locality is None or not rows:
         return
     if locality == UNKNOWN_LOCALITY:
-        text = f"Nearby instances of {target.service} are preferred, but the locality of {source} is unknown"
+        text = f"Nearby instances of {service_of(target)} are preferred, but the locality of {source} is unknown"
         findings.warn("place-unknown", text)
         return
     distances = [distance(locality, locality_of(row)) for row in rows]
     nearest = min(distances)
     count = distances.count(nearest)
     if count < len(rows) or nearest == 0:
-        selection = f"{count} of {len(rows)} healthy instances of {target.service}: those {_DISTANCES[nearest]}"
+        selection = f"{count} of {len(rows)} healthy instances of {service_of(target)}: those {_DISTANCES[nearest]}"
         text = f"Calls from {locality.zone or locality.region} go to {selection}"
         findings.note("near-first", text)
 
@@ -125,7 +127,7 @@ def _report_unknown(target: DiscoveryTarget, unknown: Unknown, words: str, findi
     elif unknown.why != "unasked":
         kind = "peer-unreachable" if target.peer else "datacenter-unreachable"
         source = f"The peer {target.peer}" if target.peer else f"The datacenter {target.datacenter}"
-        text = f"{source} does not respond to queries for {target.service}: {unknown.reason}"
+        text = f"{source} does not respond to queries for {service_of(target)}: {unknown.reason}"
         findings.fault(kind, text, PEER=target.peer)
 
 
@@ -150,7 +152,7 @@ def _explain_absence(
     if query.filter:
         others = cluster.instances(query._replace(filter=""))
         if not isinstance(others, Unknown) and others:
-            text = f"None of the {len(others)} instances of {target.service} matches {query.filter}"
+            text = f"None of the {len(others)} instances of {service_of(target)} matches {query.filter}"
             findings.fault("subset-empty", f"The subset {target.service_subset} is empty: {text}")
             return
     plain = cluster.instances(query._replace(connect=False, filter=""))
@@ -159,27 +161,27 @@ def _explain_absence(
         findings.fault("destination-unknown", f"No instance of {words} is registered")
     elif services[0].kind == CONNECT_PROXY:
         proxied_service = services[0].proxy.destination_service_name
-        findings.fault("destination-is-proxy", f"{target.service} is the proxy of {proxied_service}")
+        findings.fault("destination-is-proxy", f"{service_of(target)} is the proxy of {proxied_service}")
     else:
         findings.fault("destination-without-sidecar", f"{words} has no sidecar, so it is not in the mesh")
 
 
-def _check_peer(target: DiscoveryTarget, source: str, rows: Rows, findings: Findings) -> None:
+def _check_peer(target: DiscoveryTarget, source: ServiceRef, rows: Rows, findings: Findings) -> None:
     """Check whether a peer allows a service to call, as far as it reports that; it does not report on its proxies."""
     metas = [row.service.connect.peer_meta for row in rows if row.service is not None]
     meta = next((item for item in metas if item is not None), PeeringServiceMeta())
-    peer, service = target.peer, target.service
+    peer, service = target.peer, service_of(target)
     decisions = meta.decisions
-    denied = source not in (meta.callers.names or ()) if meta.callers is not None else False
+    denied = source.name not in (meta.callers.names or ()) if meta.callers is not None else False
     if decisions is not None:
         listed = {*(decisions.allowed or ()), *(decisions.by_request or ()), *(decisions.denied or ())}
-        denied = (source if source in listed else WILDCARD) in (decisions.denied or ())
+        denied = (source.name if source.name in listed else WILDCARD) in (decisions.denied or ())
     if denied:
         findings.fault("peer-denies", f"No intention of the peer {peer} allows {source} to call {service}")
         return
     text = f"Only the agents of the peer {peer} can check whether its {service} accepts the call"
     own_name = next(filter(None, map(naming.peer_in_sni, meta.sni or ())), "PEER")
-    findings.hidden("peer-decides", text, SRC=source, DST=service, PEER=own_name)
+    findings.hidden("peer-decides", text, **Call(source, service).placeholders(), PEER=own_name)
 
 
 def _explain_peer(target: DiscoveryTarget, state: str | Unknown | None, findings: Findings) -> None:
@@ -187,10 +189,10 @@ def _explain_peer(target: DiscoveryTarget, state: str | Unknown | None, findings
     if state is None:
         findings.fault("peer-unknown", f"There is no peer {target.peer}")
     elif isinstance(state, str) and state != ACTIVE:
-        text = f"The peer {target.peer} reports no instance of {target.service}: it is {state}"
+        text = f"The peer {target.peer} reports no instance of {service_of(target)}: it is {state}"
         findings.fault("peer-unreachable", text, PEER=target.peer)
     else:
-        findings.fault("peer-exports-nothing", f"The peer {target.peer} exports no instance of {target.service}")
+        findings.fault("peer-exports-nothing", f"The peer {target.peer} exports no instance of {service_of(target)}")
 
 
 def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, words: str, findings: Findings) -> None:
@@ -216,13 +218,15 @@ def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, wo
         findings.fault("node-failed", f"The node {node.node}, where {words} runs, has failed")
     elif maintenance := [check for check in causes if is_maintenance(check)]:
         text = f"{maintenance[0].service_id} is in maintenance: {maintenance[0].notes}"
-        findings.fault("service-maintenance", text, ID=maintenance[0].service_id)
+        findings.fault("service-maintenance", text, ID=maintenance[0].service_id, NAMESPACE=service.namespace)
     elif causes:
         for check in causes:
             is_proxy_check = check.service_id == service.id and service.kind == CONNECT_PROXY and not is_alias(check)
             kind = "proxy-failing" if is_proxy_check else "check-failing"
             service_id = service.proxy.destination_service_id or service.id
-            findings.fault(kind, f"{words} gets no traffic: {describe_check(check)}", ID=service_id)
+            findings.fault(
+                kind, f"{words} gets no traffic: {describe_check(check)}", ID=service_id, NAMESPACE=service.namespace
+            )
     elif only_passing and any(check.status == WARNING for check in checks.values()):
         findings.fault("subset-only-passing", f"{words} uses only instances without warnings, and {service.id} has one")
     elif is_reachable(service.address or node.address, service.port):

@@ -26,7 +26,7 @@ def find_report(
             if (report.node, report.id) == (node, proxy_id):
                 return report
     text = f"The agent of {node} does not report whether the proxy {proxy_id} is running and reaches its service"
-    findings.hidden("proxy-unseen", text, SRC=call.source, DST=call.destination)
+    findings.hidden("proxy-unseen", text, **call.placeholders())
     return None
 
 
@@ -35,7 +35,7 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
     proxy_id, service_id = registration.id, registration.proxy.destination_service_id or registration.id
     if not state.running:
         text = f"The proxy {proxy_id} is not connected to the agent"
-        findings.fault("proxy-not-running", text, ID=service_id)
+        findings.fault("proxy-not-running", text, ID=service_id, NAMESPACE=registration.namespace)
         return
     if not state.complete:
         findings.fault(

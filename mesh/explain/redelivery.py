@@ -6,6 +6,7 @@ from typing import Literal, NamedTuple
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.explain.facts import CallPath, ProxyState
 from mesh.explain.findings import Findings, Level
+from model.structs.catalog import ServiceRef
 
 _PROXY_FAULTS = frozenset(("proxy-not-running", "port-unreachable"))
 """Faults that prevent any connection to the instance's proxy."""
@@ -50,7 +51,7 @@ class Redelivery(NamedTuple):
             return ""
         return "always" if instance.state.carries_bytes and self.way.carries_bytes else "mostly"
 
-    def report(self, skipped: Sequence[InstanceFindings], service: str, findings: Findings) -> None:
+    def report(self, skipped: Sequence[InstanceFindings], service: ServiceRef, findings: Findings) -> None:
         """Report the faults of instances that callers work around, as warnings."""
         for instance in skipped:
             faults = [item for item in instance if item.level == Level.FAULT]

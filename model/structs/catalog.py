@@ -15,6 +15,7 @@ from model.codec.wire import (
     Wire,
 )
 from model.kinds import CONNECT_PROXY
+from model.namespaces import qualified
 
 VIRTUAL_TAG = "consul-virtual"
 """The tagged address that the catalog adds to the instances of a mesh service: the service's virtual IP."""
@@ -414,6 +415,9 @@ class ServiceRef(Wire, frozen=True):
 
     name: str = ""
     namespace: OwnNamespace = ""
+
+    def __str__(self) -> str:
+        return qualified(self.name, self.namespace)
 
 
 ServiceRef.__name__ = "ServiceName"  # Consul's name of the type, which decoding errors and the OpenAPI document show.

@@ -266,12 +266,17 @@ class IntentionDecisionSummary(Wire, frozen=True):
 
 
 class MeshCall(Wire, frozen=True):
-    """A configured call, and the decision of intentions: with permissions, it depends on each request."""
+    """A configured call, and the decision of intentions: with permissions, it depends on each request.
+
+    Once namespaces are enabled, it has those of both ends, spelled.
+    """
 
     allowed: bool = False
     destination: str = ""
     has_permissions: bool = False
     source: str = ""
+    source_ns: Annotated[str, OMIT, WIRE_OMIT] = ""
+    destination_ns: Annotated[str, OMIT, WIRE_OMIT] = ""
 
 
 class IndexedMeshCalls(Meta, frozen=True):
@@ -281,7 +286,7 @@ class IndexedMeshCalls(Meta, frozen=True):
 
 
 class ServiceTopology(Wire, frozen=True):
-    """The upstreams and downstreams of a service."""
+    """The upstreams and downstreams of a service. The keys of its maps are from `model.namespaces.qualified`."""
 
     downstream_decisions: dict[str, IntentionDecisionSummary] | None = None
     downstream_sources: dict[str, str] | None = None

@@ -28,7 +28,7 @@ from model.structs.intentions import (
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
-from server.query.authorizer import Authorizer, Scope, authorizer, scope
+from server.query.authorizer import Authorizer, Scope, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection
@@ -78,6 +78,7 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
         ),
         kind=Intention,
         expression=args.filter,
+        hides_name=is_foreign(namespace, authz) and not authz.allowed_every("intention", "read"),
     )
 
 

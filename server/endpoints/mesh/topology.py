@@ -2,17 +2,20 @@
 a gateway.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
+from typing import TypeVar
 
 from mesh import topology
 from mesh.chains import compile_chain, protocol_of
 from mesh.entries.defaults import PERMISSIVE
-from mesh.intentions import WILDCARD
+from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side
+from mesh.lookup import referred_namespace
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
 from model.names import SERVERS_SERVICE
+from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
@@ -32,43 +35,48 @@ from model.structs.intentions import IndexedIntentions, IntentionQueryRequest
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import services_behind
 from server.endpoints.mesh.intentions import all_intentions
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
 from server.state.store import Store
+
+T = TypeVar("T")
 
 
 def _build_mesh(
     store: Store, watch: Watch | None, default_allow: bool, gateways: Collection[str] = (ServiceKind.INGRESS_GATEWAY,)
 ) -> tuple[topology.CallGraph, int]:
-    """Return the calls that the catalog and the intentions describe, and the index to wait from.
+    """Return the calls that the catalog and the intentions describe in all namespaces, and the index to wait from.
 
     `gateways` are the kinds of gateways that count as callers of the services behind them.
     """
-    instances, index = store.catalog.all_instances(watch)
-    services: dict[str, None] = {}
-    transparent: set[str] = set()
-    calls: dict[str, set[str]] = {}
+    instances, index = store.catalog.within(ANY_NAMESPACE).all_instances(watch)
+    has_namespaces = store.namespaces.enabled
+    services: set[tuple[str, str]] = set()
+    transparent: set[ServiceRef] = set()
+    calls: dict[ServiceRef, set[ServiceRef]] = {}
     for row in instances:
-        service = row.service
+        service, namespace = row.service, row.service.namespace
         if service.kind == CONNECT_PROXY:
-            name = service.proxy.destination_service_name
+            name = ServiceRef(service.proxy.destination_service_name, namespace)
             if service.proxy.mode == TRANSPARENT:
                 transparent.add(name)
             calls.setdefault(name, set()).update(
-                upstream.destination_name
-                for upstream in service.proxy.upstreams or ()
-                if upstream.destination_type in ("", "service") and not upstream.destination_peer
+                ServiceRef(
+                    item.destination_name, resolve(item.destination_namespace, namespace) if has_namespaces else ""
+                )
+                for item in service.proxy.upstreams or ()
+                if item.destination_type in ("", "service") and not item.destination_peer
             )
         elif service.kind in gateways:
-            links, latest_index = services_behind(store, service.service, watch)
-            calls.setdefault(service.service, set()).update(link.service.name for link in links)
+            links, latest_index = services_behind(store, service.service, watch, namespace)
+            calls.setdefault(ServiceRef(service.service, namespace), set()).update(link.service for link in links)
             index = max(index, latest_index)
-        elif not service.kind and service.service != SERVERS_SERVICE:
-            services[service.service] = None
+        elif not service.kind and (namespace or service.service != SERVERS_SERVICE):
+            services.add((service.service, namespace))
     intentions, latest_index = all_intentions(store, watch)
     mesh = topology.CallGraph(
-        services=list(services),
+        services=[ServiceRef(*service) for service in services],
         transparent=frozenset(transparent),
         calls={name: frozenset(called) for name, called in calls.items()},
         intentions=intentions,
@@ -77,61 +85,78 @@ def _build_mesh(
     return mesh, max(index, latest_index)
 
 
+def _subject(context: Context, args: ServiceSpecificRequest) -> tuple[ServiceRef, Authorizer]:
+    """Return the service that a query is about, and the caller's permissions. Raises RpcError unless it is readable."""
+    namespace, authz = scope(context, args, args.namespace)
+    if not args.service_name:
+        raise RpcError("Must provide a service name")
+    authz.require("service", "read", args.service_name)
+    return ServiceRef(args.service_name, namespace), authz
+
+
+def _can_read(authz: Authorizer, service: ServiceRef) -> bool:
+    return authz.within(service.namespace).service_read(service.name)
+
+
 def _with_routed_callers(
-    context: Context, mesh: topology.CallGraph, name: str, watch: Watch | None
+    context: Context, mesh: topology.CallGraph, name: ServiceRef, watch: Watch | None
 ) -> topology.CallGraph:
     """Return the mesh, with callers of a service that is routed to this one counted as callers of this one, too."""
     lookup = context.fsm.store.config_entries.lookup(watch)
 
-    def routes_here(called: str) -> bool:
-        if called == name or not any(lookup(kind, called) for kind in ROUTING_KINDS):
+    def routes_here(called: ServiceRef) -> bool:
+        if called == name or not any(lookup(kind, called.name, called.namespace) for kind in ROUTING_KINDS):
             return False
         try:
-            chain = compile_chain(called, lookup, context.datacenter)
+            chain = compile_chain(called.name, lookup, context.datacenter, namespace=called.namespace)
         except RpcError:
             return False
-        return any(target.service == name for target in (chain.targets or {}).values())
+        return any(ServiceRef(item.service, stored(item.namespace)) == name for item in (chain.targets or {}).values())
 
     aliases = set(filter(routes_here, set().union(*mesh.calls.values())))
     calls = {caller: called | {name} if called & aliases else called for caller, called in mesh.calls.items()}
     return mesh._replace(calls=calls)
 
 
-def _instances(store: Store, names: dict[str, str], authz: Authorizer) -> tuple[list[CheckServiceNode], bool]:
+def _instances(store: Store, names: Iterable[ServiceRef], authz: Authorizer) -> tuple[list[CheckServiceNode], bool]:
     """Return the instances of services and of their proxies, and whether the token hid some."""
-    rows_with_checks = []
-    for name in names:
-        rows = store.catalog.service_instances(name)[0] + store.catalog.connect_instances(name)[0]
+    seen, total = [], 0
+    for service in names:
+        catalog = store.catalog.within(service.namespace)
+        rows = catalog.service_instances(service.name)[0] + catalog.connect_instances(service.name)[0]
         unique = {(row.node, row.service.id): row for row in rows}
-        rows_with_checks.extend(store.catalog.with_checks(unique.values()))
-    seen = filter_visible(rows_with_checks, authz)
-    return seen, len(seen) < len(rows_with_checks)
+        seen += filter_visible(catalog.with_checks(unique.values()), authz.within(service.namespace))
+        total += len(unique)
+    return seen, len(seen) < total
 
 
 @read("Internal.ServiceTopology")
 def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceTopology:
     """Return the upstreams and downstreams of a service, with their instances and the decisions of intentions."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    if not args.service_name:
-        raise RpcError("Must provide a service name")
-    authz.require("service", "read", args.service_name)
+    store, (service, authz) = context.fsm.store, _subject(context, args)
     mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections)
-    upstream_summary = topology.upstreams(mesh, args.service_name)
-    downstream_summary = topology.downstreams(
-        _with_routed_callers(context, mesh, args.service_name, watch), args.service_name
-    )
-    upstreams, some_hidden = _instances(store, upstream_summary.sources, authz)
-    downstreams, more_hidden = _instances(store, downstream_summary.sources, authz)
+    called = topology.upstreams(mesh, service)
+    callers = topology.downstreams(_with_routed_callers(context, mesh, service, watch), service)
+    upstreams, some_hidden = _instances(store, called.sources, authz)
+    downstreams, more_hidden = _instances(store, callers.sources, authz)
     hidden = some_hidden or more_hidden
+
+    def by_name(edges: Mapping[ServiceRef, T]) -> dict[str, T]:
+        return {
+            str(end): value
+            for end, value in edges.items()
+            if end.namespace == service.namespace or _can_read(authz, end)
+        }
+
     result = ServiceTopology(
         upstreams=upstreams,
         downstreams=downstreams,
-        upstream_decisions=upstream_summary.decisions,
-        downstream_decisions=downstream_summary.decisions,
-        upstream_sources=upstream_summary.sources,
-        downstream_sources=downstream_summary.sources,
-        metrics_protocol=_service_protocol(store, args, watch),
-        transparent_proxy=args.service_name in mesh.transparent,
+        upstream_decisions=by_name(called.decisions),
+        downstream_decisions=by_name(callers.decisions),
+        upstream_sources=by_name(called.sources),
+        downstream_sources=by_name(callers.sources),
+        metrics_protocol=_service_protocol(store, service, args.service_kind, watch),
+        transparent_proxy=service in mesh.transparent,
     )
     return IndexedServiceTopology(
         service_topology=result, filtered_by_acls=hidden, index=index, results_filtered_by_acls=hidden
@@ -140,61 +165,71 @@ def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watc
 
 @read("Internal.MeshCalls")
 def mesh_calls(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedMeshCalls:
-    """Return the calls that sidecars' upstreams and gateways configure, and the decisions of intentions about
-    them.
-    """
-    store, authz = context.fsm.store, authorizer(context, args)
+    """Return the calls from and to a namespace that upstreams and gateways configure, and what intentions decide."""
+    store, (namespace, authz) = context.fsm.store, scope(context, args, args.namespace, may_be_any=True)
     mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections, LINKING_KINDS)
-    seen = {
-        caller: frozenset(filter(authz.service_read, called))
+    calls = {
+        caller: [item for item in called if namespace in (ANY_NAMESPACE, caller.namespace, item.namespace)]
         for caller, called in mesh.calls.items()
-        if authz.service_read(caller)
     }
+    seen = {
+        caller: frozenset(item for item in called if _can_read(authz, item))
+        for caller, called in calls.items()
+        if _can_read(authz, caller)
+    }
+    shown = spelled if store.namespaces.enabled else stored
     visible_calls = [
-        MeshCall(decision.allowed, destination, decision.has_permissions, source)
+        MeshCall(
+            allowed=decision.allowed,
+            has_permissions=decision.has_permissions,
+            source=source.name,
+            source_ns=shown(source.namespace),
+            destination=destination.name,
+            destination_ns=shown(destination.namespace),
+        )
         for source, destination, decision in topology.registered_calls(mesh._replace(calls=seen))
     ]
-    hidden = sum(map(len, seen.values())) < sum(map(len, mesh.calls.values()))
+    hidden = sum(map(len, seen.values())) < sum(map(len, calls.values()))
+    hidden = hidden or (is_foreign(namespace, authz) and not authz.allowed_every("service", "read"))
     return IndexedMeshCalls(calls=visible_calls, index=index, results_filtered_by_acls=hidden)
 
 
-def _service_protocol(store: Store, args: ServiceSpecificRequest, watch: Watch | None) -> str:
+def _service_protocol(store: Store, service: ServiceRef, kind: str, watch: Watch | None) -> str:
     """Return the protocol of a service; for an ingress gateway, that of its first listener."""
     lookup = store.config_entries.lookup(watch)
-    if args.service_kind == ServiceKind.INGRESS_GATEWAY:
-        entry = lookup(ServiceKind.INGRESS_GATEWAY, args.service_name)
+    if kind == ServiceKind.INGRESS_GATEWAY:
+        entry = lookup(ServiceKind.INGRESS_GATEWAY, service.name, service.namespace)
         if entry is not None and entry.listeners:
             return str(entry.listeners[0].protocol)
-    return protocol_of(lookup, args.service_name)
+    return protocol_of(lookup, service.name, namespace=service.namespace)
 
 
 @read("Internal.IntentionUpstreams")
 def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceList:
-    """Return the services that intentions allow a service to call, for its transparent proxy.
+    """Return the services of all namespaces that intentions allow a service to call, for its transparent proxy.
 
     This includes the service itself, and services without instances that have manual addresses, as in Kubernetes.
     """
-    store, authz = context.fsm.store, authorizer(context, args)
-    if not args.service_name:
-        raise RpcError("Must provide a service name")
-    authz.require("service", "read", args.service_name)
+    store, (caller, authz) = context.fsm.store, _subject(context, args)
     mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections)
-    transparent_mesh = mesh._replace(transparent=frozenset((args.service_name,)), calls={})
-    reachable = dict.fromkeys(topology.upstreams(transparent_mesh, args.service_name).sources)
+    reachable = dict.fromkeys(
+        topology.upstreams(mesh._replace(transparent=frozenset((caller,)), calls={}), caller).sources
+    )
     routed, changed = store.virtual_ips.services_with_manual_ips(watch)
     lookup = store.config_entries.lookup(watch)
-    for name in (args.service_name, *(service.name for service in routed if not service.namespace)):
-        resolver = lookup(EntryKind.SERVICE_RESOLVER, name)
-        # For a redirect, the intentions of its target apply.
-        target = (resolver.redirect.service if resolver is not None and resolver.redirect is not None else "") or name
-        if topology.allows_some_calls(topology.summarize_decision(mesh, args.service_name, target)):
-            reachable[name] = None
-    names = [ServiceRef(name=name) for name in reachable if authz.service_read(name)]
+    for service in (caller, *routed):
+        resolver, target = lookup(EntryKind.SERVICE_RESOLVER, service.name, service.namespace), service
+        if resolver is not None and (redirect := resolver.redirect) is not None:  # The intentions of its target apply.
+            namespace = referred_namespace(lookup, redirect.namespace, service.namespace)
+            target = ServiceRef(redirect.service or service.name, namespace)
+        if topology.allows_some_calls(topology.summarize_decision(mesh, caller, target)):
+            reachable[service] = None
+    names = [service for service in reachable if _can_read(authz, service)]
     barred = _unreachable_addresses(store, reachable, authz)
     return IndexedServiceList(services=names, barred=barred, index=max(index, changed, store.config_entries.index))
 
 
-def _unreachable_addresses(store: Store, reachable: Collection[str], authz: Authorizer) -> list[str] | None:
+def _unreachable_addresses(store: Store, reachable: Collection[ServiceRef], authz: Authorizer) -> list[str] | None:
     """Return the cluster addresses of services that must not be called, but whose Pods accept plain connections,
     too.
 
@@ -202,17 +237,17 @@ def _unreachable_addresses(store: Store, reachable: Collection[str], authz: Auth
     """
     plain_addresses: set[str] = set()
     allowed: set[str] = set()
-    for row in store.catalog.all_instances()[0]:
+    for row in store.catalog.within(ANY_NAMESPACE).all_instances()[0]:
         service = row.service
         address = (service.tagged_addresses or {}).get(CLUSTER)
         if service.kind != CONNECT_PROXY or address is None:
             continue
         proxy = service.proxy
-        name = proxy.destination_service_name
+        name = ServiceRef(proxy.destination_service_name, service.namespace)
         accepts_plain = proxy.mode != TRANSPARENT or proxy.mutual_tls_mode == PERMISSIVE
         if name in reachable:
             allowed.add(address.address)
-        elif accepts_plain and authz.service_read(name):
+        elif accepts_plain and _can_read(authz, name):
             plain_addresses.add(address.address)
     return sorted(plain_addresses - allowed) or None
 
@@ -222,51 +257,44 @@ def intention_upstreams_destination(
     context: Context, args: ServiceSpecificRequest, watch: Watch | None
 ) -> IndexedServiceList:
     """Like `intention_upstreams`, for services that represent addresses outside the mesh."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    if not args.service_name:
-        raise RpcError("Must provide a service name")
-    authz.require("service", "read", args.service_name)
-    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_DEFAULTS, watch)
+    store, (caller, authz) = context.fsm.store, _subject(context, args)
+    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_DEFAULTS, watch, ANY_NAMESPACE)
     intentions, changed = all_intentions(store, watch)
-    names = [
-        entry.name
-        for entry in entries
-        if entry.destination is not None and authz.service_read(entry.name) and entry.name != args.service_name
-    ]
-    mesh = topology.CallGraph(
-        names, frozenset((args.service_name,)), {}, intentions, context.acl.settings.allows_connections
-    )
-    upstream_names = [ServiceRef(name=name) for name in topology.upstreams(mesh, args.service_name).sources]
-    return IndexedServiceList(services=upstream_names, index=max(index, changed))
+    outside = (ServiceRef(entry.name, entry.namespace) for entry in entries if entry.destination is not None)
+    names = [service for service in outside if _can_read(authz, service)]
+    mesh = topology.CallGraph(names, frozenset((caller,)), {}, intentions, context.acl.settings.allows_connections)
+    return IndexedServiceList(services=list(topology.upstreams(mesh, caller).sources), index=max(index, changed))
 
 
 @read("Internal.PeeredUpstreams")
 def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Watch | None) -> IndexedPeeredServiceList:
-    """Return the services of peers for transparent proxies: all, as only the peer's intentions decide who may
-    call.
+    """Return the services of peers for transparent proxies: all, in all namespaces, as only the peer's intentions
+    decide who may call.
     """
     store, authz = context.fsm.store, authorizer(context, args)
     names, index = store.virtual_ips.services_of_peers(watch)
-    seen = [name for name in names if authz.service_read(name.service_name.name)]
+    seen = [name for name in names if _can_read(authz, name.service_name)]
     return IndexedPeeredServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(names))
 
 
 @read("Internal.ServiceGateways")
 def service_gateways(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedCheckServiceNodes:
     """Return the instances of the gateways of one kind in front of a service."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    store, (namespace, authz) = context.fsm.store, scope(context, args, args.namespace)
     if not args.service_name:
         raise RpcError("Must provide a service name")
-    index = 0
-    instances = []
-    for link in store.gateways.list_gateways(args.service_name, watch):
+    if is_foreign(namespace, authz) and not authz.service_read(args.service_name):
+        return IndexedCheckServiceNodes(results_filtered_by_acls=True)
+    seen, total, index = [], 0, 0
+    for link in store.gateways.list_gateways(args.service_name, watch, namespace):
         index = max(index, link.modify_index)
         if link.gateway_kind == args.service_kind:
-            rows, changed = store.catalog.service_instances(link.gateway.name, watch)
-            instances.extend(store.catalog.with_checks(row for row in rows if row.service.kind == args.service_kind))
-            index = max(index, changed)
-    seen = filter_visible(instances, authz)
-    return IndexedCheckServiceNodes(nodes=seen, index=index, results_filtered_by_acls=len(seen) < len(instances))
+            catalog = store.catalog.within(link.gateway.namespace)
+            rows, changed = catalog.service_instances(link.gateway.name, watch)
+            instances = catalog.with_checks(row for row in rows if row.service.kind == args.service_kind)
+            seen += filter_visible(instances, authz.within(link.gateway.namespace))
+            total, index = total + len(instances), max(index, changed)
+    return IndexedCheckServiceNodes(nodes=seen, index=index, results_filtered_by_acls=len(seen) < total)
 
 
 @read("Internal.GatewayServiceDump")
@@ -274,21 +302,22 @@ def gateway_service_dump(context: Context, args: ServiceSpecificRequest, watch: 
     """Return the services behind a gateway: each instance with its checks, or the bare link when there is no
     instance.
     """
-    store, authz = context.fsm.store, authorizer(context, args)
+    store, (namespace, authz) = context.fsm.store, scope(context, args, args.namespace)
     if not args.service_name:
         raise RpcError("Must provide gateway name")
     authz.require("service", "read", args.service_name)
-    links, index = services_behind(store, args.service_name, watch)
+    links, index = services_behind(store, args.service_name, watch, namespace)
     dump: list[ServiceInfo] = []
     for link in links:
-        rows, changed = store.catalog.service_instances(link.service.name, watch)
+        catalog = store.catalog.within(link.service.namespace)
+        rows, changed = catalog.service_instances(link.service.name, watch)
         index = max(index, changed) if rows else index
-        instances = filter_visible(store.catalog.with_checks(rows), authz)
+        instances = filter_visible(catalog.with_checks(rows), authz.within(link.service.namespace))
         dump.extend(
             ServiceInfo(node=instance.node, service=instance.service, checks=instance.checks, gateway_service=link)
             for instance in instances
         )
-        if not rows and authz.service_read(link.service.name):
+        if not rows and _can_read(authz, link.service):
             dump.append(ServiceInfo(gateway_service=link))
     return IndexedServiceDump(dump=dump, index=index)
 
@@ -296,14 +325,14 @@ def gateway_service_dump(context: Context, args: ServiceSpecificRequest, watch: 
 @read("Internal.GatewayIntentions")
 def gateway_intentions(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IndexedIntentions:
     """Return the intentions for the services behind a gateway."""
-    store, authz = context.fsm.store, authorizer(context, args)
-    names = args.match.entries if args.match is not None else None
-    if not names or len(names) > 1:
+    store, names = context.fsm.store, (args.match.entries if args.match is not None else None) or []
+    namespace, authz = scope(context, args, (names[0].namespace if names else "") or args.namespace)
+    if len(names) != 1:
         raise RpcError("Expected exactly one gateway name")
     authz.require("service", "read", names[0].name)
-    links, index = services_behind(store, names[0].name, watch)
-    service_names = {link.service.name for link in links if authz.service_read(link.service.name)}
+    links, index = services_behind(store, names[0].name, watch, namespace)
+    services = [link.service for link in links if _can_read(authz, link.service)]
+    destinations = {side for item in services for side in (item, ServiceRef(WILDCARD, item.namespace), EVERY_SERVICE)}
     intentions, changed = all_intentions(store, watch)
-    destinations = {*service_names, WILDCARD} if service_names else set()
-    matches = [intention for intention in intentions if intention.destination_name in destinations]
+    matches = [intention for intention in intentions if destination_side(intention) in destinations]
     return IndexedIntentions(intentions=matches, index=max(index, changed))

@@ -19,6 +19,7 @@ from model.structs.catalog import (
     PeeringServiceMeta,
     ServiceConnect,
     ServicePort,
+    ServiceRef,
     Upstream,
     Weights,
 )
@@ -235,7 +236,7 @@ FAULTS = {
     "one of two callers lacks the upstream": Fault(lambda w: w.sidecar("client", 2), "upstream-missing", "partly"),
     "a gateway that serves others": Fault(lambda w: gateway(w, service="web"), "gateway-does-not-serve"),
     "a gateway without an entry": Fault(
-        both(lambda w: gateway(w, service="db"), lambda w: w.written.pop(("ingress-gateway", "client"))),
+        both(lambda w: gateway(w, service="db"), lambda w: w.written.pop(("ingress-gateway", "client", ""))),
         "gateway-does-not-serve",
     ),
     # Proxies
@@ -895,7 +896,7 @@ def test_locality_preferences_are_explained() -> None:
 
 def test_explaining_a_proxy_points_to_its_service() -> None:
     world = World()
-    found = explain(Call("client-sidecar-proxy", "db"), world, NOW)
+    found = explain(Call(ServiceRef("client-sidecar-proxy"), ServiceRef("db")), world, NOW)
     assert "source-is-proxy" in problems(found)
     found = world.explain(destination="db-sidecar-proxy")
     assert "the proxy of db" in said(found, "destination-is-proxy").text

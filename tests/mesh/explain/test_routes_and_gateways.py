@@ -9,7 +9,7 @@ from mesh.explain.facts import Call
 from mesh.explain.requests import Request
 from mesh.gateways.binding import bind
 from model.go.time import GoTime
-from model.structs.catalog import NodeService, ServicePort, Upstream
+from model.structs.catalog import NodeService, ServicePort, ServiceRef, Upstream
 from tests.mesh.explain.world import NOW, World, problems, said
 
 OKTA = {"Providers": [{"Name": "okta"}]}
@@ -34,11 +34,13 @@ def gateway(world: World, *rules: dict[str, Any], **listener: Any) -> None:
     world.write(Kind="api-gateway", Name="edge", Listeners=listeners)
     world.write(Kind="http-route", Name="r", Parents=[{"Name": "edge"}], Hostnames=["shop.example"], Rules=list(rules))
     for entry in bind(list(world.written.values()), world.lookup, GoTime.from_unix(1)).written:
-        world.written[entry.kind, entry.name] = entry
+        world.written[entry.kind, entry.name, ""] = entry
 
 
 def through(world: World, path: str = "", destination: str = "db", **headers: str) -> tuple[str, set[str]]:
-    explanation = explain(Call("edge", destination, Request(path, "GET", headers) if path else None), world, NOW)
+    explanation = explain(
+        Call(ServiceRef("edge"), ServiceRef(destination), Request(path, "GET", headers) if path else None), world, NOW
+    )
     return explanation.works, problems(explanation)
 
 
@@ -94,7 +96,7 @@ def test_port_and_caller_specific_routes_are_explained(world: World) -> None:
     world.write(Kind="service-router", Name="db.own", Routes=[refusal])
     world.write(Kind="service-defaults", Name="client", UpstreamConfig={"Routers": {"db": "db.own"}})
     assert problems(world.explain("/")) == {"route-refuses"}
-    del world.written["service-defaults", "client"]
+    del world.written["service-defaults", "client", ""]
     ports = [ServicePort("http", 8080, True), ServicePort("admin", 9090)]
     world.change("db-1-sidecar-proxy", proxy={"local_service_ports": ports})
     upstream = Upstream(destination_name="db", destination_port="admin", local_bind_port=5432)

@@ -22,6 +22,7 @@ from model.structs.catalog import (
     NodeService,
     ServiceAddress,
     ServicePort,
+    ServiceRef,
     Upstream,
     Weights,
 )
@@ -55,7 +56,9 @@ class World(EntriesOnly):
         """Write an entry without validating it against the others, as a directory might contain it."""
         cls = CONFIG_ENTRY_KINDS[raw["Kind"]]
         ignored = frozenset(("kind", "name")) - set(cls.__struct_fields__)
-        self.written[raw["Kind"], raw["Name"]] = normalize_entry(decode_weakly(cls, raw, ignored=ignored))
+        self.written[raw["Kind"], raw["Name"], raw.get("Namespace", "")] = normalize_entry(
+            decode_weakly(cls, raw, ignored=ignored)
+        )
 
     def register(self, service: NodeService, node: str, datacenter: str = "dc1") -> None:
         """Register an instance whose checks pass."""
@@ -76,10 +79,13 @@ class World(EntriesOnly):
     def sidecar(
         self, name: str, number: int = 1, datacenter: str = "dc1", meta: dict[str, str] | None = None, **proxy: Any
     ) -> None:
-        """Register an instance of a service and its sidecar on a node of their own."""
+        """Register an instance of a service and its sidecar on a node of their own; `name` may have a namespace."""
+        namespace, _, name = name.rpartition("/")
         own, node = f"{name}-{number}", f"node-{name}-{number}"
         even = Weights(passing=1, warning=1)
-        self.register(NodeService(id=own, service=name, port=8080, meta=meta, weights=even), node, datacenter)
+        self.register(
+            NodeService(id=own, service=name, port=8080, meta=meta, weights=even, namespace=namespace), node, datacenter
+        )
         config = {"destination_service_name": name, "destination_service_id": own, "local_service_port": 8080, **proxy}
         beside = NodeService(
             id=f"{own}-sidecar-proxy",
@@ -90,6 +96,7 @@ class World(EntriesOnly):
             weights=even,
             tagged_addresses={"consul-virtual": ServiceAddress("240.0.0.1", 0)},
             proxy=ConnectProxyConfig(**config),
+            namespace=namespace,
         )
         self.register(beside, node, datacenter)
 
@@ -137,36 +144,36 @@ class World(EntriesOnly):
         place = query.peer or query.datacenter or self.datacenter
         if place in self.away:
             return Unknown("unreachable", self.away[place])
-        if query.service in self.hidden:
+        if str(query.service) in self.hidden:
             return Unknown("rights", f"service:read on {query.service} is missing")
         passes = compile_filter(query.filter, CheckServiceNode) if query.filter else lambda row: True
         return [row for where, row in self.rows if where == place and _is(row, query) and passes(row)]
 
-    def intentions(self, service: str) -> Any:
+    def intentions(self, service: ServiceRef) -> Any:
         if f"intentions:{service}" in self.hidden:
             return Unknown("rights", f"intention:read on {service} is missing")
         return super().intentions(service)
 
-    def chain(self, service: str, path: Any) -> Any:
+    def chain(self, service: ServiceRef, path: Any) -> Any:
         if f"chain:{service}" in self.hidden:
             return Unknown("rights", f"service:read on {service} is missing")
         return super().chain(service, path)
 
-    def default_allow(self, undecided: tuple[str, str] | None = None) -> bool | None:
+    def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         return self.default
 
     def peering(self, peer: str) -> str | Unknown | None:
         return self.peers.get(peer)
 
     def proxies(
-        self, service: str, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
     ) -> Sequence[ProxyReport] | Unknown:
         reports = []
         for _, row in self.rows:
             assert row.node is not None and row.service is not None
             known, kind = row.service, row.service.kind
             name = known.proxy.destination_service_name if kind == "connect-proxy" else known.service
-            if not kind or name != service or row.node.node not in nodes:
+            if not kind or ServiceRef(name, known.namespace) != service or row.node.node not in nodes:
                 continue
             state = self.states.get(known.id)
             if isinstance(state, Unknown):
@@ -192,7 +199,7 @@ class World(EntriesOnly):
     ) -> Explanation:
         """Why `client` can or cannot call the destination."""
         request = Request(path, method, headers) if path else None
-        return explain(Call("client", destination, request, peer), self, NOW)
+        return explain(Call(ServiceRef("client"), ServiceRef(destination), request, peer).within(""), self, NOW)
 
 
 def _is(row: CheckServiceNode, wanted: InstanceQuery) -> bool:
@@ -201,7 +208,9 @@ def _is(row: CheckServiceNode, wanted: InstanceQuery) -> bool:
     if wanted.kind:
         return service.kind == wanted.kind
     name = service.proxy.destination_service_name if wanted.connect and service.kind else service.service
-    return name == wanted.service and (not wanted.connect or bool(service.kind) or service.connect.native)
+    return ServiceRef(name, service.namespace) == wanted.service and (
+        not wanted.connect or bool(service.kind) or service.connect.native
+    )
 
 
 def problems(explanation: Explanation) -> set[str]:

@@ -1,6 +1,7 @@
 """`explain`: why a service can or cannot call another, based on an agent's data or on a directory of entries."""
 
 import json
+import os
 import time
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -18,8 +19,10 @@ from mesh.explain.explain import explain as explain_call
 from mesh.explain.facts import Call
 from mesh.explain.findings import Explanation, Level
 from mesh.explain.requests import Request
+from model.errors import InvalidNamespace
 from model.go.regexp import RegexpError
 from model.names import EntryKey
+from model.structs.catalog import ServiceRef
 
 EXIT_CODES = {"yes": 0, "no": 1, "partly": 1, "unknown": 2}
 """Exit codes by result."""
@@ -51,13 +54,12 @@ def explain(flags: Flags) -> int:
     if len(flags.arguments) != 2 or not all(flags.arguments):
         raise CommandError("Error: command requires exactly two arguments: the calling and the called service")
     check_format(flags)
-    source, destination = flags.arguments
+    source, destination = map(ServiceRef, flags.arguments)
     call = Call(source, destination, _parse_request(flags), flags["peer"], flags["source-peer"])
     try:
-        if flags["from"]:
-            explanation = explain_call(call, EntriesOnly(read_entries(flags["from"])), time.time())
-        else:
-            explanation = explain_with(_Client(read_api_config(flags.values)), call, time.time())
+        explanation = _explain_entries(flags, call) if flags["from"] else _explain_cluster(flags, call)
+    except InvalidNamespace as error:
+        raise CommandError(f"Error: {error}") from None
     except ApiRefusal as error:
         raise status_error(error.status, error.body) from None
     except InvalidResponse as error:
@@ -70,6 +72,17 @@ def explain(flags: Flags) -> int:
         else _format_explanation(explanation, bool(flags["from"]))
     )
     return EXIT_CODES[explanation.works]
+
+
+def _explain_cluster(flags: Flags, call: Call) -> Explanation:
+    config = read_api_config(flags.values)
+    api = _Client(config._replace(params={**config.params, "ns": ""}))  # Each of its requests names its own.
+    return explain_with(api, call, time.time(), str(config.params["ns"] or ""))
+
+
+def _explain_entries(flags: Flags, call: Call) -> Explanation:
+    namespace = flags["namespace"] or os.environ.get("CONSUL_NAMESPACE", "")
+    return explain_call(call.within(namespace), EntriesOnly(read_entries(flags["from"])), time.time())
 
 
 def _parse_request(flags: Flags) -> Request | None:

@@ -414,7 +414,7 @@ shows no bodies, headers or query strings. The token must be allowed to write th
         """
 Follows a call from the sidecar of SRC to the instances of DST, and reports what blocks it: a failing check, an
 intention, a missing upstream, an expired certificate, configuration that Envoy rejected, and so on. With -path, -method
-or -header it explains one HTTP request, otherwise all calls.
+or -header it explains one HTTP request, otherwise all calls. NAMESPACE/SERVICE names a service in another namespace.
 
 Any agent can explain any call of its datacenter: the agents of both sides report whether their proxies are running, and
 probe the ports that they connect to. Anything that cannot be checked from here is listed, with the command to run
@@ -428,6 +428,7 @@ not be checked.
 
     $ lictor explain web db
     $ lictor explain -method=DELETE -path=/admin web api
+    $ lictor explain staging/web shared/db
     $ lictor explain -peer=east web api
     $ lictor explain -source-peer=west web api
     $ lictor explain -from=entries/ web api

@@ -16,10 +16,10 @@ from mesh.intentions import caller_of, decide
 from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
-from model.codec.wire import Name, Wire
+from model.codec.wire import Name, OwnNamespace, Wire
 from model.go.json import encode_json, to_json
 from model.load import USAGE
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import spelled
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -102,25 +102,28 @@ async def leaf(request: ApiRequest) -> ApiResponse:
     options = request.query_options()
     index = options.get("min_query_index", 0)
     agent = request.agent
-    await request.require("service", "write", service)
-    cached = agent.leafs.find_cached(service)
-    certificate = await agent.leafs.get(service, request.token)
+    namespace, authz = await request.scope()
+    authz.require("service", "write", service)
+    cached = agent.leafs.find_cached(service, namespace)
+    certificate = await agent.leafs.get(service, request.token, namespace=namespace)
     hit = certificate is cached
     if index and certificate.modify_index <= index:
         certificate = await agent.leafs.wait_for_change(
-            service, certificate.modify_index, request.hold(), request.token
+            service, certificate.modify_index, request.hold(), request.token, namespace=namespace
         )
-        await request.require("service", "write", service)  # The permission may have been revoked meanwhile.
+        # The permission may have been revoked meanwhile.
+        (await request.authorizer()).within(namespace).require("service", "write", service)
     headers = {"X-Consul-Index": str(certificate.modify_index), "X-Cache": "HIT" if hit else "MISS"}
     return ApiResponse(encode_json(certificate, request.pretty), 200, JSON, headers)
 
 
 class AuthorizeRequest(Wire, frozen=True):
-    """The body of /v1/agent/connect/authorize."""
+    """The body of /v1/agent/connect/authorize; `namespace` is that of the target."""
 
     target: str = ""
     client_cert_uri: Annotated[str, Name("ClientCertURI")] = ""
     client_cert_serial: str = ""
+    namespace: OwnNamespace = ""
 
 
 @route(
@@ -137,9 +140,9 @@ async def authorize(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, f"ClientCertURI not a valid Connect identifier: {error}") from None
     if not isinstance(identity, ServiceIdentity):
         raise HttpError(400, "ClientCertURI not a valid Service identifier")
-    authz = await request.authorizer()
+    namespace, authz = await request.scope(body.namespace)
     authz.require("service", "write", body.target)
-    entry = IntentionMatchEntry(name=body.target, namespace=DEFAULT_NAMESPACE)
+    entry = IntentionMatchEntry(name=body.target, namespace=spelled(namespace))
     args = IntentionQueryRequest(
         match=IntentionQueryMatch(type="destination", entries=[entry]), datacenter=request.agent.config.datacenter
     )
@@ -149,7 +152,7 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     intentions = reply.matches[0] if reply.matches else ()
     default_allow = request.agent.access.allows_connections
     caller = caller_of(identity, reply.has_namespaces, default_allow)
-    allowed, intention = decide(intentions, caller, ServiceRef(body.target), default_allow)
+    allowed, intention = decide(intentions, caller, ServiceRef(body.target, namespace), default_allow)
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)

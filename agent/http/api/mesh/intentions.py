@@ -80,7 +80,7 @@ def own_name(text: str, key: str) -> Side:
 
 
 async def _apply(request: ApiRequest, op: str, intention: Intention) -> Any:
-    args = IntentionRequest(op=op, intention=intention, datacenter=request.datacenter, namespace=request.param("ns"))
+    args = IntentionRequest(op=op, intention=intention, datacenter=request.datacenter, namespace=request.namespace)
     return await request.call("Intention.Apply", args)
 
 

@@ -17,6 +17,8 @@ from mesh.explain.facts import Call, ProxyQuery, ProxyReport
 from mesh.explain.requests import Request
 from model.errors import PermissionDenied, RpcError, UnknownMethod
 from model.go.regexp import RegexpError
+from model.namespaces import spelled
+from model.structs.catalog import ServiceRef
 
 SECONDS = 20.0
 """Timeout for a whole explanation."""
@@ -24,8 +26,8 @@ AT_ONCE = 4
 MOST_HEADERS = 50
 _turns: asyncio.Semaphore | None = None
 
-SOURCE = Param("source", "The calling service.", required=True)
-DESTINATION = Param("destination", "The called service.", required=True)
+SOURCE = Param("source", "The calling service, as `SERVICE` or `NAMESPACE/SERVICE`.", required=True)
+DESTINATION = Param("destination", "The called service, likewise.", required=True)
 PATH = Param("path", "Path of one request; without path, method and header, all calls are explained.")
 METHOD = Param("method", "Method of the request; GET by default.")
 HEADER = Param("header", "A header of the request, as `name: value`.", many=True)
@@ -139,15 +141,17 @@ async def explain_call(request: ApiRequest) -> Any:
     source, destination = request.param("source"), request.param("destination")
     if not source or not destination:
         raise HttpError(400, f"Missing query parameter: {'destination' if source else 'source'}")
-    call = Call(source, destination, _parse_request(request), request.param("peer"), request.param("source-peer"))
-    authz = await request.authorizer()
-    if not any(authz.allowed("service", "read", name) for name in (source, destination)):
+    peers = request.param("peer"), request.param("source-peer")
+    call = Call(ServiceRef(source), ServiceRef(destination), _parse_request(request), *peers)
+    namespace, authz = await request.scope()
+    parsed = call.within(namespace) if request.agent.namespaces.enabled else call
+    if not any(authz.within(end.namespace).service_read(end.name) for end in (parsed.source, parsed.destination)):
         raise PermissionDenied("the token may read neither of the services")
     _turns = _turns or asyncio.Semaphore(AT_ONCE)
     api = OwnRoutes(request, asyncio.get_running_loop())
     async with _turns:
         try:
-            explanation = await asyncio.to_thread(lambda: explain_with(api, call, time.time()))
+            explanation = await asyncio.to_thread(lambda: explain_with(api, call, time.time(), spelled(namespace)))
         except ApiRefusal as error:
             raise HttpError(error.status, str(error)) from None
         except TimeoutError:
