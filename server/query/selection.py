@@ -8,12 +8,13 @@ then the reply's length, order, timing or `X-Consul-Results-Filtered-By-ACLs` wo
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from mesh.lookup import Lookup, WithoutNamespaces
 from mesh.services.central_defaults import defaults_name, resolve_defaults, upstreams_of, with_defaults
 from model.budget import charge
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import BAD_FILTER, FilterError, compile_filter
-from model.kinds import PROXY_KINDS
+from model.kinds import PROXY_KINDS, SHARED_KINDS
 from model.store.watches import Watch
 from model.structs.base import Meta
 from model.structs.catalog import HealthCheck, NodeService
@@ -149,19 +150,32 @@ def node_matches_meta(catalog: CatalogTables, name: str, meta: Mapping[str, str]
     return node is not None and matches_meta(node.meta, meta)
 
 
-def with_central_defaults(store: Store, service: NodeService, watch: Watch | None) -> NodeService:
+def readable_lookup(lookup: Lookup, authz: Authorizer, own: str) -> Lookup:
+    """Return a lookup that finds the entries of services outside the namespace `own` only if they may be read."""
+
+    def find(kind: str, name: str, namespace: str = "") -> Any:
+        is_readable = namespace == own or kind in SHARED_KINDS or authz.within(namespace).service_read(name)
+        return lookup(kind, name, namespace) if is_readable else None
+
+    return lookup if authz.allows_all or isinstance(lookup, WithoutNamespaces) else find
+
+
+def with_central_defaults(store: Store, authz: Authorizer, service: NodeService, watch: Watch | None) -> NodeService:
     """Return a proxy or gateway with the central defaults applied; any other service unchanged."""
     if service.kind not in PROXY_KINDS:
         return service
-    lookup, has_namespaces = store.config_entries.lookup(watch), store.namespaces.enabled
+    lookup = readable_lookup(store.config_entries.lookup(watch), authz, service.namespace)
+    has_namespaces = store.namespaces.enabled
     upstreams = upstreams_of(service, has_namespaces)
     defaults = resolve_defaults(lookup, defaults_name(service), upstreams, service.proxy.mode, service.namespace)
     return with_defaults(service, defaults, has_namespaces)
 
 
-def rows_with_central_defaults(store: Store, rows: list[Instance], watch: Watch | None) -> list[Instance]:
+def rows_with_central_defaults(
+    store: Store, authz: Authorizer, rows: list[Instance], watch: Watch | None
+) -> list[Instance]:
     """Return instances with the central defaults applied."""
-    return [Instance(row.node, with_central_defaults(store, row.service, watch)) for row in rows]
+    return [Instance(row.node, with_central_defaults(store, authz, row.service, watch)) for row in rows]
 
 
 T = TypeVar("T")

@@ -243,7 +243,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
 
     def to_service_nodes(selected: list[Instance]) -> list[ServiceNode]:
         if args.merge_central_config:
-            selected = rows_with_central_defaults(store, selected, watch)
+            selected = rows_with_central_defaults(store, authz, selected, watch)
         nodes = [catalog.node(row.node) for row in selected]
         return [flatten(node, row.service) for node, row in zip(nodes, selected, strict=True) if node is not None]
 
@@ -283,7 +283,11 @@ def _select_node_services(
     hidden_node = not authz.node_read(node.node if node is not None else args.node)
 
     def add_defaults(selected: list[NodeService]) -> list[NodeService]:
-        return [with_central_defaults(store, row, watch) for row in selected] if args.merge_central_config else selected
+        return (
+            [with_central_defaults(store, authz, row, watch) for row in selected]
+            if args.merge_central_config
+            else selected
+        )
 
     return Selection(
         authz,

@@ -124,7 +124,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
 
     def to_rows(selected: list[Instance]) -> list[CheckServiceNode]:
         if args.merge_central_config:
-            selected = rows_with_central_defaults(store, selected, watch)
+            selected = rows_with_central_defaults(store, authz, selected, watch)
         return filter_by_health(args, catalog.with_checks(selected))
 
     return Selection(

@@ -157,7 +157,7 @@ def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str) -> No
     instance = store.catalog.instance(node.node, proxy_id)
     if instance is None or not authz.service_read(instance.service.service):
         raise CallError(Code.NOT_FOUND, "Service not found")
-    return with_central_defaults(store, instance.service, None)
+    return with_central_defaults(store, authz, instance.service, None)
 
 
 def _describe_proxy(node: Node, service: NodeService, datacenter: str) -> _Bootstrap:

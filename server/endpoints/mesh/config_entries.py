@@ -12,7 +12,6 @@ from mesh.entries.graph import Conflict
 from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
-from mesh.lookup import Lookup
 from mesh.services import central_defaults
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
@@ -41,7 +40,7 @@ from server.endpoints.operator.rate_limits import check_limit
 from server.query.authorizer import Authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.selection import Selection
+from server.query.selection import Selection, readable_lookup
 from server.query.writes import confirm_leadership
 from server.state.config_entries import EVERY_DESTINATION, entry_key, entry_name, with_hash
 
@@ -161,7 +160,7 @@ def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: 
     namespace, authz = scope(context, args, args.namespace)
     authz.require("service", "read", args.name)
     upstreams = args.upstream_ids or [ServiceID(name, namespace) for name in args.upstreams or ()]
-    lookup = _readable_lookup(entries.lookup(watch, visited), authz, namespace)
+    lookup = readable_lookup(entries.lookup(watch, visited), authz, namespace)
     defaults = central_defaults.resolve_defaults(lookup, args.name, upstreams, args.mode, namespace)
     if args.upstreams and not args.upstream_ids:  # The form that older agents send.
         by_name = {
@@ -170,16 +169,6 @@ def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: 
         }
         defaults = msgspec.structs.replace(defaults, upstream_configs=by_name, upstream_id_configs=None)
     return msgspec.structs.replace(defaults, index=entries.index_in(*visited))
-
-
-def _readable_lookup(lookup: Lookup, authz: Authorizer, own: str) -> Lookup:
-    """Return a lookup that finds the entries of other namespaces than `own` only if the token may read them."""
-
-    def find(kind: str, name: str, namespace: str = "") -> Any:
-        is_readable = namespace == own or can_read(authz, kind, name, namespace)
-        return lookup(kind, name, namespace) if is_readable else None
-
-    return lookup if authz.allows_all else find
 
 
 @read("ConfigEntry.List")

@@ -8,9 +8,10 @@ import pytest
 from model.errors import InvalidNamespace, NamespaceNotFound, NamespacesDisabled, PermissionDenied, RpcError
 from model.parsers.config_entry_input import parse_entry
 from model.store.watches import Watch
-from model.structs.catalog import ServiceID, ServiceRef
+from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceID, ServiceRef, Upstream
 from server.endpoints.mesh.gateways import api_gateway_instances
 from server.leader.gateway_controller import GatewayController
+from server.query.selection import with_central_defaults
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.support.namespaces import create_command, mark_command, purge_command
@@ -249,3 +250,14 @@ async def test_documents_leave_namesakes_in_other_namespaces_alone(server: AclSe
     with pytest.raises(InvalidNamespace):
         await submit("shop", Delete=[native])
     assert [item.protocol for item in server.store.config_entries.rows] == ["http", "grpc"]
+
+
+async def test_merged_defaults_hide_an_upstream_that_the_reader_may_not_read(server: AclServer) -> None:
+    await write(server, "service-defaults", "lab/db", Protocol="grpc")
+    upstream = Upstream(destination_name="db", destination_namespace="lab")
+    proxy = ConnectProxyConfig(destination_service_name="web", upstreams=[upstream])
+    service = NodeService(kind="connect-proxy", service="web-proxy", proxy=proxy, namespace="shop")
+    for rules, expected in (("", None), (LAB_READ, {"protocol": "grpc"})):
+        authz = server.acl.authorizer(await secret(server, SHOP, rules))
+        (merged,) = with_central_defaults(server.store, authz, service, None).proxy.upstreams or ()
+        assert merged.config == expected
