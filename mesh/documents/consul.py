@@ -1,7 +1,7 @@
 """consul-k8s's custom resources, and configuration entries in their native form."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -111,9 +111,13 @@ def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def has_namespaces() -> bool:
-    """Return whether documents may refer to other namespaces: only where a server with namespaces compiles them."""
-    return NAMESPACES_IN_JSON.get() is True
+def has_namespaces(documents: Iterable[Document]) -> bool:
+    """Return whether the entry of some documents may refer to other namespaces.
+
+    Only a server knows whether they are enabled. Anywhere else, native entries get the benefit of the doubt.
+    """
+    enabled = NAMESPACES_IN_JSON.get()
+    return all(item.reference.group == NATIVE_GROUP for item in documents) if enabled is None else enabled
 
 
 def names_other_namespace(value: Mapping[str, Any]) -> bool:
@@ -121,8 +125,8 @@ def names_other_namespace(value: Mapping[str, Any]) -> bool:
     return any(key.lower() == "namespace" and item not in (None, "", DEFAULT_NAMESPACE) for key, item in value.items())
 
 
-def _parse_in_default(value: dict[str, Any]) -> Any:
-    previous = NAMESPACES_IN_JSON.set(has_namespaces())
+def _parse_in_default(document: Document, value: dict[str, Any]) -> Any:
+    previous = NAMESPACES_IN_JSON.set(has_namespaces([document]))
     try:
         entry = parse_entry(value)
     finally:
@@ -134,9 +138,9 @@ def _parse_in_default(value: dict[str, Any]) -> Any:
 
 def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "") -> None:
     try:
-        entry = _parse_in_default(value)
+        entry = _parse_in_default(document, value)
         if document.is_applied:
-            normalize_entry(entry, has_namespaces())
+            normalize_entry(entry, has_namespaces([document]))
     except RpcError as error:
         raise document.refuse(field, f"is not valid: {error.text}") from None
     except WeakError as error:

@@ -19,6 +19,7 @@ from mesh.documents.translation import is_supported, read_reference, translate
 from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
 from model.kinds import EntryKind
 from model.names import EntryKey
+from model.namespaces import NAMESPACES_IN_JSON
 from model.structs.config_rpc import ConfigEntryRequest
 
 T = TypeVar("T")
@@ -165,7 +166,7 @@ class _SubmissionParser:
         if reference is None:
             self._read_reference(position, value)
             return
-        if reference.group == consul.NATIVE_GROUP and consul.has_namespaces() and consul.names_other_namespace(value):
+        if reference.group == consul.NATIVE_GROUP and NAMESPACES_IN_JSON.get() and consul.names_other_namespace(value):
             self._refuse(position, reference, f"is not valid: {consul.ONLY_IN_DEFAULT}")
             return
         self._positions[self._body.source, reference] = position

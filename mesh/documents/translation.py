@@ -184,7 +184,7 @@ def _translate(document: Document, draft: Draft) -> None:
 def _finish_entry(key: EntryKey, part: Part, is_survey: bool) -> Entry | None:
     """Return an entry in its stored form, unless entry validation rejects it."""
     try:
-        entry = part.entry if is_survey else normalize_entry(part.entry, consul.has_namespaces())
+        entry = part.entry if is_survey else normalize_entry(part.entry, consul.has_namespaces(part.documents))
     except RpcError as error:
         # Applied documents have checked their own parts.
         for document in [item for item in part.documents if not item.is_applied] or part.documents:

@@ -61,6 +61,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
         "max_request_headers_kb": FEATURE,
     },
     api_gateway.APIGatewayTLSConfiguration: {"client_validation": RESTRICTION},
+    api_gateway.BoundAPIGatewayConfigEntry: {"services_by_namespace": FEATURE},
     api_gateway.HTTPFilters: {
         **dict.fromkeys(("jwt", "direct_response", "redirect", "cors"), RESTRICTION),
         **dict.fromkeys(("fault", "mirrors", "retry_filter", "session_persistence", "timeout_filter"), FEATURE),

@@ -8,9 +8,11 @@ import asyncio
 import logging
 from typing import Any, NamedTuple
 
+import msgspec
+
 from model.errors import RpcError
 from model.kinds import EntryKind
-from model.namespaces import ANY_NAMESPACE
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE
 from model.store.watches import Watch
 from model.structs.config_rpc import (
     ConfigEntryListAllRequest,
@@ -59,6 +61,7 @@ class ConfigurationReplication:
         self._context = context
         self._namespaces_asked = ""
         """What the last request named; only those entries are compared with its reply."""
+        self._was_partial = False
 
     async def run(self) -> None:
         """Replicate until cancelled; returns at once in the primary datacenter."""
@@ -108,10 +111,17 @@ class ConfigurationReplication:
         )
 
     async def _replicate(self, reply: IndexedGenericConfigEntries) -> int:
+        context, namespace = self._context, self._namespaces_asked
+        is_partial = reply.results_filtered_by_acls and namespace == ANY_NAMESPACE
+        if is_partial:  # A token from before namespaces still keeps `default` up to date, with its denials.
+            if not self._was_partial:
+                log.warning('entries are replicated only in "default": the replication token may not read all others')
+            args = msgspec.structs.replace(self._request(), namespace=DEFAULT_NAMESPACE, allow_stale=False)
+            reply, namespace = await context.call("ConfigEntry.ListAll", args), ""
+        self._was_partial = is_partial
         if reply.results_filtered_by_acls:  # Hidden entries would look like deleted ones.
             raise RpcError("the replication token may not read all configuration entries")
-        context = self._context
-        local, _ = context.fsm.store.config_entries.list_kind(namespace=self._namespaces_asked)
+        local, _ = context.fsm.store.config_entries.list_kind(namespace=namespace)
         remote = list(reply.entries or ())
         if owned := own_entries.load_owned(context):
             still_owned = own_entries.still_owned(owned, local, remote)
@@ -126,9 +136,8 @@ class ConfigurationReplication:
                 for entries in (local, remote)
             )
         for change in diff_entries(local, remote):
-            namespace = change.entry.namespace
-            has_place = namespace == ANY_NAMESPACE or context.fsm.store.namespaces.is_writable(namespace)
-            if change.op == "upsert" and not has_place:
+            place = change.entry.namespace
+            if change.op == "upsert" and place != ANY_NAMESPACE and not context.fsm.store.namespaces.is_writable(place):
                 continue
             request = ConfigEntryRequest(op=change.op, datacenter=context.datacenter, entry=change.entry)
             try:

@@ -19,6 +19,7 @@ from model.store.watches import Watch
 from model.structs.base import Meta
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import QuerySource, ServiceSpecificRequest
+from model.structs.config_rpc import ServiceConfigResponse
 from model.structs.coordinate import estimate_round_trip
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
@@ -165,10 +166,24 @@ def with_central_defaults(store: Store, authz: Authorizer, service: NodeService,
     if service.kind not in PROXY_KINDS:
         return service
     lookup = readable_lookup(store.config_entries.lookup(watch), authz, service.namespace)
-    has_namespaces = store.namespaces.enabled
-    upstreams = upstreams_of(service, has_namespaces)
-    defaults = resolve_defaults(lookup, defaults_name(service), upstreams, service.proxy.mode, service.namespace)
-    return with_defaults(service, defaults, has_namespaces)
+    return with_defaults(service, _resolve_defaults(store, lookup, service), store.namespaces.enabled)
+
+
+def _resolve_defaults(store: Store, lookup: Lookup, service: NodeService) -> ServiceConfigResponse:
+    upstreams = upstreams_of(service, store.namespaces.enabled)
+    return resolve_defaults(lookup, defaults_name(service), upstreams, service.proxy.mode, service.namespace)
+
+
+def central_defaults_index(store: Store, namespace: str, services: Iterable[NodeService]) -> int:
+    """Return the index of the defaults of some instances of a namespace, whose upstreams may be in others."""
+    visited = {namespace}
+    if store.namespaces.enabled:
+        lookup = store.config_entries.lookup(None, visited)
+        proxies = [service for service in services if service.kind in PROXY_KINDS]
+        charge(2 * len(proxies))
+        for service in {(defaults_name(item), item.proxy.mode, *upstreams_of(item)): item for item in proxies}.values():
+            _resolve_defaults(store, lookup, service)
+    return store.config_entries.index_in(*visited)
 
 
 def rows_with_central_defaults(

@@ -78,7 +78,8 @@ def _for_consul(entry: Any) -> Any:
 
 def _encode(row: Any) -> SystemMetadataEntry:
     if _is_entry(row):
-        name, row = f"{kind_of(row)}/{entry_name(row)}", ConfigEntryRequest(entry=row)
+        kind = f"{kind_of(row)}.{row.namespace}" if row.namespace else kind_of(row)
+        name, row = f"{kind}/{entry_name(row)}", ConfigEntryRequest(entry=row)
     elif isinstance(row, ACLToken):  # The copy may outlive the token, so it has no secret.
         name, row = f"token/{row.accessor_id}", msgspec.structs.replace(row, secret_id="")
     else:

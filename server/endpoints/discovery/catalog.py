@@ -53,6 +53,7 @@ from server.query.reads import Refusal
 from server.query.registry import local, read, write
 from server.query.selection import (
     Selection,
+    central_defaults_index,
     instance_read_check,
     matches_meta,
     matches_tags,
@@ -228,7 +229,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     else:
         rows, index = catalog.all_instances(watch)
     if args.merge_central_config:
-        index = max(index, store.config_entries.index_in(catalog.namespace))
+        index = max(index, central_defaults_index(store, catalog.namespace, (row.service for row in rows)))
     tags = [] if args.connect else requested_tags(args)
 
     def is_requested(row: Instance) -> bool:
@@ -278,7 +279,7 @@ def _select_node_services(
     store, (catalog, authz) = context.fsm.store, open_catalog(context, args)
     node, services, index = catalog.node_services(args.node, watch)
     if args.merge_central_config:
-        index = max(index, store.config_entries.index_in(catalog.namespace))
+        index = max(index, central_defaults_index(store, catalog.namespace, services))
     # Treat a missing node like a hidden one: the response must not reveal which nodes exist.
     hidden_node = not authz.node_read(node.node if node is not None else args.node)
 

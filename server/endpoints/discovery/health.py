@@ -25,6 +25,7 @@ from server.query.registry import read
 from server.query.selection import (
     Selection,
     can_read_check,
+    central_defaults_index,
     instance_read_check,
     matches_tags,
     may_hide_services,
@@ -119,7 +120,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     else:
         rows, index = catalog.service_instances(args.service_name, watch)
     if args.merge_central_config:
-        index = max(index, store.config_entries.index_in(catalog.namespace))
+        index = max(index, central_defaults_index(store, catalog.namespace, (row.service for row in rows)))
     tags = [] if args.ingress or args.connect else requested_tags(args)
 
     def to_rows(selected: list[Instance]) -> list[CheckServiceNode]:

@@ -35,9 +35,9 @@ from model.structs.config_rpc import (
 )
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import write_entry
-from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_read, require_write
+from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_read, require_write
 from server.endpoints.operator.rate_limits import check_limit
-from server.query.authorizer import Authorizer, scope
+from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection, readable_lookup
@@ -188,6 +188,7 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
         ),
         kind=ServiceConfigEntry,
         expression=args.filter,
+        hides_name=_may_hide(authz, namespace, args.kind),
     )
 
 
@@ -196,6 +197,11 @@ _FILTERABLE_KIND = EntryKind.SERVICE_DEFAULTS
 
 def _filter_error(kind: str) -> RpcError:
     return RpcError(f"filtering not supported for config entry kind={kind}")
+
+
+def _may_hide(authz: Authorizer, namespace: str, kind: str) -> bool:
+    """Return whether a list of another's namespace counts as filtered, whatever it has: see `is_foreign`."""
+    return kind not in SHARED_KINDS and is_foreign(namespace, authz) and not can_read_all(authz, kind)
 
 
 def _can_read(authz: Authorizer, entry: Any) -> bool:
@@ -212,5 +218,5 @@ def list_all(context: Context, args: ConfigEntryListAllRequest, watch: Watch | N
     kinds = set(args.kinds or ())
     matches = [entry for entry in entries if not kinds or kind_of(entry) in kinds]
     seen = [entry for entry in matches if _can_read(authz, entry)]
-    hidden = len(seen) < len(matches)
+    hidden = len(seen) < len(matches) or _may_hide(authz, namespace, "")
     return IndexedGenericConfigEntries(entries=list(map(with_hash, seen)), index=index, results_filtered_by_acls=hidden)

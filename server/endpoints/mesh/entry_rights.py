@@ -107,6 +107,15 @@ def can_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -> bo
     return True
 
 
+def can_read_all(authz: Authorizer, kind: str) -> bool:
+    """Return whether all entries of a kind, or of all kinds, may be read in the namespace of the permissions."""
+    if kind in ("", EntryKind.SERVICE_INTENTIONS) and not authz.allowed_every("intention", "read"):
+        return False
+    if (not kind or kind in _MESH_READ_KINDS) and not authz.allowed("mesh", "read"):
+        return False
+    return kind == EntryKind.SERVICE_INTENTIONS or authz.allowed_every("service", "read")
+
+
 def require_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -> None:
     """Raise RpcError unless an entry may be read."""
     if kind not in CONFIG_ENTRY_KINDS or kind in _PUBLIC_KINDS:

@@ -8,13 +8,15 @@ from typing import NamedTuple
 from eventloop.offload import run_or_offload
 from gossip.consul import SERVER_ROLE, find_without_namespaces
 from gossip.core import Status
+from mesh.entries.references import find_ignored_references
 from mesh.intentions import WILDCARD
+from mesh.services.central_defaults import upstreams_of
 from model.acl.namespace_rules import has_namespace_rules
 from model.budget import charge
 from model.compat.log_formats import LogFormat
 from model.errors import NamespacesDisabled, RpcError
 from model.feature_gates import NAMESPACES
-from model.kinds import EntryKind
+from model.kinds import EntryKind, ServiceKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 from model.structs.namespace import NamespaceQuery
@@ -22,6 +24,7 @@ from server.compat.older_servers import find_older_servers
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local
+from server.state.config_entries import entry_key
 from server.state.store import Store
 
 CALL_TIMEOUT = 5.0
@@ -115,12 +118,13 @@ async def find_rule_changes(context: Context) -> list[Obstacle]:
     """Return the obstacles that the feature gate accepts: stored rules whose effect changes."""
     store, settings = context.fsm.store, context.acl.settings
 
-    def find() -> tuple[list[str], list[str]]:
+    def find() -> tuple[list[str], list[str], list[str]]:
         policies = store.acl.policies.rows() if settings.enabled else []
         names = [policy.name for policy in policies if has_namespace_rules(policy)]
-        return names, _list_wildcard_restrictions(store) if settings.allows_connections else []
+        restrictions = _list_wildcard_restrictions(store) if settings.allows_connections else []
+        return names, restrictions, _list_ignored_references(store)
 
-    policies, intentions = await run_or_offload(find)
+    policies, intentions, references = await run_or_offload(find)
     return [
         Obstacle(
             "Policies whose namespace blocks are ignored now, and would begin to apply",
@@ -132,7 +136,21 @@ async def find_rule_changes(context: Context) -> list[Obstacle]:
             intentions,
             f'Run {_ACCEPT}, and repeat them for "*/*" before you create a namespace.',
         ),
+        Obstacle(
+            "Routes, splits and upstreams whose namespace is ignored now, and that would begin to lead there",
+            references,
+            f"Remove their namespaces, or accept them with {_ACCEPT}.",
+        ),
     ]
+
+
+def _list_ignored_references(store: Store) -> list[str]:
+    """Return the entries and the proxies' services that name another namespace than `default`."""
+    entries, _ = store.config_entries.list_kind()
+    proxies = [row.service for row in store.catalog.instances_of_kind(ServiceKind.CONNECT_PROXY)[0]]
+    charge(4 * (len(entries) + len(proxies)))
+    services = {item.service for item in proxies if any(upstream.namespace for upstream in upstreams_of(item))}
+    return [*(str(entry_key(entry)) for entry in entries if find_ignored_references(entry)), *services]
 
 
 def _list_wildcard_restrictions(store: Store) -> list[str]:

@@ -20,6 +20,7 @@ from server.compat import own_entries
 from server.leader.configuration_replication import ConfigurationReplication, diff_entries
 from server.leader.gateway_controller import GatewayController
 from server.query.writes import propose
+from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.server.leader.config_secondary import Secondary
 from tests.support.namespaces import create_command
@@ -147,3 +148,18 @@ async def test_an_entry_waits_for_its_namespace_and_holds_up_no_other() -> None:
     await wait_for("lab", "shop")
     replication.cancel()
     await asyncio.wait([replication])
+
+
+async def test_a_token_that_reads_only_default_still_replicates_that() -> None:
+    primary = await acl_server()
+    await primary.policy("old", 'operator = "read"\nservice_prefix "" { policy = "read" }')
+    secondary = Secondary(primary)
+    token = (await primary.token("old")).secret_id
+    secondary.acl.replication_secret = lambda: token  # type: ignore[method-assign]
+    for server in (primary, secondary):
+        await server.raft.propose(create_command("shop"))
+    secondary.store.config_entries.put(1, msgspec.structs.replace(WEB, kind="service-defaults", namespace="shop"))
+    for namespace in ("default", "shop"):
+        await primary.call("ConfigEntry.Apply", entry=WEB, namespace=namespace, token=ROOT)
+    await secondary.copy()
+    assert [row.namespace for row in secondary.store.config_entries.rows] == ["", "shop"]

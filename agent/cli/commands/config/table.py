@@ -54,7 +54,7 @@ the entries consistent at every step.
 
 -prune removes only what an earlier apply with the same -owner wrote; such entries have applied-by in their Meta. The
 exit code is 0 if the cluster now has the directory's entries. It is 1 if there is an error in them, and then nothing is
-written.
+written. All entries must be in the namespace default.
 
     $ lictor config apply -dry-run entries/
     $ lictor config apply -prune -owner=shop entries/
@@ -100,6 +100,7 @@ Lists the names of all entries of a kind. With -documents, it lists the document
 that each of them creates.
 
     $ lictor config list -kind=service-defaults -filter='Protocol == http'
+    $ lictor config list -kind=service-router -namespace='*'
     $ lictor config list -documents
 """,
         "",
@@ -133,7 +134,8 @@ Prints an entry as JSON, with its indexes.
         ),
         """
 Writes the entry in a file (HCL, JSON or YAML), or from standard input if the file is -. It replaces the entry of the
-same kind and name. With -cas, nothing is written if the entry has changed, and the exit code is 1.
+same kind and name in its namespace, which is its Namespace field or else -namespace. With -cas, nothing is written if
+the entry has changed, and the exit code is 1.
 
 The file may also contain documents from other meshes: Istio's VirtualService, DestinationRule, Gateway, ServiceEntry,
 AuthorizationPolicy, PeerAuthentication and RequestAuthentication; SMI's TrafficSplit, TrafficTarget and HTTPRouteGroup;

@@ -5,13 +5,15 @@ from typing import Any
 
 import pytest
 
+from model.commands import CommandType
 from model.errors import InvalidNamespace, NamespaceNotFound, NamespacesDisabled, PermissionDenied, RpcError
 from model.parsers.config_entry_input import parse_entry
 from model.store.watches import Watch
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceID, ServiceRef, Upstream
 from server.endpoints.mesh.gateways import api_gateway_instances
 from server.leader.gateway_controller import GatewayController
-from server.query.selection import with_central_defaults
+from server.query.selection import central_defaults_index, with_central_defaults
+from server.state.stash import archive_records
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.support.namespaces import create_command, mark_command, purge_command
@@ -261,3 +263,20 @@ async def test_merged_defaults_hide_an_upstream_that_the_reader_may_not_read(ser
         authz = server.acl.authorizer(await secret(server, SHOP, rules))
         (merged,) = with_central_defaults(server.store, authz, service, None).proxy.upstreams or ()
         assert merged.config == expected
+    assert central_defaults_index(server.store, "shop", [service]) == server.store.config_entries.index > 0
+    assert central_defaults_index(server.store, "shop", []) == 0
+
+
+async def test_a_list_of_another_namespace_counts_as_filtered_even_if_it_is_empty(server: AclServer) -> None:
+    for rules, is_filtered in (("", True), (LAB_READ, False)):
+        token = await secret(server, SHOP, rules)
+        reply = await server.call("ConfigEntry.List", kind="service-defaults", namespace="lab", token=token)
+        assert reply.results_filtered_by_acls is is_filtered
+
+
+async def test_an_archive_keeps_namesakes_of_a_kind_that_consul_lacks_apart(server: AclServer) -> None:
+    for path in ("c", "shop/c"):
+        await write(server, "file-system-certificate", path, Certificate="/c", PrivateKey="/k")
+    records = {record.kind: record for part in server.store.parts for record in part.records()}
+    rows = archive_records(server.store, records)[CommandType.SYSTEM_METADATA].rows()
+    assert len({row.key for row in rows if "file-system-certificate" in row.key}) == 2

@@ -10,7 +10,7 @@ from gossip.core import Member, Status
 from model.compat.log_formats import LogFormat
 from model.feature_gates import NAMESPACES
 from model.parsers.config_entry_input import parse_entry
-from model.structs.catalog import NodeService
+from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.kv import KeyRequest
 from model.structs.namespace import Namespace
@@ -129,3 +129,18 @@ async def test_no_call_that_names_a_namespace_is_sent_to_an_older_server(monkeyp
     ):
         with pytest.raises(ConnectionError, match=outcome):
             await pool.call(address, method, args)
+
+
+async def test_references_that_would_begin_to_lead_elsewhere_are_named() -> None:
+    server = await acl_server()
+    for raw in (
+        {"Kind": "proxy-defaults", "Config": {"protocol": "http"}},
+        {"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 100, "Namespace": "shop"}]},
+        {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 100, "Namespace": "default"}]},
+    ):
+        await server.call("ConfigEntry.Apply", entry=parse_entry(raw), token=ROOT)
+    upstream = Upstream(destination_name="db", destination_namespace="shop", local_bind_port=2)
+    proxy = ConnectProxyConfig(destination_service_name="a", upstreams=[upstream])
+    service = NodeService(kind="connect-proxy", service="a-proxy", port=1, proxy=proxy)
+    await server.call("Catalog.Register", node="n", address="127.0.0.1", service=service, token=ROOT)
+    assert "lead there: a-proxy, service-splitter/web." in await refusal(create(server))
