@@ -142,7 +142,7 @@ class Agent:
         registry_caller = (
             TokenCaller(server, lambda: server.management_secret) if server is not None else self.agent_caller
         )
-        self.all_proxies = CombinedProxyRegistry(self.local, registry_caller, config.datacenter)
+        self.all_proxies = CombinedProxyRegistry(self.local, registry_caller, config.datacenter, self.namespaces.named)
         self.proxies = self._create_proxies()
         self.events = self._create_events()
 
@@ -161,6 +161,7 @@ class Agent:
             self.all_proxies.catalogued,
             self.local,
             role.fair_share if role is not None else lambda: math.inf,
+            self.namespaces.confirm,
         )
         self.proxy_inspector = ProxyInspector(
             self.delegate, config.node_name, self.proxies, self.all_proxies, self.xds_server
@@ -241,6 +242,7 @@ class Agent:
             self.local.synced,
             self.registrations.exposed,
             self.all_proxies.catalogued.node_address,
+            lambda: self.namespaces.enabled,
         )
 
     def _reads_http(self, proxy_id: ScopedID) -> bool | None:

@@ -177,6 +177,8 @@ CALLER_PATTERN = r".*URI=spiffe://([^/]+)(?:/ap/([^/]+))?/ns/([^/]+)/dc/([^/]+)/
 CALLER_PARTS = ("trust-domain", "partition", "namespace", "datacenter", "service")
 NAMESPACE_PATTERN = f"(?:{DEFAULT_NAMESPACE}|[^.]+)"
 """A regular expression for the namespace in the name of a cluster; matching a fixed word is cheap."""
+LABEL_PREFIX_PATTERN = f"{DEFAULT_PARTITION}/{{}}/"
+"""The part of a `service_label` before the name; format it with a regular expression for the namespace."""
 
 
 def name_pattern(service: str) -> str:
@@ -507,7 +509,7 @@ def name_server_stats(name: str) -> str:
 
 
 def owner_name(proxy_id: str) -> str:
-    """Return a proxy's ID in a form that metric tags can separate from the rest of a name."""
+    """Return the `service_label` of a proxy's ID in a form that metric tags can separate from the rest of a name."""
     return re.sub(r"[.~:]", "_", proxy_id)
 
 

@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from mesh import naming
+from model.namespaces import is_valid_name, stored
+
 METHOD = "/lictor.mesh.PodProxies/DeltaAggregatedResources"
 MAX_PROXIES = 2000
 """Maximum proxies per Envoy; Kubernetes is designed for 110 Pods per node."""
@@ -23,7 +26,7 @@ class Network(NamedTuple):
     """Whether it has IPv6."""
 
 
-class PodProxy(msgspec.Struct, frozen=True):
+class PodProxy(msgspec.Struct, frozen=True, omit_defaults=True):
     """The proxy of one Pod, as registered in the catalog."""
 
     proxy_id: str
@@ -33,9 +36,16 @@ class PodProxy(msgspec.Struct, frozen=True):
     """Authorizes the proxy: it gets no more data than this token may read."""
     network: Network
     """The Pod's network namespace, in which the proxy listens and connects."""
+    namespace: str = ""
+    """Its namespace in the catalog, in stored form."""
+
+    @property
+    def label(self) -> str:
+        """Its name among the proxies of all namespaces."""
+        return naming.service_label(self.proxy_id, self.namespace)
 
     def __repr__(self) -> str:  # Without the token.
-        return f"PodProxy({self.proxy_id!r}, {self.node!r}, {self.network.path!r})"
+        return f"PodProxy({self.label!r}, {self.node!r}, {self.network.path!r})"
 
 
 def wrap_envoy_message(message: bytes) -> bytes:
@@ -65,4 +75,6 @@ def decode_message(message: bytes) -> bytes | list[PodProxy]:
         raise ValueError(f"more than {MAX_PROXIES} proxies")
     if len({proxy.node for proxy in proxies}) > 1:  # The agent watches the catalog for each node.
         raise ValueError("proxies of more than one node")
+    if any(proxy.namespace and not is_valid_name(stored(proxy.namespace)) for proxy in proxies):
+        raise ValueError("a proxy's namespace is invalid; default must be omitted")
     return proxies

@@ -4,8 +4,10 @@ Bodies, headers and the query string are never reported: they may hold tokens.
 """
 
 from collections.abc import Mapping
+from typing import Annotated
 
-from model.codec.wire import Wire
+from model.codec.wire import OMIT, Wire
+from model.namespaces import spelled
 
 MAX_LENGTH = 256
 """Maximum length of each part of a filter."""
@@ -22,7 +24,7 @@ class TapFilter(Wire, frozen=True):
     path: str = ""
     """The prefix of the path."""
     source: str = ""
-    """The calling service."""
+    """The calling service: `NAMESPACE/NAME`, or its name in any namespace."""
     status: str = ""
     slower: float = 0.0
     """Minimum duration in seconds."""
@@ -33,7 +35,7 @@ class TapFilter(Wire, frozen=True):
         return (
             self.method in ("", request.method)
             and request.path.startswith(self.path)
-            and self.source in ("", request.source)
+            and self.source in ("", request.source, f"{spelled(request.source_namespace)}/{request.source}")
             and (self.status in ("", status) or (self.status.endswith("xx") and status[:1] == self.status[0]))
             and request.milliseconds >= self.slower * 1000
         )
@@ -50,6 +52,8 @@ class TappedRequest(Wire, frozen=True):
     path: str
     status: int
     milliseconds: float
+    source_namespace: Annotated[str, OMIT] = ""
+    """In stored form."""
 
 
 def parse_filter(parts: Mapping[str, str], slower: float = 0.0) -> TapFilter:

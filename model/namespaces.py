@@ -44,6 +44,12 @@ def is_valid_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None
 
 
+def split_namespace(text: str) -> tuple[str, str]:
+    """Split `NAMESPACE/NAME` or `NAME` into the named form of the namespace, and the name."""
+    namespace, _, name = text.partition("/")
+    return (namespace, name) if name and is_valid_name(namespace) else ("", text)
+
+
 def check_name(namespace: str, may_be_any: bool = False) -> None:
     """Raise InvalidNamespace unless a name is empty or valid, or the wildcard where that is allowed."""
     if namespace == ANY_NAMESPACE:

@@ -1,6 +1,7 @@
 """Proxies of other nodes that were registered in the catalog externally, e.g. by the Kubernetes controller.
 
-Their Envoys state which node they belong to. One `LongPoll` for each such node keeps its proxies fresh for all callers.
+Their Envoys state which node they belong to. One `LongPoll` for each such node and namespace keeps its proxies fresh
+for all callers.
 """
 
 import asyncio
@@ -31,18 +32,30 @@ class _Proxy(NamedTuple):
     node: str
     service_id: str
     token: str
+    namespace: str
+
+    @property
+    def place(self) -> ScopedID:
+        """Its node and namespace, whose services are one list in the catalog."""
+        return ScopedID(self.node, self.namespace)
 
 
 class CatalogProxies:
     """Proxies of other nodes, by keys that include the token: callers cannot change each other's."""
 
-    def __init__(self, caller: Caller, datacenter: str, on_change: Callable[[ScopedID], None]) -> None:
-        """`caller` sends the agent's own token; access to a proxy is checked where it is served."""
+    def __init__(
+        self, caller: Caller, datacenter: str, on_change: Callable[[ScopedID], None], named: Callable[[str], str] = str
+    ) -> None:
+        """`caller` sends the agent's own token; access to a proxy is checked where it is served.
+
+        `named` returns how a call names a namespace.
+        """
+        self._named = named
         self._caller = caller
         self._datacenter = datacenter
         self._on_change = on_change
-        self._nodes: dict[str, LongPoll[_Services]] = {}
-        self._addresses: dict[str, str] = {}
+        self._nodes: dict[ScopedID, LongPoll[_Services]] = {}
+        self._addresses: dict[ScopedID, str] = {}
         self._proxies: dict[ScopedID, _Proxy] = {}
         self._user_counts: dict[ScopedID, int] = {}
         self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
@@ -50,18 +63,18 @@ class CatalogProxies:
         """The proxies that are in the catalog, by key."""
 
     @contextlib.contextmanager
-    def track(self, node: str, service_id: str, token: str) -> Iterator[ScopedID]:
+    def track(self, node: str, service_id: str, token: str, namespace: str = "") -> Iterator[ScopedID]:
         """Track a proxy of a node for the duration of a `with` block; yields its key.
 
         It stays tracked for a while afterwards only if it is in the catalog, since clients can make up names.
         """
-        key = ScopedID(f"{node}:{service_id}:{hashlib.sha256(token.encode()).hexdigest()}")
+        key = ScopedID(f"{node}:{service_id}:{hashlib.sha256(token.encode()).hexdigest()}", namespace)
         if key in self._expiry_timers:
             self._expiry_timers.pop(key).cancel()
-        self._proxies[key] = _Proxy(node, service_id, token)
+        proxy = self._proxies[key] = _Proxy(node, service_id, token, namespace)
         self._user_counts[key] = self._user_counts.get(key, 0) + 1
-        if node not in self._nodes:
-            self._nodes[node] = self._follow(node)
+        if proxy.place not in self._nodes:
+            self._nodes[proxy.place] = self._follow(proxy.place)
         self._sync_proxy(key)
         try:
             yield key
@@ -85,7 +98,7 @@ class CatalogProxies:
     def node_address(self, key: ScopedID) -> str | None:
         """Return the address of a proxy's node, "" while that is unknown; None for an unknown key."""
         proxy = self._proxies.get(key)
-        return self._addresses.get(proxy.node, "") if proxy is not None else None
+        return self._addresses.get(proxy.place, "") if proxy is not None else None
 
     def service_instead(self, key: ScopedID) -> NodeService | None:
         """Return the non-proxy service that the catalog has in place of a tracked proxy, if any."""
@@ -101,9 +114,9 @@ class CatalogProxies:
                 self._forget(key)
                 self._on_change(key)
 
-    def has_synced(self, node: str) -> bool:
-        """Return whether the catalog's services of a tracked node have been received."""
-        return node in self._nodes and self._nodes[node].version > 0
+    def has_synced(self, key: ScopedID) -> bool:
+        """Return whether the catalog's services of a tracked proxy's node have been received."""
+        return key in self._proxies and self._nodes[self._proxies[key].place].version > 0
 
     def close(self) -> None:
         """Stop following."""
@@ -112,28 +125,34 @@ class CatalogProxies:
         for expiring in self._expiry_timers.values():
             expiring.cancel()
 
-    def _follow(self, node: str) -> LongPoll[_Services]:
+    def _follow(self, place: ScopedID) -> LongPoll[_Services]:
+        node, namespace = place
+
         def request() -> NodeSpecificRequest:
             return NodeSpecificRequest(
-                node=node, datacenter=self._datacenter, merge_central_config=True, allow_stale=True
+                node=node,
+                datacenter=self._datacenter,
+                merge_central_config=True,
+                allow_stale=True,
+                namespace=self._named(namespace),
             )
 
         def extract_proxies(reply: IndexedNodeServiceList) -> _Services:
             services, service_node = reply.node_services.services or (), reply.node_services.node
             if service_node is not None:
-                self._addresses[node] = service_node.address
+                self._addresses[place] = service_node.address
             return {service.id: _normalize_service(service, service_node) for service in services}
 
         long_poll = LongPoll(
             self._caller, "Catalog.NodeServiceList", request, extract_proxies, f"the proxies of node {node}"
         )
-        long_poll.on_change.append(functools.partial(self._node_changed, node))
+        long_poll.on_change.append(functools.partial(self._node_changed, place))
         long_poll.start()
         return long_poll
 
-    def _node_changed(self, node: str) -> None:
+    def _node_changed(self, place: ScopedID) -> None:
         for key, proxy in self._proxies.items():
-            if proxy.node == node and self._sync_proxy(key):
+            if proxy.place == place and self._sync_proxy(key):
                 self._on_change(key)
 
     def _sync_proxy(self, key: ScopedID) -> bool:
@@ -151,15 +170,15 @@ class CatalogProxies:
         return True
 
     def _find_service(self, proxy: _Proxy) -> NodeService | None:
-        return (self._nodes[proxy.node].answer or {}).get(proxy.service_id)
+        return (self._nodes[proxy.place].answer or {}).get(proxy.service_id)
 
     def _forget(self, key: ScopedID) -> None:
         proxy = self._proxies.pop(key)
         for mapping in (self._expiry_timers, self._user_counts, self.services):
             mapping.pop(key, None)
-        if not any(other.node == proxy.node for other in self._proxies.values()):
-            self._nodes.pop(proxy.node).close()
-            self._addresses.pop(proxy.node, None)
+        if not any(other.place == proxy.place for other in self._proxies.values()):
+            self._nodes.pop(proxy.place).close()
+            self._addresses.pop(proxy.place, None)
 
 
 def _normalize_service(service: NodeService, node: Node | None) -> NodeService:

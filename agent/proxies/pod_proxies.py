@@ -42,7 +42,7 @@ class _Pod:
         self.is_checked = False
         """Whether its token has been resolved, or rejected."""
         self.authorizer: Authorizer | None = None
-        """The permissions of its token; None: it has none."""
+        """The permissions of its token in its namespace; None: it has none."""
         self._declared_at = asyncio.get_running_loop().time()
         self._handle: ProxySnapshotHandle | None = None
         self._last_snapshot: Snapshot | None = None
@@ -54,11 +54,11 @@ class _Pod:
         if self._handle is not None:
             return
         proxy = self.declared
-        key = self._stack.enter_context(catalogued.track(proxy.node, proxy.proxy_id, proxy.token))
+        key = self._stack.enter_context(catalogued.track(proxy.node, proxy.proxy_id, proxy.token, proxy.namespace))
         self._handle = self._stack.enter_context(snapshots.track(key))
         self._handle.on_change.append(on_change)
         self._stack.callback(self._handle.on_change.remove, on_change)
-        self._is_expected = lambda: key in catalogued.services or not catalogued.has_synced(proxy.node)
+        self._is_expected = lambda: key in catalogued.services or not catalogued.has_synced(key)
 
     def close(self) -> None:
         """Release its snapshot."""
@@ -137,12 +137,12 @@ class PodSnapshotSource:
         """Resolve a Pod's token; returns whether Envoy's resources change."""
         authorizer: Authorizer | None = None
         try:
-            authorizer = await tokens.authorizer(pod.declared.token)
+            authorizer = (await tokens.authorizer(pod.declared.token)).within(pod.declared.namespace)
         except RpcError as error:
             if not isinstance(error, AccessDenied):
                 return False
             if pod.authorizer is not None or not pod.is_checked:
-                log.warning("refused a proxy: proxy=%s error=%s", pod.declared.proxy_id, error.text)
+                log.warning("refused a proxy: proxy=%s error=%s", pod.declared.label, error.text)
         if pod.is_checked and authorizer is pod.authorizer:
             return False
         before = pod.snapshot, pod.undecided
@@ -153,28 +153,28 @@ class PodSnapshotSource:
         return (pod.snapshot, pod.undecided) != before
 
     def _select_pods(self) -> dict[str, _Pod]:
-        """Return the Pods that Envoy represents, by proxy ID.
+        """Return the Pods that Envoy represents, by the labels of their proxies.
 
         A Pod may claim another Pod's ID, so a proxy belongs to the first Pod whose token allows its service.
         """
         selected: dict[str, _Pod] = {}
-        for declared, pod in sorted(self._pods.items(), key=lambda item: (item[0].proxy_id, item[0].network)):
-            if declared.proxy_id not in selected and pod.snapshot is not None:
-                selected[declared.proxy_id] = pod
+        for declared, pod in sorted(self._pods.items(), key=lambda item: (item[0].label, item[0].network)):
+            if declared.label not in selected and pod.snapshot is not None:
+                selected[declared.label] = pod
         return selected
 
     def _collect_snapshots(self) -> dict[str, Snapshot]:
-        return {proxy_id: pod.snapshot for proxy_id, pod in self._select_pods().items() if pod.snapshot is not None}
+        return {label: pod.snapshot for label, pod in self._select_pods().items() if pod.snapshot is not None}
 
     @property
     def networks(self) -> Mapping[str, Network]:
         """See `SnapshotSource`."""
-        return {proxy_id: pod.declared.network for proxy_id, pod in self._select_pods().items()}
+        return {label: pod.declared.network for label, pod in self._select_pods().items()}
 
     @property
     def undecided(self) -> Collection[str]:
         """See `SnapshotSource`."""
-        return {pod.declared.proxy_id for pod in self._pods.values() if pod.undecided} - self._select_pods().keys()
+        return {pod.declared.label for pod in self._pods.values() if pod.undecided} - self._select_pods().keys()
 
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """See `SnapshotSource`. Each proxy is checked with its own token."""
@@ -233,7 +233,7 @@ class PodProxiesStream(DeltaXdsStream):
         if self._debounce_timer is not None:
             self._debounce_timer.cancel()
 
-    def _choose_source(self, node: object, token: str, authorizer: Authorizer) -> SnapshotSource:
+    def _choose_source(self, node: object, namespace: str, token: str, authorizer: Authorizer) -> SnapshotSource:
         return self._pods
 
     async def recheck_token(self) -> None:

@@ -95,13 +95,16 @@ class ProxyInspector:
         return reports
 
     async def collect_from(
-        self, datacenter: str, service: str, nodes: Sequence[str], token: str
+        self, datacenter: str, service: str, nodes: Sequence[str], token: str, namespace: str = ""
     ) -> list[facts.ProxyReport]:
-        """Return the reports about a service's proxies in another datacenter. Raises RpcError."""
+        """Return the reports about a service's proxies in another datacenter. Raises RpcError.
+
+        `namespace` is in named form: "" is the token's.
+        """
         reports: list[facts.ProxyReport] = []
         for skip in range(MAX_ROUNDS):
             args = ProxyReportsRequest(
-                datacenter=datacenter, nodes=list(nodes), service=service, skip=skip, token=token
+                datacenter=datacenter, nodes=list(nodes), service=service, skip=skip, token=token, namespace=namespace
             )
             reply: ProxyReportsResponse = await self._delegate.call("Internal.ProxyReports", args)
             pages = [_read_response(payload) for payload in reply.responses or ()]
@@ -132,6 +135,7 @@ class ProxyInspector:
             key
             for key, service in self._registry.services.items()
             if service.kind in PROXY_KINDS
+            and service.namespace == query.namespace
             and query.service in (service.service, service.proxy.destination_service_name)
         ]
         return list(await asyncio.gather(*(self._report_proxy(key, query) for key in keys)))

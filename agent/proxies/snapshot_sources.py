@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import ClassVar, Protocol
 
 from agent.proxies.snapshots import ProxyRegistry, ProxySnapshotHandle, ProxySnapshots
+from mesh import naming
 from mesh.pod_proxies import Network
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
@@ -14,7 +15,7 @@ from model.scoped_ids import ScopedID
 
 
 class SnapshotSource(Protocol):
-    """The snapshots of the proxies that one Envoy represents."""
+    """The snapshots of the proxies that one Envoy represents, by the `mesh.naming.service_label` of their IDs."""
 
     @property
     def version(self) -> int:
@@ -22,16 +23,14 @@ class SnapshotSource(Protocol):
 
     @property
     def networks(self) -> Mapping[str, Network]:
-        """The network namespace in which each proxy opens its sockets, by proxy ID; omitted if it is Envoy's own."""
+        """The network namespace in which each proxy opens its sockets; omitted if it is Envoy's own."""
 
     @property
     def undecided(self) -> Collection[str]:
-        """IDs of proxies whose state is still unknown: Envoy keeps its existing resources for them."""
+        """The proxies whose state is still unknown: Envoy keeps its existing resources for them."""
 
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
-        """Return the snapshots that the token allows, by proxy ID; None before they are known. Raises RpcError
-        if it allows none.
-        """
+        """Return the snapshots that the token allows; None before they are known. Raises RpcError for none."""
 
     def close(self) -> None:
         """Release the snapshots."""
@@ -40,7 +39,7 @@ class SnapshotSource(Protocol):
 class SingleProxySource:
     """The proxy of one service, or a gateway."""
 
-    __slots__ = ("_context", "_handle", "_on_change", "_prepare", "_proxy_id")
+    __slots__ = ("_context", "_handle", "_label", "_on_change", "_prepare")
     networks: ClassVar[Mapping[str, Network]] = {}
     undecided: ClassVar[Collection[str]] = ()
 
@@ -53,7 +52,7 @@ class SingleProxySource:
         prepare: Callable[[Snapshot], None],
     ) -> None:
         """`prepare` is called in a thread with each large snapshot, before it becomes the current one."""
-        self._proxy_id = proxy_id
+        self._label = naming.service_label(proxy_id, key.namespace)
         self._context = snapshots.track(key)
         self._handle = self._context.__enter__()
         self._on_change, self._prepare = on_change, prepare
@@ -76,12 +75,12 @@ class SingleProxySource:
         snapshot = self._handle.snapshot
         if snapshot is None:
             return None
-        authorizer.require("service", "write", snapshot.service)
-        return {self._proxy_id: snapshot}
+        authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
+        return {self._label: snapshot}
 
 
 class HostSidecarsSource:
-    """Every sidecar that is registered with this agent."""
+    """Every sidecar that is registered with this agent, in any namespace."""
 
     networks: ClassVar[Mapping[str, Network]] = {}
     undecided: ClassVar[Collection[str]] = ()
@@ -117,7 +116,7 @@ class HostSidecarsSource:
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """See `SnapshotSource`. Snapshots that the token does not allow are omitted; if it allows none, this raises."""
         available = {
-            str(key): handle.snapshot
+            naming.service_label(*key): handle.snapshot
             for key, (handle, _) in sorted(self._sidecars.items())
             if handle.snapshot is not None
         }
@@ -125,10 +124,10 @@ class HostSidecarsSource:
             return None  # A running Envoy would lose its resources for the other sidecars.
         self._complete = True
         allowed, denied = {}, None
-        for proxy_id, snapshot in available.items():
+        for label, snapshot in available.items():
             try:
-                authorizer.require("service", "write", snapshot.service)
-                allowed[proxy_id] = snapshot
+                authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
+                allowed[label] = snapshot
             except PermissionDenied as error:
                 denied = error
         if denied is not None and not allowed:

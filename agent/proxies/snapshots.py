@@ -121,7 +121,7 @@ class _SharedLongPoll(NamedTuple):
 
 
 class ProxySnapshots:
-    """Snapshots by proxy ID."""
+    """Snapshots by the ID and namespace of their proxies."""
 
     def __init__(
         self,
@@ -132,6 +132,7 @@ class ProxySnapshots:
         synced: asyncio.Event | None = None,
         exposed: ExposedPaths | None = None,
         remote_address: Callable[[ScopedID], str | None] = lambda _: None,
+        has_namespaces: Callable[[], bool] = lambda: False,
     ) -> None:
         """`synced` is set once the agent's services are in the catalog, since they also call each other.
 
@@ -139,6 +140,9 @@ class ProxySnapshots:
         agent to answer DNS queries.
         """
         self._remote_address = remote_address
+        self._has_namespaces = has_namespaces
+        self._has_seen_namespace = False
+        """Whether a proxy outside `default` has shown that there are namespaces, which the agent may learn later."""
         self._caller = caller
         self._synced = synced
         self._frozen = False
@@ -282,6 +286,7 @@ class ProxySnapshots:
             self._release_long_polls(proxy, set())
             handle.update(None)
             return
+        self._has_seen_namespace |= bool(service.namespace)
         cluster, remote_address = self._cluster, self._remote_address(proxy_id)
         registration = Registration(
             service,
@@ -369,7 +374,7 @@ class ProxySnapshots:
             shared = self._long_polls.get((dependency, token))
             is_first = shared is None or shared.long_poll.version == 0
             return msgspec.structs.replace(
-                dependency.args(False),
+                dependency.args(self._has_seen_namespace or self._has_namespaces()),
                 token=token,
                 allow_stale=not is_first,
                 require_consistent=is_first and not dependency.poll,

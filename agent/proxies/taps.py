@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
 from mesh.taps import TapFilter, TappedRequest
+from model.structs.catalog import ServiceRef
 
 MAX_TAPS = 16
 """The number of taps that may be open at the same time."""
@@ -20,7 +21,7 @@ class TooManyTaps(Exception):
 class Tap:
     """A queue of the requests that one client watches."""
 
-    def __init__(self, service: str, request_filter: TapFilter) -> None:
+    def __init__(self, service: ServiceRef, request_filter: TapFilter) -> None:
         self.service = service
         self.request_filter = request_filter
         self.dropped = 0
@@ -54,12 +55,12 @@ class Tap:
 class Taps:
     """All taps of an agent. `changed` is called with a service whose Envoys must log more or fewer requests."""
 
-    def __init__(self, changed: Callable[[str], None]) -> None:
+    def __init__(self, changed: Callable[[ServiceRef], None]) -> None:
         self._on_change = changed
         self._open: list[Tap] = []
 
     @contextlib.contextmanager
-    def open(self, service: str, request_filter: TapFilter) -> Iterator[Tap]:
+    def open(self, service: ServiceRef, request_filter: TapFilter) -> Iterator[Tap]:
         """Watch a service's requests for the duration of a `with` block. Raises TooManyTaps."""
         if len(self._open) >= MAX_TAPS:
             raise TooManyTaps
@@ -72,11 +73,11 @@ class Taps:
             self._open.remove(tap)
             self._on_change(service)
 
-    def filters_of(self, service: str) -> tuple[TapFilter, ...]:
+    def filters_of(self, service: ServiceRef) -> tuple[TapFilter, ...]:
         """Return the distinct filters of a service's taps."""
         return tuple(dict.fromkeys(tap.request_filter for tap in self._open if tap.service == service))
 
-    def publish(self, service: str, requests: list[TappedRequest]) -> None:
+    def publish(self, service: ServiceRef, requests: list[TappedRequest]) -> None:
         """Pass requests to a service's taps."""
         for tap in self._open:
             if tap.service == service:

@@ -9,8 +9,10 @@ import msgspec
 
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshots import SNAPSHOT_TTL, ProxyRegistry
+from mesh.naming import PREPARED_QUERY
 from model.codec.wire import Wire
 from model.kinds import CONNECT_PROXY
+from model.namespaces import split_namespace
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from rpc.caller import Caller
@@ -29,9 +31,13 @@ class ProxyDescription(Wire, frozen=True):
     local_port: int = 0
     upstreams: list[Upstream] | None = None
 
-    @property
-    def registration(self) -> NodeService:
-        """The equivalent registration."""
+    def with_namespaces(self) -> "ProxyDescription":
+        """Return the description with its upstreams of the form `NAMESPACE/NAME` taken apart."""
+        upstreams = [_with_namespace(upstream) for upstream in self.upstreams or ()]
+        return msgspec.structs.replace(self, upstreams=upstreams or None)
+
+    def registration(self, namespace: str) -> NodeService:
+        """Return the equivalent registration in a namespace."""
         digest = hashlib.sha256(msgspec.json.encode(self)).hexdigest()
         return NodeService(
             kind=CONNECT_PROXY,
@@ -45,7 +51,15 @@ class ProxyDescription(Wire, frozen=True):
                 local_service_port=self.local_port,
                 upstreams=self.upstreams,
             ),
+            namespace=namespace,
         )
+
+
+def _with_namespace(upstream: Upstream) -> Upstream:
+    if upstream.destination_namespace or upstream.destination_type == PREPARED_QUERY:
+        return upstream
+    namespace, name = split_namespace(upstream.destination_name)
+    return msgspec.structs.replace(upstream, destination_name=name, destination_namespace=namespace)
 
 
 class TooManyProxies(Exception):
@@ -58,14 +72,14 @@ class CombinedProxyRegistry:
     Implements `agent.proxies.snapshots.ProxyRegistry`.
     """
 
-    def __init__(self, registered: ProxyRegistry, caller: Caller, datacenter: str) -> None:
-        """`caller` sends the agent's own token."""
+    def __init__(self, registered: ProxyRegistry, caller: Caller, datacenter: str, named: Callable[[str], str]) -> None:
+        """`caller` and `named` are those of `CatalogProxies`."""
         self._registered = registered
         self._described: dict[ScopedID, NodeService] = {}
         self._tokens: dict[ScopedID, str] = {}
         self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
         self.on_change: list[Callable[[ScopedID], None]] = registered.on_change
-        self.catalogued = CatalogProxies(caller, datacenter, self._notify)
+        self.catalogued = CatalogProxies(caller, datacenter, self._notify, named)
 
     @property
     def services(self) -> Mapping[ScopedID, NodeService]:
@@ -84,9 +98,9 @@ class CombinedProxyRegistry:
         """Stop following the catalog."""
         self.catalogued.close()
 
-    def register(self, description: ProxyDescription, token: str) -> ScopedID:
+    def register(self, description: ProxyDescription, namespace: str, token: str) -> ScopedID:
         """Track a proxy while it keeps sending requests; returns its ID. Raises TooManyProxies."""
-        service = description.registration
+        service = description.registration(namespace)
         service_id = ScopedID(f"{service.id}:{hashlib.sha256(token.encode()).hexdigest()}", service.namespace)
         if service_id in self._expiry_timers:
             self._expiry_timers[service_id].cancel()

@@ -12,7 +12,7 @@ import logging
 import math
 import time
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from types import ModuleType
 from typing import TYPE_CHECKING, Protocol
 
@@ -32,7 +32,9 @@ from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
+from model.namespaces import is_valid_name, partition_problem, stored
 from model.scoped_ids import ScopedID
+from model.structs.catalog import ServiceRef
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
@@ -69,6 +71,10 @@ class TokenResolver(Protocol):
         """Raises RpcError when no token has this secret, or no server can be reached."""
 
 
+async def _has_no_namespaces() -> bool:
+    return False
+
+
 class XdsServer:
     """All xDS streams of an agent."""
 
@@ -79,10 +85,12 @@ class XdsServer:
         catalogued: CatalogProxies,
         registered: ProxyRegistry,
         fair_share: Callable[[], float] = lambda: math.inf,
+        has_namespaces: Callable[[], Awaitable[bool]] = _has_no_namespaces,
     ) -> None:
         """`registered` are the proxies that an Envoy for the whole host represents.
 
         `fair_share()` returns how many streams of proxies on other nodes this agent should have at most.
+        `has_namespaces()` returns whether namespaces are enabled, and may raise RpcError.
         """
         self.snapshots = snapshots
         self.registered = registered
@@ -93,19 +101,20 @@ class XdsServer:
         self.remote_streams: set[DeltaXdsStream] = set()
         """Streams of proxies that run on other nodes, and can be configured by any server."""
         self._fair_share = fair_share
+        self.has_namespaces = has_namespaces
         self._limit = math.inf
 
-    def _update_taps(self, service: str) -> None:
+    def _update_taps(self, service: ServiceRef) -> None:
         """Reconfigure the access logs of a service's proxies."""
         for stream in self.streams_of_service(service):
             stream.refresh()
 
-    def streams_of_service(self, service: str) -> "list[DeltaXdsStream]":
+    def streams_of_service(self, service: ServiceRef) -> "list[DeltaXdsStream]":
         """Return the streams of a service's proxies."""
         return [
             stream
             for stream in self.streams
-            if any(snapshot.service == service for snapshot in stream.snapshots.values())
+            if any(snapshot.service_ref == service for snapshot in stream.snapshots.values())
         ]
 
     def open_access_log(self, call: Call) -> "AccessLogStream":
@@ -172,7 +181,7 @@ class DeltaXdsStream:
     __slots__ = (
         *("_authorizer", "_call", "_close_callbacks", "_delta", "_discovery_pb2", "_hosted", "_known_as"),
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
-        *("_xds_server", "due", "problems", "proxy_id", "snapshots"),
+        *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
     )
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
@@ -191,10 +200,13 @@ class DeltaXdsStream:
         self._ack_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
         self.proxy_id = ""
+        self.declared_namespace = ""
+        """With `proxy_id`, what the Envoy calls itself."""
+        self._label = ""
         self._known_as: ScopedID | None = None
         self._hosted: HostResources | None = None
         self.snapshots: Mapping[str, Snapshot] = {}
-        """The snapshots sent last, by the IDs of the proxies that this Envoy represents."""
+        """The snapshots sent last, by the labels of the proxies that this Envoy represents."""
         self.problems: dict[str, str] = {}
         self.due = False
 
@@ -210,11 +222,13 @@ class DeltaXdsStream:
     @property
     def proxy_keys(self) -> Collection[ScopedID]:
         """The keys of its proxies in the agent's registry: their IDs, except for one on another node."""
-        return (self._known_as,) if self._known_as and self.snapshots else list(map(ScopedID, self.snapshots))
+        if self._known_as and self.snapshots:
+            return (self._known_as,)
+        return [ScopedID(snapshot.proxy_id, snapshot.namespace) for snapshot in self.snapshots.values()]
 
     def translation_problems(self, key: ScopedID) -> tuple[str, ...]:
         """Return what is withheld from this Envoy for one of its `proxy_keys`, and why."""
-        return self._translator.problems_of(self.proxy_id if self._known_as else key.id)
+        return self._translator.problems_of(self._label if self._known_as else naming.service_label(*key))
 
     def refresh(self) -> None:
         """Rebuild the resources even though the snapshot's version is unchanged."""
@@ -256,19 +270,21 @@ class DeltaXdsStream:
             node = self._decode(self._unread[0]).node
             if not node.id:
                 raise CallError(Code.INVALID_ARGUMENT, "node.id: must be the ID of a proxy service")
-            self.proxy_id = node.id
+            namespace = await self._find_namespace(node)
+            self.proxy_id, self.declared_namespace = node.id, _declared_namespace(node)
+            self._label = naming.service_label(node.id, namespace)
             number = _format_version(node.user_agent_build_version)
             if parse_release(number) < MIN_RELEASE:
                 problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
-                log.warning("refused an Envoy: proxy=%s address=%s error=%s", node.id, self._call.client, problem)
+                log.warning("refused an Envoy: proxy=%s address=%s error=%s", self._label, self._call.client, problem)
                 raise CallError(Code.INVALID_ARGUMENT, problem)
-            source = self._choose_source(node, token, self._authorizer)
+            source = self._choose_source(node, namespace, token, self._authorizer)
             admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
             is_shared = not isinstance(source, SingleProxySource)
             self._translator = Translator(self._on_change, number, is_shared=is_shared, admin=admin)
             self._source = source
             self._close_callbacks.append(self._source.close)
-            log.debug("Envoy connected: proxy=%s address=%s", self.proxy_id, self._call.client)
+            log.debug("Envoy connected: proxy=%s address=%s", self._label, self._call.client)
             for message in self._unread:
                 self._handle_request(message)
             self._unread.clear()
@@ -285,18 +301,35 @@ class DeltaXdsStream:
             log.exception("cannot open the stream of an Envoy: address=%s", self._call.client)
             self._call.finish(Code.INTERNAL, "internal error")
 
-    def _choose_source(self, node: "_Node", token: str, authorizer: Authorizer) -> SnapshotSource:
+    async def _find_namespace(self, node: "_Node") -> str:
+        """Return the stored form of the namespace in an Envoy's metadata. Raises CallError, RpcError.
+
+        Until namespaces are enabled it is ignored, as in Consul.
+        """
+        namespace, problem = (
+            _declared_namespace(node),
+            partition_problem(node.metadata.fields["partition"].string_value),
+        )
+        if not (namespace or problem) or not await self._xds_server.has_namespaces():
+            return ""
+        if problem:
+            raise CallError(Code.INVALID_ARGUMENT, f"node.metadata.partition: {problem}")
+        if not is_valid_name(namespace):
+            raise CallError(Code.INVALID_ARGUMENT, "node.metadata.namespace: must be the name of a namespace")
+        return namespace
+
+    def _choose_source(self, node: "_Node", namespace: str, token: str, authorizer: Authorizer) -> SnapshotSource:
         """Return the source of the proxies that the Envoy represents. Raises RpcError."""
         snapshots, fields = self._xds_server.snapshots, node.metadata.fields
         if fields[WHOLE_HOST].string_value:
             return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
-        key, host = ScopedID(node.id), fields["node_name"].string_value
+        key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
         if host and not snapshots.is_registered(key):
-            if not authorizer.allowed_some("service", "write"):
+            if not authorizer.within(namespace).allowed_some("service", "write"):
                 raise PermissionDenied("the token may not write any service")
             self._xds_server.add_remote(self)
             stack = contextlib.ExitStack()
-            key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token))
+            key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token, namespace))
             self._close_callbacks.append(stack.close)
             self._known_as = key
         return SingleProxySource(snapshots, key, node.id, self._on_change, self._prepare)
@@ -323,7 +356,7 @@ class DeltaXdsStream:
         reason = self._delta.problems.get(discovery.type_url, "")
         if reason and reason != self.problems.get(discovery.type_url):  # Envoy repeats the request.
             log.warning(
-                "Envoy rejected its configuration: proxy=%s type=%s error=%s", self.proxy_id, discovery.type_url, reason
+                "Envoy rejected its configuration: proxy=%s type=%s error=%s", self._label, discovery.type_url, reason
             )
         self.problems = self._delta.problems
         self._xds_server.schedule(self)
@@ -346,7 +379,7 @@ class DeltaXdsStream:
                 if resources is None:
                     return
                 self.snapshots = snapshots
-                if undecided := {naming.owner_name(proxy_id) for proxy_id in source.undecided}:
+                if undecided := set(map(naming.owner_name, source.undecided)):
                     self._delta.set_target(resources, lambda name: naming.owner_of(name) in undecided)
                 else:
                     self._delta.set_target(resources)
@@ -358,7 +391,7 @@ class DeltaXdsStream:
             self._reject(error)
             return
         except Exception:
-            log.exception("cannot create the resources of a proxy: proxy=%s", self.proxy_id)
+            log.exception("cannot create the resources of a proxy: proxy=%s", self._label)
         if self._ack_timer is not None:
             self._ack_timer.cancel()
             self._ack_timer = None
@@ -370,18 +403,18 @@ class DeltaXdsStream:
     def _translate_snapshots(self, snapshots: Mapping[str, Snapshot], source: SnapshotSource) -> Resources | None:
         """Return the resources of all proxies; None while a thread is building some, after which `serve` runs again."""
         if isinstance(source, SingleProxySource):
-            ((proxy_id, single),) = snapshots.items()
-            translated = self._translator.translate(proxy_id, single, self._xds_server.taps.filters_of(single.service))
+            ((label, single),) = snapshots.items()
+            translated = self._translator.translate(label, single, self._xds_server.taps.filters_of(single.service_ref))
             return translated.resources if translated is not None else None
         if self._hosted is None:
             self._hosted = importlib.import_module("mesh.envoy.shared_envoy").HostResources()
         networks, end = source.networks, time.thread_time() + TIME_SLICE
-        for proxy_id, snapshot in snapshots.items():
-            taps = self._xds_server.taps.filters_of(snapshot.service)
-            translated = self._translator.translate(proxy_id, snapshot, taps, networks.get(proxy_id))
+        for label, snapshot in snapshots.items():
+            taps = self._xds_server.taps.filters_of(snapshot.service_ref)
+            translated = self._translator.translate(label, snapshot, taps, networks.get(label))
             if translated is None:
                 return None
-            if translated.own is not None and self._hosted.add(proxy_id, translated.own) and time.thread_time() >= end:
+            if translated.own is not None and self._hosted.add(label, translated.own) and time.thread_time() >= end:
                 self._xds_server.schedule(self)
                 return None
         self._hosted.retain(snapshots.keys())
@@ -390,7 +423,7 @@ class DeltaXdsStream:
 
     def _prepare(self, snapshot: Snapshot) -> None:
         """Build resources in a thread, before the event loop needs them."""
-        self._translator.prepare(self.proxy_id, snapshot)
+        self._translator.prepare(self._label, snapshot)
 
     def _on_ack_timeout(self) -> None:
         """Wait until Envoy has read everything: hundreds of new clusters may still keep it busy."""
@@ -421,7 +454,7 @@ class DeltaXdsStream:
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()
             service = self._xds_server.catalogued.service_instead(self._known_as) if self._known_as else None
-            if service is not None and self._authorizer.service_read(service.service):
+            if service is not None and self._authorizer.within(service.namespace).service_read(service.service):
                 self.finish(Code.INTERNAL, NOT_A_PROXY)
         except AccessDenied as error:
             self._reject(error)
@@ -433,7 +466,7 @@ class DeltaXdsStream:
             code = Code.UNAUTHENTICATED
         else:
             code = Code.PERMISSION_DENIED if isinstance(error, PermissionDenied) else Code.UNAVAILABLE
-        log.warning("refused an Envoy: proxy=%s address=%s error=%s", self.proxy_id, self._call.client, error.text)
+        log.warning("refused an Envoy: proxy=%s address=%s error=%s", self._label, self._call.client, error.text)
         self._call.finish(code, error.text)
 
 
@@ -455,23 +488,26 @@ class AccessLogStream:
             raise CallError(Code.PERMISSION_DENIED, UNKNOWN_ENVOY)
         tap = importlib.import_module("mesh.envoy.tap")  # Already imported to configure that Envoy.
         try:
-            proxy_id, log_name, entries = tap.parse_log_message(message)
+            node, log_name, entries = tap.parse_log_message(message)
         except ValueError:
             raise CallError(Code.INVALID_ARGUMENT, "not a StreamAccessLogsMessage") from None
-        if proxy_id:
+        if node.id:
+            sender = node.id, _declared_namespace(node), host
             matches = (
-                stream for stream in self._xds_server.streams if (stream.proxy_id, stream.host) == (proxy_id, host)
+                stream
+                for stream in self._xds_server.streams
+                if (stream.proxy_id, stream.declared_namespace, stream.host) == sender
             )
             self._xds_stream = next(matches, None)
             self._log_name = log_name
         if self._xds_stream is None:
             raise CallError(Code.PERMISSION_DENIED, UNKNOWN_ENVOY)
-        for snapshot in self._xds_stream.snapshots.values():
-            if len(self._xds_stream.snapshots) > 1 and self._log_name != tap.tap_log_name(snapshot.proxy_id):
+        for label, snapshot in self._xds_stream.snapshots.items():
+            if len(self._xds_stream.snapshots) > 1 and self._log_name != tap.tap_log_name(label):
                 continue  # An Envoy for a whole host has a log for each of its proxies.
-            if self._xds_server.taps.filters_of(snapshot.service):
+            if self._xds_server.taps.filters_of(snapshot.service_ref):
                 self._xds_server.taps.publish(
-                    snapshot.service, list(tap.parse_requests(snapshot.proxy_id, entries[:MAX_LOG_ENTRIES]))
+                    snapshot.service_ref, list(tap.parse_requests(snapshot.proxy_id, entries[:MAX_LOG_ENTRIES]))
                 )
 
     def on_half_close(self) -> None:
@@ -485,6 +521,10 @@ class AccessLogStream:
 def strip_port(client: str) -> str:
     """Return the address in `ADDRESS:PORT`."""
     return client.rpartition(":")[0]
+
+
+def _declared_namespace(node: "_Node") -> str:
+    return stored(node.metadata.fields["namespace"].string_value)
 
 
 def _import_protobuf() -> ModuleType:

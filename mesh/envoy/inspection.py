@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from mesh import naming
 from mesh.explain.facts import ProxyState
 from mesh.naming import AGENT_CLUSTER, OUTBOUND_LISTENER
+from model.namespaces import stored
 
 _VIRTUAL = ipaddress.ip_network("240.0.0.0/4")
 """The network of virtual addresses."""
@@ -72,6 +73,12 @@ class Dump:
     def proxy_id(self) -> str:
         """The ID of the proxy."""
         return str(_get_path(self._sections.get("BootstrapConfigDump"), "bootstrap", "node", "id") or "")
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the proxy, in stored form."""
+        node = _get_path(self._sections.get("BootstrapConfigDump"), "bootstrap", "node")
+        return stored(str(_get_path(node, "metadata", "namespace") or ""))
 
     def upstreams(self) -> Iterator[Upstream]:
         """Yield all upstreams, those with a port of their own first."""

@@ -19,6 +19,7 @@ from mesh import naming
 from mesh.envoy.messages import Message, duration, named_config
 from mesh.naming import AGENT_CLUSTER, ServiceIdentity, SpiffeError, parse_identity
 from mesh.taps import TapFilter, TappedRequest
+from model.namespaces import split_namespace, stored
 
 MARK_PREFIX = "lictor_tap_"
 _RBAC = "envoy.filters.http.rbac"
@@ -56,27 +57,27 @@ def tap_rules(taps: Iterable[TapFilter]) -> Message:
         permission = {"and_rules": {"rules": conditions}} if conditions else _ANY
         principal = _ANY
         if tap.source:
-            uri = naming.namesake_pattern(tap.source)
+            uri = "|".join(map(naming.namesake_pattern, dict.fromkeys((tap.source, split_namespace(tap.source)[1]))))
             principal = {"authenticated": {"principal_name": {"safe_regex": {"regex": uri}}}}
         policies[f"tap-{number}"] = {"permissions": [permission], "principals": [principal]}
     return rbac_pb2.RBAC(action="ALLOW", policies=policies)
 
 
-def tap_log_name(proxy_id: str) -> str:
+def tap_log_name(label: str) -> str:
     """Return the name of one proxy's log, when one Envoy hosts several proxies."""
-    return naming.owned_name(naming.owner_name(proxy_id), "tap")
+    return naming.owned_name(naming.owner_name(label), "tap")
 
 
-def parse_log_message(message: bytes) -> tuple[str, str, Message]:
-    """Parse a `StreamAccessLogsMessage`: its sender, the name of the log, and the entries.
+def parse_log_message(message: bytes) -> tuple[Message, str, Message]:
+    """Parse a `StreamAccessLogsMessage`: its sender's node, the name of the log, and the entries.
 
-    The first two are "" in all messages but the first. Raises ValueError.
+    The first two are empty in all messages but the first. Raises ValueError.
     """
     try:
         parsed = service_pb2.StreamAccessLogsMessage.FromString(message)
     except DecodeError as error:
         raise ValueError(str(error)) from None
-    return parsed.identifier.node.id, parsed.identifier.log_name, parsed.http_logs.log_entry
+    return parsed.identifier.node, parsed.identifier.log_name, parsed.http_logs.log_entry
 
 
 def parse_requests(proxy_id: str, entries: Iterable[Message]) -> Iterator[TappedRequest]:
@@ -85,23 +86,26 @@ def parse_requests(proxy_id: str, entries: Iterable[Message]) -> Iterator[Tapped
         common, request = entry.common_properties, entry.request
         path = request.original_path or request.path
         elapsed = common.duration if common.HasField("duration") else common.time_to_last_downstream_tx_byte
+        source, namespace = _find_source(common.tls_properties.peer_certificate_properties.subject_alt_name)
         yield TappedRequest(
             time=common.start_time.seconds + common.start_time.nanos / 1e9,
             proxy=proxy_id,
-            source=_find_source(common.tls_properties.peer_certificate_properties.subject_alt_name),
+            source=source,
             method=_METHODS.get(request.request_method, ""),
             path=path.partition("?")[0],
             status=entry.response.response_code.value,
             milliseconds=round(elapsed.seconds * 1000 + elapsed.nanos / 1e6, 3),
+            source_namespace=namespace,
         )
 
 
-def _find_source(names: Iterable[Message]) -> str:
+def _find_source(names: Iterable[Message]) -> tuple[str, str]:
+    """Return the name and the namespace of the service in a certificate."""
     for name in names:
         try:
             identity = parse_identity(name.uri)
         except SpiffeError:
             continue
         if isinstance(identity, ServiceIdentity):
-            return identity.service
-    return ""
+            return identity.service, stored(identity.namespace)
+    return "", ""

@@ -157,6 +157,8 @@ class ProxyQuery(Wire, frozen=True):
     endpoints: Annotated[list[str] | None, WIRE_OMIT] = None
     service: str = ""
     skip: Annotated[int, WIRE_OMIT] = 0
+    namespace: Annotated[str, WIRE_OMIT] = ""
+    """That of the service, in stored form."""
 
 
 class ProxyReport(Wire, frozen=True):

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from mesh.gateways.links import address_tag
 from mesh.intentions import rules_of
 from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
 from mesh.services.stopped_agents import ignore_stopping
@@ -67,6 +68,7 @@ from model.structs.intentions import (
     IntentionQueryMatch,
     IntentionQueryRequest,
 )
+from model.structs.namespace import NamespaceQuery, NamespaceStatus
 from model.structs.operator import IndexedFeatureNames
 from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
 from model.structs.queries import PreparedQueryExecuteRequest, PreparedQueryExecuteResponse
@@ -160,6 +162,20 @@ class EnabledFeatures(Dependency[frozenset[str]], frozen=True):
 
     def extract(self, reply: IndexedFeatureNames) -> frozenset[str]:
         return frozenset(reply.names or ())
+
+
+class NamespacesEnabled(Dependency[bool], frozen=True):
+    """Whether the cluster has namespaces."""
+
+    method = "Namespace.Status"
+    is_optional = True
+    datacenter: str
+
+    def request(self) -> Query:
+        return NamespaceQuery(datacenter=self.datacenter)
+
+    def extract(self, reply: NamespaceStatus) -> bool:
+        return reply.enabled
 
 
 class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
@@ -294,7 +310,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             rows = ignore_stopping(rows)
             endpoints = endpoints_of(rows, self.wan, self.only_passing, self.port)
         services = [row.service for row in rows if row.service is not None]
-        gateway_tag = f"{VIRTUAL_TAG}:{self.service}"  # The tag that a terminating gateway has for a service behind it.
+        gateway_tag = address_tag(ServiceRef(self.service, self.namespace))
         assigned = _tagged_addresses(
             services, lambda item: gateway_tag if item.kind == ServiceKind.TERMINATING_GATEWAY else VIRTUAL_TAG
         )

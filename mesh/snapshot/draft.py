@@ -13,7 +13,7 @@ import msgspec
 from mesh.chains import L7_PROTOCOLS
 from mesh.naming import PREPARED_QUERY, gateway_wildcards
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances
+from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances, NamespacesEnabled
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (
     AppProtocol,
@@ -31,7 +31,7 @@ from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
 from model.budget import charge
 from model.kinds import EntryKind
-from model.namespaces import ANY_NAMESPACE, resolve
+from model.namespaces import resolve
 from model.structs.catalog import ExposePath, Locality, NodeService, Upstream
 from model.structs.config_entries import (
     MeshConfigEntry,
@@ -51,8 +51,7 @@ class Registration(NamedTuple):
     plane only carries bytes, so routers, splitters and everything else about requests is left out. `consul_version` is
     the one that lictor emulates. `has_ipv6`: whether connections by IPv6 may be redirected to the proxy, too.
     `locality` is where the proxy runs, if that is known. `recursors` are the DNS servers for names outside the mesh,
-    for a proxy that may have to answer DNS requests, else None. Without `has_namespaces`, those that the registration
-    names have no effect, as in Consul.
+    for a proxy that may have to answer DNS requests, else None.
     """
 
     service: NodeService
@@ -66,7 +65,6 @@ class Registration(NamedTuple):
     has_ipv6: bool = False
     locality: Locality = UNKNOWN_LOCALITY
     recursors: tuple[Endpoint, ...] | None = None
-    has_namespaces: bool = False
 
 
 class Unavailable(NamedTuple):
@@ -92,11 +90,6 @@ class Draft:
         self.service = registration.service
         self.datacenter = registration.datacenter
         self.namespace = registration.service.namespace
-        self.has_namespaces = registration.has_namespaces or bool(self.namespace)
-        self.any_namespace = ANY_NAMESPACE if self.has_namespaces else ""
-        """The namespace of a dependency on the rows of all."""
-        self.upstreams = [self._resolve_upstream(item) for item in self.service.proxy.upstreams or ()]
-        """Those of the registration, each with its namespace in stored form."""
         self._results = results
         self.dependencies: set[Dependency[Any]] = set()
         self.missing = False
@@ -119,10 +112,22 @@ class Draft:
         self.add_problem = partial(_add_problem, self.problems)
         """Adds a setting that cannot be applied to the problems, once."""
         self.settings = Settings(config, "the proxy's configuration", self.add_problem, PROXY_KEYS)
+        self.upstreams = [self._resolve_upstream(item) for item in self.service.proxy.upstreams or ()]
+        """Those of the registration, each with its namespace in stored form."""
+
+    @property
+    def has_namespaces(self) -> bool:
+        """Whether namespaces are enabled. Until then those that a registration names have no effect, as in Consul."""
+        if self.namespace:
+            return True
+        dependency = NamespacesEnabled(self.datacenter)
+        # Without an answer from the servers, another namespace must not be taken for `default`.
+        return bool(self.require(dependency)) or isinstance(self._results.get(dependency), Unavailable)
 
     def resolve(self, named: str) -> str:
         """Return the stored form of a namespace that the proxy or its entry names; "" means the proxy's own."""
-        return resolve(named, self.namespace) if self.has_namespaces else ""
+        namespace = resolve(named, self.namespace)
+        return namespace if namespace and self.has_namespaces else ""
 
     def _resolve_upstream(self, upstream: Upstream) -> Upstream:
         is_query = upstream.destination_type == PREPARED_QUERY  # All namespaces share them.

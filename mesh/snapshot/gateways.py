@@ -49,6 +49,7 @@ from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
 from model.kinds import EntryKind, ServiceKind
+from model.namespaces import ANY_NAMESPACE
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
 from model.structs.config_entries import DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
@@ -107,7 +108,8 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
         cluster = naming.datacenter_sni(datacenter, trust_domain)
         draft.add_cluster(Cluster(cluster, connect_timeout=timeout, keepalive=_keepalive(draft.settings)), gateways)
         chains.append(_datacenter_chain(datacenter, cluster))
-    _add_local_clusters(draft, trust_domain, timeout)
+    namespaces = ANY_NAMESPACE if draft.has_namespaces else ""
+    _add_local_clusters(draft, namespaces, trust_domain, timeout)
     _add_peer_clusters(draft, timeout)
     if uses_mesh_gateways(draft.mesh):
         ours = naming.peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
@@ -118,16 +120,16 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
         draft.listeners.append(Listener(naming.listener_name(name, address, port), address, port, "", tuple(chains)))
 
 
-def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None:
-    """Add clusters for the services of all namespaces in this datacenter, under each name that callers request."""
+def _add_local_clusters(draft: Draft, namespaces: str, trust_domain: str, timeout: float) -> None:
+    """Add clusters for the services of some namespaces in this datacenter, under each name that callers request."""
     datacenter = draft.datacenter
     resolvers = {
         ServiceRef(entry.name, entry.namespace): entry
-        for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=draft.any_namespace)) or ()
+        for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=namespaces)) or ()
         if isinstance(entry, ServiceResolverConfigEntry)
     }
     exports = draft.require(Entry(*EXPORTS, datacenter))
-    for reference in draft.require(Services(datacenter, namespace=draft.any_namespace)) or ():
+    for reference in draft.require(Services(datacenter, namespace=namespaces)) or ():
         if reference in _NOT_IN_MESH:
             continue
         service, namespace, resolver = reference.name, reference.namespace, resolvers.get(reference)
@@ -195,7 +197,7 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     """
     datacenter = draft.datacenter
     domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots("", datacenter)) or ()}
-    for service, peer in draft.require(ImportedServices(datacenter, namespace=draft.any_namespace)) or ():
+    for service, peer in draft.require(ImportedServices(datacenter)) or ():
         instances = draft.instances(Endpoints(service.name, datacenter, peer=peer, namespace=service.namespace))
         if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
             cluster = Cluster(

@@ -14,6 +14,7 @@ import msgspec
 
 from mesh import naming
 from mesh.snapshot.requests import Authorization, HashPolicy, Normalization, Part, RouteTable, WeightedCluster
+from model.structs.catalog import ServiceRef
 
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
 PLAIN_TIMEOUT = 1.0
@@ -408,3 +409,8 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether it must not be served by an Envoy that holds other services' keys; see `mesh.proxy_code`."""
     namespace: str = ""
     """That of the proxy and its service, in stored form."""
+
+    @property
+    def service_ref(self) -> ServiceRef:
+        """The service that the proxy represents."""
+        return ServiceRef(self.service, self.namespace)

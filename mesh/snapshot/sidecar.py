@@ -7,7 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming, telemetry_socket
-from mesh.chains import UDP, dialed_routes
+from mesh.chains import dialed_routes
 from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import (
     BARRED_STATS,
@@ -16,11 +16,9 @@ from mesh.naming import (
     PREPARED_QUERY,
     UNKNOWN_STATS,
 )
-from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS
-from mesh.snapshot.datagrams import add_udp_listener
+from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
-    Chain,
     Defaults,
     EnabledFeatures,
     Endpoints,
@@ -28,7 +26,6 @@ from mesh.snapshot.dependencies import (
     Instances,
     IntentionDestinations,
     IntentionUpstreams,
-    QueryResult,
 )
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address, is_ip_address
@@ -44,11 +41,9 @@ from mesh.snapshot.parts import (
     port_protocol,
 )
 from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
-from mesh.snapshot.route_filters import with_filters
-from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
-from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
+from mesh.snapshot.settings import Settings
+from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
-from model.go.durations import SECOND
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef, Upstream
 from model.structs.discovery_chain import DiscoveryTarget
@@ -67,11 +62,11 @@ def compose_sidecar(draft: Draft, trust_domain: str) -> None:
     add_public_listener(draft, trust_domain)
     add_exposed_paths(draft)
     explicit = [item for item in draft.upstreams if item.destination_name != "*"]
-    outbound = _Outbound(draft, trust_domain)
+    upstreams = Upstreams(draft, trust_domain)
     for upstream in explicit:
-        outbound.add_upstream(upstream)
+        upstreams.add_listener(upstream)
     if mode == TRANSPARENT:
-        outbound.add_transparent(explicit)
+        _TransparentListener(draft, trust_domain).add(explicit)
 
 
 def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:
@@ -87,7 +82,7 @@ def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:
         local_bind_socket_path=telemetry_socket.socket_path(directory, draft.service.id, draft.namespace),
         config={"protocol": "grpc"},
     )
-    _Outbound(draft, trust_domain).add_upstream(upstream)
+    Upstreams(draft, trust_domain).add_listener(upstream)
 
 
 class _VirtualService(NamedTuple):
@@ -98,153 +93,23 @@ class _VirtualService(NamedTuple):
     peer: str = ""
 
 
-class _Outbound:
-    """The outbound side of the proxy. Its upstreams have their namespaces in stored form."""
+class _TransparentListener:
+    """The listener for connections to other destinations that were redirected to the proxy."""
 
     def __init__(self, draft: Draft, trust_domain: str) -> None:
         self._draft = draft
         self._trust_domain = trust_domain
-        upstreams = draft.upstreams
-        self._defaults = next((upstream for upstream in upstreams if upstream.destination_name == "*"), Upstream())
+        self._upstreams = Upstreams(draft, trust_domain)
+        self._defaults = next((item for item in draft.upstreams if item.destination_name == "*"), Upstream())
 
-    def _settings(self, upstream: Upstream) -> Settings:
-        context = f"upstream {_service_label(upstream)}"
-        return Settings(upstream.config, context, self._draft.add_problem, UPSTREAM_KEYS)
-
-    def add_upstream(self, upstream: Upstream) -> None:
-        """Add a listener for one upstream."""
-        if not upstream.local_bind_port and not upstream.local_bind_socket_path:
-            return  # Transparent proxies reach it at its virtual address.
-        settings = self._settings(upstream)
-        traffic = self._traffic(upstream, settings)
-        if traffic is None:
-            return
-        chain = self._traffic_chain(upstream, traffic)
-        address = upstream.local_bind_socket_path or upstream.local_bind_address or "127.0.0.1"
-        if address == "localhost":
-            address = "127.0.0.1"
-        if not is_address(address) and self._draft.registration.reads_http:  # The built-in proxy resolves names.
-            self._draft.add_problem(f"upstream {_service_label(upstream)}: {address} is not an IP address to listen on")
-            return
-        port = 0 if upstream.local_bind_socket_path else upstream.local_bind_port
-        self._draft.listeners.append(
-            Listener(
-                naming.listener_name(_label(upstream), address, port or None),
-                address,
-                port,
-                "outbound",
-                (chain,),
-                socket_mode=upstream.local_bind_socket_mode,
-                balance_connections=bool(settings.choice("balance_outbound_connections", (EXACT_BALANCE,))),
-                upstream=_service_label(upstream),
-                custom=self._custom_listener(upstream, settings),
-            )
-        )
-        if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.string("protocol")):
-            add_udp_listener(self._draft, self._draft.listeners[-1], upstream, settings)
-
-    def _filter_chain(
-        self, upstream: Upstream, settings: Settings, addresses: tuple[str, ...] = (), dialed: int = 0
-    ) -> FilterChain | None:
-        """Return the chain for calls to an upstream, or for those `dialed` at a number; None while it is unknown."""
-        traffic = self._traffic(upstream, settings)
-        return self._traffic_chain(upstream, traffic, addresses, dialed) if traffic is not None else None
-
-    def _traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
-        if upstream.destination_type == PREPARED_QUERY:
-            return self._query_traffic(upstream, settings)
-        if upstream.destination_peer:
-            return peer_traffic(self._draft, upstream, self._trust_domain, settings)
-        dependency = self._with_own_router(self._chain_dependency(upstream, settings))
-        return chain_traffic(self._draft, dependency, self._trust_domain, parse_upstream_options(settings))
-
-    def _traffic_chain(
-        self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
-    ) -> FilterChain:
-        name, namespace, label = upstream.destination_name, upstream.destination_namespace, _label(upstream, dialed)
-        stat_prefix = naming.upstream_stats(name, upstream.datacenter or self._draft.datacenter, namespace)
-        if upstream.destination_peer and upstream.destination_type != PREPARED_QUERY:
-            stat_prefix = naming.peered_upstream_stats(name, upstream.destination_peer, namespace)
-        if traffic.protocol == "tcp":
-            return FilterChain(TcpProxy(traffic.clusters), stat_prefix, addresses=addresses)
-        routes = traffic.dialed.get(dialed, traffic.routes)
-        self._draft.routes[label] = RouteTable(label, (VirtualHost(label, ("*",), routes),))
-        return FilterChain(with_filters(HttpProxy(label, traffic.protocol), routes), stat_prefix, addresses=addresses)
-
-    def _with_own_router(self, dependency: Chain) -> Chain:
-        """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
-        routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
-        router = routers.get(dependency.service) if isinstance(routers, dict) else None
-        if not router or not isinstance(router, str) or dependency.namespace != self._draft.namespace:
-            return dependency
-        own = msgspec.structs.replace(dependency, service=router)
-        chain = self._draft.require(own)
-        return own if chain is not None and chain.has_router else dependency
-
-    def _chain_dependency(self, upstream: Upstream, settings: Settings) -> Chain:
-        return Chain(
-            upstream.destination_name,
-            self._draft.datacenter,
-            evaluate_in=upstream.datacenter or self._draft.datacenter,
-            protocol=settings.string("protocol") if self._draft.registration.reads_http else "tcp",
-            connect_timeout=round((settings.milliseconds("connect_timeout_ms") or 0) * SECOND),
-            gateway_mode=upstream.mesh_gateway.mode,
-            port=upstream.destination_port.lower(),
-            namespace=upstream.destination_namespace,
-        )
-
-    def _custom_listener(self, upstream: Upstream, settings: Settings) -> str:
-        """Return the custom listener of an upstream.
-
-        It is ignored if the service has routing entries, which it would otherwise disable.
-        """
-        custom = {key: settings.string(key) for key in ("envoy_listener_json", "envoy_cluster_json")}
-        if any(custom.values()) and upstream.destination_type != PREPARED_QUERY and not upstream.destination_peer:
-            chain = self._draft.require(self._chain_dependency(upstream, settings))
-            if chain is not None and not chain.default:
-                ignored_keys = " and ".join(key for key, value in custom.items() if value)
-                reason = "the service has a router, splitter or resolver"
-                self._draft.add_problem(f"upstream {_service_label(upstream)}: {ignored_keys} ignored, as {reason}")
-                return ""
-        return custom["envoy_listener_json"]
-
-    def _query_traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
-        draft, datacenter = self._draft, upstream.datacenter or self._draft.datacenter
-        result = draft.require(QueryResult(upstream.destination_name, datacenter))
-        if result is None:
-            return None
-        options = parse_upstream_options(settings)
-        name = naming.service_sni(upstream.destination_name, datacenter, self._trust_domain)
-        protocol = draft.protocol(settings.string("protocol"))
-        identity = naming.service_uri(result.service, result.datacenter, self._trust_domain, result.namespace)
-        cluster = Cluster(
-            name,
-            result.service,
-            protocol=protocol,
-            tls=ClientTls(
-                naming.service_sni(result.service, result.datacenter, self._trust_domain, result.namespace),
-                (identity,),
-                versions=draft.tls_versions(incoming=False),
-            ),
-            connect_timeout=settings.milliseconds("connect_timeout_ms") or 5.0,
-            limits=options.limits,
-            outliers=options.outliers,
-            custom=options.custom,
-            namespace=result.namespace,
-        )
-        draft.add_cluster(cluster, result.endpoints)
-        return single_cluster_traffic(name, protocol)
-
-    # Transparent proxies
-
-    def add_transparent(self, explicit: Sequence[Upstream]) -> None:
-        """Add the listener for connections to other destinations that were redirected here."""
+    def add(self, explicit: Sequence[Upstream]) -> None:
+        """Add the listener; `explicit` are the upstreams that the registration lists."""
         draft = self._draft
         dependency = IntentionUpstreams(
             draft.service.proxy.destination_service_name, draft.datacenter, namespace=draft.namespace
         )
         permitted = draft.require(dependency) or AllowedUpstreams()
-        imports = draft.require(ImportedServices(draft.datacenter, namespace=draft.any_namespace)) or ()
+        imports = draft.require(ImportedServices(draft.datacenter, namespace=draft.namespace)) or ()
         imported = [_VirtualService(service.name, service.namespace, peer) for service, peer in imports]
         local_upstreams = [item for item in explicit if _may_have_virtual_address(item, draft.datacenter)]
         explicit_by_service = {_virtual_service(item): item for item in local_upstreams if not item.destination_port}
@@ -348,7 +213,7 @@ class _Outbound:
         """
         draft, ports = self._draft, instances.ports
         dependency = draft.local_chain(service.service, service.namespace)
-        chain, routed = draft.require(dependency), draft.require(self._with_own_router(dependency))
+        chain, routed = draft.require(dependency), draft.require(self._upstreams.with_own_router(dependency))
         if chain is None or routed is None or not routed.nodes:
             return instances
         if not instances.virtual and chain.manual_virtual_ips:
@@ -434,15 +299,13 @@ class _Outbound:
         self, upstream: Upstream, instances: Instances, numbers: Set[int]
     ) -> Iterator[FilterChain]:
         """Yield the chains for a service's virtual address: one for each named port, and the default one."""
-        chain = self._filter_chain(upstream, self._settings(upstream), instances.virtual)
+        chain = self._upstreams.filter_chain(upstream, instances.virtual)
         if chain is not None:
             yield chain
         config = {key: value for key, value in (upstream.config or {}).items() if key != "protocol"}
         for number, name in {number: name for name, number in reversed(instances.ports) if number in numbers}.items():
             port_upstream = msgspec.structs.replace(upstream, destination_port=name, config=config)
-            chain = self._filter_chain(
-                port_upstream, self._settings(port_upstream), instances.virtual, 0 if name else number
-            )
+            chain = self._upstreams.filter_chain(port_upstream, instances.virtual, 0 if name else number)
             if chain is None:  # No service at all, rather than the default port.
                 stat_prefix = naming.unknown_port_stats(upstream.destination_name, upstream.destination_namespace)
                 chain = FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)
@@ -542,16 +405,4 @@ def _may_have_virtual_address(upstream: Upstream, datacenter: str) -> bool:
     """Return whether an upstream may have a virtual address here: other datacenters assign their own."""
     return upstream.destination_type != PREPARED_QUERY and (
         bool(upstream.destination_peer) or upstream.datacenter in ("", datacenter)
-    )
-
-
-def _service_label(upstream: Upstream) -> str:
-    return naming.service_label(upstream.destination_name, upstream.destination_namespace)
-
-
-def _label(upstream: Upstream, dialed: int = 0) -> str:
-    """Return the name of an upstream, unique among all that a proxy may have."""
-    is_query, peer = upstream.destination_type == PREPARED_QUERY, upstream.destination_peer
-    return naming.upstream_label(
-        _service_label(upstream), is_query, upstream.destination_port, peer, upstream.datacenter, dialed
     )

@@ -40,7 +40,7 @@ from mesh.snapshot.route_filters import compose_fault, compose_persistence, pin_
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from model.go.durations import SECOND
 from model.kinds import ServiceKind
-from model.namespaces import stored
+from model.namespaces import resolve, stored
 from model.structs.api_gateway import HTTPHeaderFilter
 from model.structs.catalog import Upstream
 from model.structs.discovery_chain import (
@@ -167,7 +167,7 @@ def compose_mirrors(
     """
     for mirror in mirrors:
         port = mirror.port.lower()
-        chain = draft.require(draft.local_chain(mirror.name, namespace, port))
+        chain = draft.require(draft.local_chain(mirror.name, resolve(mirror.namespace, namespace), port))
         if chain is not None and chain.nodes:
             options = UpstreamOptions(outside=mirror.outside, tls=backend_tls(mirror.tls, certificate))
             for share in _ChainTranslator(draft, chain, trust_domain, options, port).default_clusters():

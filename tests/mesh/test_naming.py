@@ -50,6 +50,15 @@ def test_the_namespace_takes_its_own_place_in_each_name():
     assert naming.upstream_stats("web", "dc1", "prod") == "upstream.web.prod.default.dc1"
 
 
+def test_labels_differ_between_all_namespaces_and_names():
+    services = [("db", ""), ("db", "prod"), ("prod/db", ""), ("default/prod/db", ""), ("default/default/prod/db", "")]
+    labels = [naming.service_label(*service) for service in services]
+    assert labels[:3] == ["db", "default/prod/db", "prod/db"]
+    assert len(set(labels)) == len(services)
+    assert naming.service_in_stats(naming.upstream_stats("db", "dc1", "prod")) == labels[1]
+    assert naming.service_in_stats(naming.peered_upstream_stats("db", "west", "prod")) == labels[1]
+
+
 def test_a_service_pattern_matches_only_that_service_in_its_namespace_and_trust_domain():
     pattern = re.compile(naming.service_pattern(DOMAIN, naming.name_pattern("a.b")))
     assert pattern.fullmatch(naming.service_uri("a.b", "dc2", DOMAIN))

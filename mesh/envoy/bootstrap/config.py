@@ -14,11 +14,11 @@ from urllib.parse import urlsplit
 
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import consul_tags
-from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, cluster_tags, upstream_tags
+from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, SOURCE_NAME, SOURCE_NAMESPACE, cluster_tags, upstream_tags
 from mesh.envoy.log_format import admin_log, file_log
 from mesh.naming import AGENT_CLUSTER
 from model.go.template import TemplateError, render_template
-from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
+from model.namespaces import DEFAULT_PARTITION, spelled
 
 TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
 """A Go template that replaces the whole configuration."""
@@ -104,6 +104,10 @@ class Bootstrap(NamedTuple):
     service_metrics_path: str = "/metrics"
     metrics_tls: tuple[str, str, str, str] | None = None
     """Files for the metrics' listener: CA file, CA directory, certificate, key."""
+    namespace: str = ""
+    """That of the proxy, in stored form."""
+    hosts_namespaces: bool = False
+    """Whether the services of its host may be in several namespaces."""
 
 
 def compose_bootstrap(options: Bootstrap) -> dict[str, Any]:
@@ -154,7 +158,7 @@ def _template_fields(options: Bootstrap, document: Mapping[str, Any]) -> dict[st
         "StatsConfigJSON": json.dumps(document["stats_config"]),
         "StatsFlushInterval": document.get("stats_flush_interval", ""),
         "TracingConfigJSON": json.dumps(document["tracing"]) if "tracing" in document else "",
-        "Namespace": "",
+        "Namespace": options.namespace,
         "Partition": "",
         "Datacenter": options.datacenter,
         "PrometheusBackendPort": str(options.metrics_backend or ""),
@@ -199,7 +203,11 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     # In whole-host mode each proxy has its own path to the collector, and the shared Envoy has none.
     directory = "" if bootstrap.whole_host else str(settings.get(telemetry_socket.SETTING) or "")
     if directory:
-        endpoint = {"address": Address(telemetry_socket.socket_path(directory, bootstrap.proxy_id), 0).to_message()}
+        endpoint = {
+            "address": Address(
+                telemetry_socket.socket_path(directory, bootstrap.proxy_id, bootstrap.namespace), 0
+            ).to_message()
+        }
         assignment = {"clusterName": _COLLECTOR, "endpoints": [{"lbEndpoints": [{"endpoint": endpoint}]}]}
         options = {"type": "STATIC", **_http_options(bootstrap, 2)}
         clusters.append({"name": _COLLECTOR, **options, "loadAssignment": assignment})
@@ -207,7 +215,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     resources: dict[str, Any] = {"clusters": clusters}
     if listeners:
         resources["listeners"] = listeners
-    metadata = {"namespace": DEFAULT_NAMESPACE, "partition": DEFAULT_PARTITION}
+    metadata = {"namespace": spelled(bootstrap.namespace), "partition": DEFAULT_PARTITION}
     if bootstrap.node:
         metadata["node_name"] = bootstrap.node
     if bootstrap.whole_host:
@@ -448,13 +456,16 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
     }
     source = {
         "service": options.source or options.service,
-        "namespace": DEFAULT_NAMESPACE,
+        "namespace": spelled(options.namespace),
         "partition": DEFAULT_PARTITION,
     }
     fixed = {f"consul.source.{name}": value for name, value in (*source.items(), ("datacenter", options.datacenter))}
     if options.whole_host:
         del fixed["consul.source.service"]
-        expressions["consul.source.service"] = SOURCE
+        expressions["consul.source.service"] = SOURCE_NAME if options.hosts_namespaces else SOURCE
+        if options.hosts_namespaces:
+            del fixed["consul.source.namespace"]
+            expressions["consul.source.namespace"] = SOURCE_NAMESPACE
     else:
         fixed = {"local_cluster": options.service, **fixed}
     regex_tags = [{"regex": regex, "tag_name": name} for name, regex in expressions.items()]

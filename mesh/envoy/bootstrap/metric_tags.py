@@ -1,6 +1,6 @@
 r"""Consul's tags of Envoy's metrics, found in their names.
 
-A cluster's metric is `cluster.[VARIANT~][SUBSET.]SERVICE.default.DATACENTER.internal.TRUST_DOMAIN.consul.METRIC`; a
+A cluster's metric is `cluster.[VARIANT~][SUBSET.]SERVICE.NAMESPACE.DATACENTER.internal.TRUST_DOMAIN.consul.METRIC`; a
 peer's service has its name for the datacenter's, and `external`. Where one Envoy is the proxy of many services, all
 that follows the first dot begins with `PROXY~`. Of an expression's groups, Envoy takes the first out of the metric's
 name; the second, or else the first, is the tag's value.
@@ -10,12 +10,15 @@ at each character after which it could go on in two ways. So they spell out know
 rarely there (`??`), and read no further than their tag needs.
 """
 
-from mesh.naming import NAMESPACE_PATTERN
+from mesh.naming import LABEL_PREFIX_PATTERN, NAMESPACE_PATTERN
 
 OWNER = "[^.~]+~"
 """The prefix of a proxy's names in an Envoy that hosts several proxies."""
 SOURCE = r"^(?:cluster|tcp|http)\.(([^.~]+?)(?:-sidecar-proxy)?~)"
-"""The service of such a proxy."""
+"""The label of such a proxy's service."""
+SOURCE_NAME = rf"^(?:cluster|tcp|http)\.((?:{LABEL_PREFIX_PATTERN.format('[^/.~]+')})?([^.~]+?)(?:-sidecar-proxy)?~)"
+SOURCE_NAMESPACE = rf"^(?:cluster|tcp|http)\.({LABEL_PREFIX_PATTERN.format('([^/.~]+)')})[^.~]+~"
+"""The parts of that label; it has no namespace in `default`."""
 
 _VARIANT = "(?:[^.]+~)??"
 _SUBSET = r"(?:[^.~]+\.)??"
@@ -49,7 +52,7 @@ def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
 def upstream_tags(owner: str = "") -> dict[str, str]:
     """Like `cluster_tags`, for upstream listeners.
 
-    Their metrics are `http.upstream.SERVICE.default.default.DATACENTER.METRIC`. They have to be searched in all
+    Their metrics are `http.upstream.SERVICE.NAMESPACE.default.DATACENTER.METRIC`. They have to be searched in all
     metrics: Envoy sorts expressions by a first word, and here there are two.
     """
     start, part = rf"^(?:tcp|http)\.{owner}upstream", _PART

@@ -170,8 +170,9 @@ def _summary(name: str, statuses: list[str]) -> HealthSummary:
 @local("Internal.ProxyReports")
 async def proxy_reports(context: Context, args: ProxyReportsRequest) -> ProxyReportsResponse:
     """Query this datacenter's agents about the proxies of a service, on behalf of another datacenter."""
-    authorizer(context, args).require("service", "write", args.service)
-    query = ProxyQuery(service=args.service, skip=args.skip)
+    namespace, authz = scope(context, args, args.namespace)
+    authz.require("service", "write", args.service)
+    query = ProxyQuery(service=args.service, skip=args.skip, namespace=namespace)
     try:
         responses = await context.query(PROXY_QUERY, pack(query), (args.nodes or [])[:MAX_AGENTS])
     except GossipError as error:

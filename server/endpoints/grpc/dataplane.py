@@ -10,6 +10,7 @@ from mesh.envoy.log_format import admin_log
 from model.codec.protobuf import Message
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, ServiceKind
+from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, is_valid_name, partition_problem, resolve, spelled
 from model.store.watches import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
 from model.uuids import UUID
@@ -37,8 +38,6 @@ _KINDS = {
 SHARE_MARGIN = 1.1
 MIN_SHARE = 10
 """Proxies that a server always accepts beyond its share, so that a handful do not bounce between servers."""
-_DEFAULT = "default"
-"""The namespace and the partition of everything."""
 
 
 class _Feature(NamedTuple):
@@ -55,6 +54,8 @@ class _BootstrapQuery(NamedTuple):
     node_name: str = ""
     service_id: str = ""
     proxy_id: str = ""
+    partition: str = ""
+    namespace: str = ""
 
 
 class _Bootstrap(NamedTuple):
@@ -67,8 +68,8 @@ class _Bootstrap(NamedTuple):
     node_id: str
     node_name: str
     access_logs: list[str]
-    namespace: str = _DEFAULT
-    partition: str = _DEFAULT
+    namespace: str
+    partition: str = DEFAULT_PARTITION
 
 
 class _ServersQuery(NamedTuple):
@@ -86,7 +87,9 @@ class _Servers(NamedTuple):
 
 
 _FEATURES_RESPONSE = Message(_Features, features=(1, Message(_Feature, name=1, is_supported=2)))
-_BOOTSTRAP_REQUEST = Message(_BootstrapQuery, node_id=1, node_name=2, service_id=3, proxy_id=6)
+_BOOTSTRAP_REQUEST = Message(
+    _BootstrapQuery, node_id=1, node_name=2, service_id=3, partition=4, namespace=5, proxy_id=6
+)
 _BOOTSTRAP_RESPONSE = Message(
     _Bootstrap,
     kind=1,
@@ -117,15 +120,17 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
         proxy_id = args.proxy_id or args.service_id
 
         def read(authz: Authorizer) -> _Bootstrap:
+            namespace = _find_namespace(context.fsm.store, authz, args)
             node = find_node(context.fsm.store, args.node_id, args.node_name)
-            service = find_proxy(context.fsm.store, authz, node, proxy_id)
+            service = find_proxy(context.fsm.store, authz.within(namespace), node, proxy_id, namespace)
             return _describe_proxy(node, service, context.datacenter)
 
         try:
             return await read_settled(context, call.token, read)
         except CallError as error:
             if error.code is Code.NOT_FOUND:  # The refusal depends on the request, not on what exists.
-                authorizer(context, call).require("service", "read", proxy_id)
+                authz = authorizer(context, call)
+                authz.within(_find_namespace(context.fsm.store, authz, args)).require("service", "read", proxy_id)
             raise
 
     def servers(args: _ServersQuery, watch: Watch) -> _Servers:
@@ -140,6 +145,17 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
     }
 
 
+def _find_namespace(store: Store, authz: Authorizer, args: _BootstrapQuery) -> str:
+    """Return the stored form of the request's namespace, which is ignored until they are enabled. Raises CallError."""
+    if not store.namespaces.enabled:
+        return ""
+    if problem := partition_problem(args.partition):
+        raise CallError(Code.INVALID_ARGUMENT, f"partition: {problem}")
+    if args.namespace and not is_valid_name(args.namespace):
+        raise CallError(Code.INVALID_ARGUMENT, "namespace: must be the name of a namespace")
+    return resolve(args.namespace, authz.home)
+
+
 def find_node(store: Store, node_id: str, name: str) -> Node:
     """Return the node with an ID, or with a name. Raises CallError."""
     if not node_id and not name:
@@ -152,9 +168,9 @@ def find_node(store: Store, node_id: str, name: str) -> Node:
     return node
 
 
-def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str) -> NodeService:
+def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str, namespace: str) -> NodeService:
     """Return a proxy of a node, with the central defaults filled in. Raises CallError, including for a hidden one."""
-    instance = store.catalog.instance(node.node, proxy_id)
+    instance = store.catalog.within(namespace).instance(node.node, proxy_id)
     if instance is None or not authz.service_read(instance.service.service):
         raise CallError(Code.NOT_FOUND, "Service not found")
     return with_central_defaults(store, authz, instance.service, None)
@@ -169,6 +185,7 @@ def _describe_proxy(node: Node, service: NodeService, datacenter: str) -> _Boots
         node_id=node.id,
         node_name=node.node,
         access_logs=_access_logs(service.proxy.access_logs),
+        namespace=spelled(service.namespace),
     )
 
 
@@ -199,7 +216,7 @@ def fair_share(store: Store) -> float:
     its share. A single server has no limit.
     """
     servers = len(find_live_servers(store, None))
-    proxies = sum(len(store.catalog.instances_of_kind(kind)[0]) for kind in PROXY_KINDS)
+    proxies = sum(len(store.catalog.within(ANY_NAMESPACE).instances_of_kind(kind)[0]) for kind in PROXY_KINDS)
     return proxies / servers * SHARE_MARGIN + MIN_SHARE if servers > 1 else math.inf
 
 

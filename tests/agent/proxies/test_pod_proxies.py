@@ -16,6 +16,7 @@ from agent.proxies.snapshots import ProxySnapshotHandle
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
 from model.errors import ACLNotFound, NoLeader, RpcError
+from model.scoped_ids import ScopedID
 from tests.mesh.snapshot.world import World
 
 
@@ -31,7 +32,14 @@ class Tokens:
             raise self.error
         if secret in self.deleted:
             raise ACLNotFound()
-        return SimpleNamespace(allowed_some=lambda *_: True, allowed=lambda kind, access, name: name == secret)
+
+        def within(namespace: str) -> Any:
+            def allowed(kind: str, access: str, name: str) -> bool:
+                return str(ScopedID(name, namespace)) == secret
+
+            return SimpleNamespace(allowed_some=lambda *_: True, allowed=allowed)
+
+        return SimpleNamespace(within=within)
 
 
 class Node:
@@ -45,9 +53,9 @@ class Node:
             track=lambda key: contextlib.nullcontext(self.kept.setdefault(key, ProxySnapshotHandle()))
         )
         catalogued: Any = SimpleNamespace(
-            track=lambda node, proxy_id, token: contextlib.nullcontext(proxy_id),
+            track=lambda node, proxy_id, token, namespace: contextlib.nullcontext(str(ScopedID(proxy_id, namespace))),
             services=self.services,
-            has_synced=lambda node: True,
+            has_synced=lambda key: True,
         )
         self.proxies = PodSnapshotSource(snapshots, catalogued, self.changed)
 
@@ -78,6 +86,22 @@ async def test_each_proxy_gets_only_what_its_own_token_allows() -> None:
     before = node.changes
     await node.proxies.recheck_tokens(tokens)
     assert node.shown() == [] and node.changes > before
+
+
+async def test_pods_with_one_id_in_two_namespaces_each_need_a_token_of_their_own() -> None:
+    node, tokens, world = Node(), Tokens(), World()
+    await world.create_namespaces("prod", "staging")
+    pods = [
+        pod("web"),
+        *(msgspec.structs.replace(pod("web", "prod/web"), namespace=name) for name in ("prod", "staging")),
+    ]
+    assert pod_proxies.decode_message(pod_proxies.encode_proxies(pods)) == pods
+    assert b"namespace" not in pod_proxies.encode_proxies(pods[:1])
+    node.proxies.declare(pods)
+    await node.proxies.recheck_tokens(tokens)
+    for name, kept in node.kept.items():
+        kept.update(await world.compose(await world.sidecar(name)))
+    assert node.shown() == ["default/prod/web", "web"]
 
 
 async def test_a_terminating_pod_keeps_running_and_an_unknown_one_blocks_no_other(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+from collections import defaultdict
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -19,6 +20,7 @@ from agent.proxies.translator import Translator
 from agent.proxies.xds_server import AccessLogStream, DeltaXdsStream, XdsServer
 from eventloop import fairness
 from model.acl.authorizer import ALLOW_ALL
+from model.scoped_ids import ScopedID
 from rpc.grpc.status import CallError, Code
 from tests.mesh.snapshot.world import World
 from tests.support.process import Agent, free_ports
@@ -61,7 +63,7 @@ def token_for(agent: Agent, service: str) -> tuple[str, str]:
 class Caller:
     """An open stream to the agent."""
 
-    def __init__(self, agent: Agent, token: str, proxy: str, minor: int = 0, node: str = "") -> None:
+    def __init__(self, agent: Agent, token: str, proxy: str, minor: int = 0, node: str = "", **metadata: str) -> None:
         from envoy.service.discovery.v3 import discovery_pb2
 
         self._messages = discovery_pb2
@@ -72,13 +74,12 @@ class Caller:
         self.call: Any = method(metadata=[("x-consul-token", token)])
         self._proxy = proxy
         self._minor = minor
-        self._node = node
+        self._metadata = metadata | ({"node_name": node} if node else {})
 
     async def ask(self, kind: str) -> Any:
         request = self._messages.DeltaDiscoveryRequest(type_url=kind)
         request.node.id = self._proxy
-        if self._node:
-            request.node.metadata["node_name"] = self._node
+        request.node.metadata.update(self._metadata)
         if self._minor:
             request.node.user_agent_build_version.version.major_number = 1
             request.node.user_agent_build_version.version.minor_number = self._minor
@@ -277,9 +278,9 @@ def test_requests_are_not_read_from_a_host_without_an_envoy() -> None:
 async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("mesh.envoy.translate", reason="needs the extra `envoy`")
     monkeypatch.setattr(module, "TIME_SLICE", 0.0)  # One per loop iteration.
-    world, kept = World(), {name: ProxySnapshotHandle() for name in ("a", "b", "c")}
-    for name, one in kept.items():
-        one.update(await world.compose(await world.sidecar(name)))
+    world, kept = World(), {ScopedID(name): ProxySnapshotHandle() for name in "abc"}
+    for key, one in kept.items():
+        one.update(await world.compose(await world.sidecar(key.id)))
     registered: Any = SimpleNamespace(services=dict.fromkeys(kept, SimpleNamespace(kind="connect-proxy")), on_change=[])
     snapshots: Any = SimpleNamespace(track=lambda name: contextlib.nullcontext(kept[name]))
     call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={})
@@ -291,7 +292,7 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
     while not stream.snapshots:
         turns += 1
         stream.serve()
-    assert turns == 4 and set(stream.snapshots) == set(kept)
+    assert turns == 4 and set(stream.snapshots) == set("abc")
 
 
 async def test_rejected_resources_are_retried_however_busy_the_stream_is(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -352,7 +353,7 @@ async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeyp
         return SimpleNamespace(close=lambda: None, version=0)
 
     version = SimpleNamespace(major_number=0, minor_number=0, patch=0)
-    metadata = SimpleNamespace(fields={"admin_address": SimpleNamespace(string_value="")})
+    metadata = SimpleNamespace(fields=defaultdict(lambda: SimpleNamespace(string_value="")))
     node = SimpleNamespace(id="web", metadata=metadata, user_agent_build_version=SimpleNamespace(version=version))
     monkeypatch.setattr(asyncio, "to_thread", load)
     monkeypatch.setattr(module, "Translator", lambda *_, is_shared, admin: None)
@@ -396,3 +397,28 @@ def test_server_with_more_streams_than_its_share_sheds_some_and_takes_no_more() 
     share[0] = 200.0
     xds_server.shed()
     xds_server.add_remote(DeltaXdsStream(xds_server, Finished()))  # type: ignore[arg-type]
+
+
+async def test_an_envoy_gets_the_proxy_of_the_namespace_in_its_metadata(agent: Agent) -> None:
+    async def clusters(token: str, proxy: str = "web-sidecar-proxy", **metadata: Any) -> list[str] | grpc.StatusCode:
+        caller = Caller(agent, token, proxy, **metadata)
+        response = await caller.ask(CLUSTER)
+        result = sorted(item.name[:13] for item in response.resources) if response else (await caller.end())[0]
+        await caller.close()
+        return result
+
+    token = token_for(agent, "web")[1]
+    assert await clusters(token, namespace="prod") == ["local_app"], "ignored until namespaces are enabled"
+    agent.json("PUT", f"/v1/namespace?token={ROOT}", {"Name": "prod"})
+    proxy = {"DestinationServiceName": "web", "Upstreams": [{"DestinationName": "cache", "LocalBindPort": 1}]}
+    service = {"ID": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy, "Namespace": "prod"}
+    agent.json("PUT", f"/v1/agent/service/register?token={ROOT}", {**service, "Name": "proxy"})
+    remote = {"Node": "far", "Address": "127.0.0.1", "Service": {**service, "ID": "far-proxy", "Service": "proxy"}}
+    agent.json("PUT", f"/v1/catalog/register?token={ROOT}", remote)
+    assert await clusters(ROOT, namespace="prod") == ["cache.prod.dc", "local_app"]
+    assert await clusters(ROOT, "far-proxy", node="far", namespace="prod") == ["cache.prod.dc", "local_app"]
+    assert await clusters(token, namespace="default") == ["local_app"]
+    assert await clusters(token, namespace="prod") == grpc.StatusCode.PERMISSION_DENIED
+    assert await clusters(token, "far-proxy", node="far", namespace="prod") == grpc.StatusCode.PERMISSION_DENIED
+    assert await clusters(ROOT, namespace="*") == grpc.StatusCode.INVALID_ARGUMENT
+    assert await clusters(ROOT, partition="other") == grpc.StatusCode.INVALID_ARGUMENT

@@ -12,6 +12,7 @@ from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, Tru
 from mesh.snapshot.requests import RouteTable
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
+from model.scoped_ids import ScopedID
 from model.store.watches import Watch
 from model.structs.catalog import Node, NodeService
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
@@ -20,6 +21,7 @@ from server.leader.gateway_controller import GatewayController
 from server.query.context import Context
 from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
+from tests.support.namespaces import create_command
 
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
 TAIL = f"default.dc1.internal.{TRUST}"
@@ -55,6 +57,11 @@ class World:
         ignored = frozenset() if "kind" in cls.__struct_fields__ else frozenset(("kind",))
         await self.server.call("ConfigEntry.Apply", op="upsert", entry=decode_weakly(cls, raw, ignored=ignored))
 
+    async def create_namespaces(self, *names: str) -> None:
+        """Create namespaces, which enables them."""
+        for name in names:
+            await self.server.raft.propose(create_command(name))
+
     async def bind(self) -> None:
         """Do what the leader does about API gateways."""
         while await GatewayController(cast(Context, self.server)).reconcile(Watch()):
@@ -67,14 +74,16 @@ class World:
         await self.server.call_wire(
             "Catalog.Register", {"Datacenter": "dc1", "Node": node, "Address": address, "Service": body, "Check": check}
         )
-        rows = self.server.store.catalog.instances_on(node)
+        rows = self.server.store.catalog.within(body.get("Namespace", "")).instances_on(node)
         return next(row.service for row in rows if row.service.id == body["ID"])
 
     async def sidecar(self, name: str, address: str = "10.0.0.1", status: str = "passing", **proxy: Any) -> NodeService:
-        """Register a service with a sidecar on a node of its own; returns the sidecar."""
-        await self.register(f"node-{name}", address, status, Service=name, Port=8080)
+        """Register a service (`NAME` or `NAMESPACE/NAME`) with a sidecar on a node of its own; returns the sidecar."""
+        node = f"node-{name}".replace("/", "-")
+        namespace, _, name = name.rpartition("/")
+        await self.register(node, address, status, Service=name, Port=8080, Namespace=namespace)
         return await self.register(
-            f"node-{name}",
+            node,
             address,
             status,
             ID=f"{name}-sidecar-proxy",
@@ -82,13 +91,18 @@ class World:
             Kind="connect-proxy",
             Port=21000,
             Proxy={"DestinationServiceName": name, "LocalServicePort": 8080, **proxy},
+            Namespace=namespace,
         )
 
     async def answer(self, dependency: Dependency[Any]) -> Any:
         """The response that the agent would receive."""
         self.asked.append(dependency)
         if isinstance(dependency, Identity):
-            return Leaf(f"certificate of {dependency.service} for {dependency.dns_names}", "key", 1e10)
+            return Leaf(
+                f"certificate of {ScopedID(dependency.service, dependency.namespace)} for {dependency.dns_names}",
+                "key",
+                1e10,
+            )
         if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
         try:
@@ -103,6 +117,7 @@ class World:
         config = await self.server.call(
             "ConfigEntry.ResolveServiceConfig",
             name=defaults_name(service),
+            namespace=service.namespace,
             upstream_ids=upstreams_of(service),
         )
         registration = Registration(with_defaults(service, config), "10.0.0.9", "dc1", self.default_allow)._replace(
@@ -110,7 +125,6 @@ class World:
             reads_http=self.reads_http,
             locality=service.locality or UNKNOWN_LOCALITY,
             recursors=self.recursors,
-            has_namespaces=self.server.store.namespaces.enabled,
         )
         self.answers = {}
         for _ in range(10):

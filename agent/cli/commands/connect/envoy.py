@@ -20,12 +20,13 @@ from agent.cli.output import fail
 from agent.proxies.envoy_binary import advise_installation, find_envoy
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
-from mesh import telemetry_socket
+from mesh import naming, telemetry_socket
 from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, bind_address, compose_bootstrap
 from mesh.envoy.versions import MIN_RELEASE, Release, format_release
 from mesh.proxy_code import KEY_HOLDING_KINDS
 from model.anonymous_file import open_anonymous_file
 from model.go.errors import go_text
+from model.namespaces import DEFAULT_NAMESPACE, stored
 
 _LOG_OPTIONS = ("-l", "--log-level", "--component-log-level")
 _HOT_RESTART_OPTIONS = (
@@ -59,7 +60,7 @@ def run(flags: Flags) -> int:
         return 0
     words = list(flags.arguments)
     if not any(word.split("=")[0] in _HOT_RESTART_OPTIONS for word in words):
-        words += restart_options(settings.proxy_id, settings.admin)
+        words += restart_options(naming.service_label(settings.proxy_id, settings.namespace), settings.admin)
     if not any(word.partition("=")[0] in _LOG_OPTIONS for word in words):
         words += ["-l", "warning"]  # By default, Envoy logs everything it was compiled with.
         print(
@@ -83,6 +84,8 @@ def _check_flags(flags: Flags) -> str:
         return "'-expose-servers' can only be used for mesh gateways, together with '-register'"
     if flags["host"] and (kind or flags["sidecar-for"] or flags["proxy-id"]):
         return "'-host' runs all sidecars of this host and cannot be combined with -sidecar-for, -proxy-id or -gateway"
+    if flags["host"] and flags["namespace"]:
+        return "'-host' runs the sidecars of all namespaces that its token may write, and takes no -namespace"
     if flags["node-name"] and not flags["proxy-id"]:
         return "'-node-name' requires '-proxy-id'"
     tls = [
@@ -155,11 +158,13 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         metrics_backend=flags["prometheus-backend-port"],
         metrics_path=flags["prometheus-scrape-path"],
         metrics_tls=files if any(files) else None,
+        namespace=stored(service.get("Namespace") or ""),
     )
 
 
 def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: Address | None) -> Bootstrap:
     """Collect the settings of an Envoy for all sidecars, with the defaults of all proxies."""
+    api = api.within("")  # The token decides which namespaces it serves.
     agent_info = api.get("/v1/agent/self")
     agent, authorities = _find_agent_address(flags, api)
     defaults: dict[str, Any] = {}
@@ -181,7 +186,13 @@ def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: 
         access_logs=defaults.get("AccessLogs") or {},
         ready=ready,
         old_tags=not flags["omit-deprecated-tags"],
+        hosts_namespaces=_has_namespaces(api),
     )
+
+
+def _has_namespaces(api: ApiClient) -> bool:
+    """Return whether the agent has namespaces; until then it refuses the parameter."""
+    return api.request("GET", "/v1/agent/services", {"ns": DEFAULT_NAMESPACE}).status == 200
 
 
 def _fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
+from model.namespaces import resolve, split_namespace
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 
@@ -20,13 +21,15 @@ def expose(flags: Flags) -> int:
     problem = _check_flags(flags)
     if problem:
         return fail(f"Error: {problem}")
-    api = create_client(flags)
-    gateway, service = flags["ingress-gateway"], flags["service"]
-    entry = _fetch_entry(api, gateway)
+    gateway, service, api = flags["ingress-gateway"], flags["service"], create_client(flags)
+    gateway_namespace, gateway_name = split_namespace(gateway)
+    namespace, name = split_namespace(service)
+    api = api.within(gateway_namespace or api.namespace)
+    entry = _fetch_entry(api, gateway_name)
     index = entry.pop("ModifyIndex", 0)
-    for name in ("CreateIndex", "Hash"):
-        entry.pop(name, None)
-    if add_service(entry, flags["port"], flags["protocol"], service, flags["host"]):
+    for key in ("CreateIndex", "Hash"):
+        entry.pop(key, None)
+    if add_service(entry, flags["port"], flags["protocol"], name, flags["host"], namespace):
         print(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
     if not api.call("PUT", "/v1/config", {"cas": str(index)}, entry):
         return fail(
@@ -54,10 +57,18 @@ def _fetch_entry(api: ApiClient, gateway: str) -> dict[str, Any]:
     return entry or {"Kind": EntryKind.INGRESS_GATEWAY, "Name": gateway}
 
 
-def add_service(entry: dict[str, Any], port: int, protocol: str, service: str, hosts: list[str]) -> bool:
-    """Add the service to a port of a gateway's entry; returns whether it existed already. Raises CommandError."""
+def add_service(
+    entry: dict[str, Any], port: int, protocol: str, service: str, hosts: list[str], namespace: str = ""
+) -> bool:
+    """Add the service to a port of a gateway's entry; returns whether it existed already. Raises CommandError.
+
+    Without a `namespace`, it is in the gateway's.
+    """
+    own = entry.get("Namespace") or ""
     listeners = entry["Listeners"] = list(entry.get("Listeners") or ())
     new_service: dict[str, Any] = {"Name": service, **({"Hosts": hosts} if hosts else {})}
+    if namespace:
+        new_service["Namespace"] = namespace
     for listener in listeners:
         if listener["Port"] != port:
             continue
@@ -67,7 +78,7 @@ def add_service(entry: dict[str, Any], port: int, protocol: str, service: str, h
             )
         services = listener["Services"] = list(listener.get("Services") or ())
         for position, existing in enumerate(services):
-            if existing["Name"] == service:
+            if existing["Name"] == service and resolve(existing.get("Namespace") or "", own) == resolve(namespace, own):
                 services[position] = {**existing, **new_service}
                 return True
         services.append(new_service)

@@ -174,7 +174,7 @@ With the Provider "vault", Vault signs the certificates from then on.
         "Exposes a service through an ingress gateway",
         (
             Flag("host", "Host name for the service.", "list"),
-            Flag("ingress-gateway", "Name of the gateway (required).", names="service"),
+            Flag("ingress-gateway", "The gateway: NAME or NAMESPACE/NAME (required).", names="service"),
             Flag("port", "Port of the gateway (required).", "int", 0),
             Flag(
                 "protocol",
@@ -182,7 +182,11 @@ With the Provider "vault", Vault signs the certificates from then on.
                 default="tcp",
                 names="|tcp|http|http2|grpc|",
             ),
-            Flag("service", "Name of the service (required).", names="service"),
+            Flag(
+                "service",
+                "The service: NAMESPACE/NAME, or NAME in the gateway's namespace (required).",
+                names="service",
+            ),
         ),
         """
 Adds the service to the gateway's configuration entry, and creates an intention that allows the gateway to call it. It
@@ -278,7 +282,7 @@ takes over the ports, and the old Envoy exits after 15 seconds. If you stop the 
 
 With -host, one Envoy is the sidecar of all services of the agent, each with its own identity and intentions. Services
 can come and go without affecting the connections of others. This takes a fraction of the memory, but all of them lose
-their proxy if it exits.
+their proxy if it exits. It serves the services of every namespace that its token may write.
 
     $ lictor connect envoy -sidecar-for=web
     $ lictor connect envoy -host
@@ -317,7 +321,7 @@ their proxy if it exits.
             ),
             Flag(
                 "upstream",
-                "With -service: a service to call and its local port: NAME:PORT or NAME:ADDRESS:PORT.",
+                "With -service: a service to call and its local port: [NAMESPACE/]NAME:[ADDRESS:]PORT.",
                 "list",
             ),
         ),
@@ -382,7 +386,9 @@ The ports that the proxy exposes, the agent's ports, and the port of your SSH co
             Flag("method", "Only requests with this method, such as GET."),
             Flag("path", "Only requests with this path prefix."),
             Flag("slower-than", "Only requests that took at least this long, such as 100ms."),
-            Flag("source", "Only requests from this service.", names="service"),
+            Flag(
+                "source", "Only requests from this service: NAMESPACE/NAME, or NAME in any namespace.", names="service"
+            ),
             Flag("status", "Only requests with this status: 503, or 5xx."),
         ),
         """
@@ -390,10 +396,11 @@ Shows the requests to a service with their source, path, status and duration, as
 shows no bodies, headers or query strings. The token must be allowed to write the service.
 
     $ lictor connect tap web
+    $ lictor connect tap shop/web
     $ lictor connect tap -path=/orders -status=5xx web
     $ lictor connect tap -source=shop -slower-than=200ms -max=10 web
 """,
-        "SERVICE",
+        "[NAMESPACE/]SERVICE",
         LOCAL_TENANT,
         "Error showing requests",
         ("service",),

@@ -47,7 +47,7 @@ def tap(flags: Flags) -> int:
 def _format_request(entry: dict[str, Any]) -> str:
     local_time = time.strftime("%H:%M:%S", time.localtime(entry["Time"])) + f"{entry['Time'] % 1:.3f}"[1:]
     status = entry["Status"] or "-"
-    caller = entry["Source"] or "?"
+    caller = "/".join(filter(None, (entry.get("SourceNamespace"), entry["Source"] or "?")))
     return (
         f"{local_time} {caller} → {entry['Proxy']} {entry['Method']} {entry['Path']} {status} "
         f"{entry['Milliseconds']:.1f} ms"

@@ -18,9 +18,11 @@ from http_client.api.protocol import ApiError, add_brackets
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
+from mesh import naming
 from mesh.envoy.inspection import CheckResult, Dump, Upstream, check_certificates, check_stats
 from mesh.explain.facts import ProxyState
 from model.go.json import JsonError, from_json
+from model.namespaces import split_namespace
 
 PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
 """The usual TCP ports of an agent."""
@@ -72,7 +74,7 @@ def proxy(flags: Flags) -> int:
     print("==> Validation")
     _print_line(check_certificates(_query_admin(endpoint, "/certs"), datetime.now(UTC)))
     stats = _query_admin(endpoint, "/stats?format=json&filter=update_rejected|upstream_cx_connect_fail")
-    for line in check_stats(stats, _fetch_proxy_state(flags, dump.proxy_id)):
+    for line in check_stats(stats, _fetch_proxy_state(flags, dump)):
         _print_line(line)
     matches = [item for item in dump.upstreams() if (_matches_name(item, name) if name else address in item.addresses)]
     if not matches:
@@ -92,7 +94,9 @@ def proxy(flags: Flags) -> int:
 
 
 def _matches_name(upstream: Upstream, name: str) -> bool:
-    return upstream.name == name and not upstream.addresses
+    """Return whether an upstream is an explicit one with this Envoy ID, which may lack the partition."""
+    namespace, rest = split_namespace(name)
+    return upstream.name in (name, naming.service_label(rest, namespace)) and not upstream.addresses
 
 
 def _print_line(line: CheckResult) -> None:
@@ -102,12 +106,11 @@ def _print_line(line: CheckResult) -> None:
             print(f"   -> {hint}")
 
 
-def _fetch_proxy_state(flags: Flags, proxy_id: str) -> ProxyState | None:
+def _fetch_proxy_state(flags: Flags, dump: Dump) -> ProxyState | None:
     """Return the agent's data on the proxy; None if it is unavailable, as the checks work without it."""
     try:
-        return from_json(
-            ProxyState, create_client(flags).get(f"/v1/agent/connect/proxy-status/{proxy_id}"), unknown="ignore"
-        )
+        api = create_client(flags).within(dump.namespace)
+        return from_json(ProxyState, api.get(f"/v1/agent/connect/proxy-status/{dump.proxy_id}"), unknown="ignore")
     except (ApiError, JsonError):
         return None
 

@@ -168,12 +168,14 @@ def _format_intention(one: Intention) -> str:
     )
 
 
-async def _require_proxy_access(request: ApiRequest) -> None:
-    """Raise RpcError unless the token may write the proxy's service, whose key is in the document."""
-    authz = await request.authorizer()
-    proxy = request.agent.local.services.get(ScopedID(request.rest))
+async def _require_proxy_access(request: ApiRequest) -> ScopedID:
+    """Return the key of the request's proxy. Raises RpcError unless the token may write the proxy's service."""
+    namespace, authz = await request.scope()
+    proxy_id = ScopedID(request.rest, namespace)
+    proxy = request.agent.local.services.get(proxy_id)
     if proxy is not None:
         authz.require("service", "write", proxy.proxy.destination_service_name or proxy.service)
+    return proxy_id
 
 
 @route(
@@ -193,10 +195,10 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
     With `?hash=` (the last response's `X-Consul-ContentHash`), blocks until the hash changes.
     """
     request.query_options()  # Rejects conflicting options.
-    await _require_proxy_access(request)
-    if not request.agent.proxies.is_registered(ScopedID(request.rest)):
-        raise HttpError(404, f'unknown proxy service ID: "{request.rest}"')
-    response = await _next_snapshot(request, ScopedID(request.rest), compose_document)
+    proxy_id = await _require_proxy_access(request)
+    if not request.agent.proxies.is_registered(proxy_id):
+        raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
+    response = await _next_snapshot(request, proxy_id, compose_document)
     await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
     return response
 
@@ -219,13 +221,19 @@ async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
     description = await request.body(ProxyDescription, style="agent")
     if not description.service:
         raise HttpError(400, "Service must be specified")
-    await request.require("service", "write", description.service)
+    namespace, authz = await request.scope()
+    authz.require("service", "write", description.service)
+    if (
+        any("/" in item.destination_name for item in description.upstreams or ())
+        and await request.agent.namespaces.confirm()
+    ):
+        description = description.with_namespaces()
     try:
-        proxy_id = request.agent.all_proxies.register(description, request.token)
+        proxy_id = request.agent.all_proxies.register(description, namespace, request.token)
     except TooManyProxies:
         raise HttpError(429, "this agent already has the maximum number of unregistered proxies") from None
     response = await _next_snapshot(request, proxy_id, _keep_snapshot, accepts_calls=description.port > 0)
-    await request.require("service", "write", description.service)
+    (await request.authorizer()).within(namespace).require("service", "write", description.service)
     return response
 
 
@@ -280,8 +288,7 @@ async def _next_snapshot(
 async def proxy_status(request: ApiRequest) -> ApiResponse:
     """The state of a proxy of this agent: whether it runs and is fully configured, and any problems."""
     request.query_options()
-    await _require_proxy_access(request)
-    proxy_id = ScopedID(request.rest)
+    proxy_id = await _require_proxy_access(request)
     if not request.agent.proxies.is_registered(proxy_id):
         raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
     return request.json(request.agent.proxy_inspector.state(proxy_id))

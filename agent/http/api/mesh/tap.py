@@ -10,6 +10,9 @@ from model.errors import RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import encode_json
 from model.kinds import GATEWAY_KINDS
+from model.namespaces import split_namespace
+from model.scoped_ids import ScopedID
+from model.structs.catalog import ServiceRef
 
 CLIENT_CHECK_INTERVAL = 2.0
 """Seconds without a request after which the client's connection and permissions are rechecked."""
@@ -23,7 +26,7 @@ CLIENT_CHECK_INTERVAL = 2.0
         query=(
             Param("method", "Method of the requests, such as GET."),
             Param("path", "Path prefix."),
-            Param("source", "The service that sends the requests."),
+            Param("source", "The service that sends the requests: NAMESPACE/NAME, or its name in any namespace."),
             Param("status", "Status of the responses: 503, or 5xx."),
             Param("slower-than", "Minimum duration, such as 100ms."),
         ),
@@ -33,9 +36,12 @@ CLIENT_CHECK_INTERVAL = 2.0
     prefix=True,
 )
 async def tap(request: ApiRequest) -> ApiResponse:
-    """Stream the requests to a service until the client disconnects, or may no longer write the service."""
-    service, xds_server = request.rest, request.agent.xds_server
-    await request.require("service", "write", service)
+    """Stream the requests to `[NAMESPACE/]SERVICE` until the client disconnects, or may no longer write it."""
+    named, name = split_namespace(request.rest) if request.agent.namespaces.enabled else ("", request.rest)
+    namespace, authz = await request.scope(named)
+    authz.require("service", "write", name)
+    service, xds_server = ServiceRef(name, namespace), request.agent.xds_server
+    shown = ScopedID(name, namespace)
     try:
         min_duration = parse_duration(request.param("slower-than") or "0s") / SECOND
         tap_filter = parse_filter(
@@ -45,12 +51,12 @@ async def tap(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, str(error)) from None
     streams = xds_server.streams_of_service(service)
     if not streams:
-        raise HttpError(404, f'no Envoy of service "{service}" is connected to this agent')
-    proxies = [snapshot for item in streams for snapshot in item.snapshots.values() if snapshot.service == service]
+        raise HttpError(404, f'no Envoy of service "{shown}" is connected to this agent')
+    proxies = [snapshot for item in streams for snapshot in item.snapshots.values() if snapshot.service_ref == service]
     if not any(table.authorization for snapshot in proxies for table in snapshot.routes):
         if any(snapshot.kind in GATEWAY_KINDS for snapshot in proxies):
-            raise HttpError(400, f'"{service}" is a gateway: tap the services behind it instead')
-        raise HttpError(400, f'the proxies of service "{service}" do not parse requests: its protocol is tcp')
+            raise HttpError(400, f'"{shown}" is a gateway: tap the services behind it instead')
+        raise HttpError(400, f'the proxies of service "{shown}" do not parse requests: its protocol is tcp')
 
     async def send(write: Callable[[bytes], Awaitable[None]]) -> None:
         try:
@@ -58,7 +64,7 @@ async def tap(request: ApiRequest) -> ApiResponse:
                 await write(b"")
                 while True:
                     records, dropped = await subscription.next(CLIENT_CHECK_INTERVAL)
-                    await request.require("service", "write", service)
+                    (await request.authorizer()).within(namespace).require("service", "write", name)
                     lines = [encode_json(item) for item in records]
                     if dropped:
                         lines.append(encode_json({"LeftOut": dropped}))

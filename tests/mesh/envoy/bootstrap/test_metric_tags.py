@@ -11,12 +11,12 @@ END = f"{TRUST}.upstream_cx_total"
 
 
 def tags_of(
-    metric: str, whole_host: bool = False, old: bool = False, for_others: bool = False
+    metric: str, whole_host: bool = False, old: bool = False, for_others: bool = False, hosts_namespaces: bool = False
 ) -> tuple[str, dict[str, str]]:
     """What is left of a metric's name, and the tags found in it."""
     agent = Address("127.0.0.1", 1)
     wanted = Bootstrap("shop-sidecar-proxy", "shop", "dc1", agent, agent, whole_host=whole_host, old_tags=old)
-    wanted = wanted._replace(for_others=for_others)
+    wanted = wanted._replace(for_others=for_others, hosts_namespaces=hosts_namespaces)
     found, taken = {}, set()
     for tag in compose_bootstrap(wanted)["stats_config"]["stats_tags"]:
         match = re.search(tag.get("regex", "$^"), metric)
@@ -74,6 +74,24 @@ def test_a_service_of_a_peer_has_its_name() -> None:
     assert "destination.datacenter" not in found
 
 
+@pytest.mark.parametrize(
+    ("owner", "source"),
+    [
+        ("default/prod/shop-sidecar-proxy", {"source.service": "shop", "source.namespace": "prod"}),
+        ("shop-sidecar-proxy", {"source.service": "shop"}),
+    ],
+)
+def test_an_envoy_for_a_host_tags_the_namespaces_of_both_sides(owner: str, source: dict[str, str]) -> None:
+    left, found = tags_of(f"cluster.{owner}~v1.web.staging.dc1.internal.{END}", True, hosts_namespaces=True)
+    assert left == "cluster.upstream_cx_total"
+    assert {name: value for name, value in found.items() if name.startswith("source.")} == source
+    assert [found[f"destination.{name}"] for name in ("service_subset", "service", "namespace")] == [
+        "v1",
+        "web",
+        "staging",
+    ]
+
+
 def test_listeners_of_upstreams_are_named_too() -> None:
     left, found = tags_of("tcp.upstream.web.default.default.dc1.downstream_cx_total")
     assert left == "tcp.upstream.downstream_cx_total"
@@ -103,6 +121,9 @@ def test_other_clusters_have_no_tags(name: str) -> None:
         f"cluster.failover-target~v1.web.default.dc2.internal.{END}",
         f"cluster.passthrough~web.default.dc1.internal.{END}",
         f"cluster.web.default.east.external.{END}",
+        f"cluster.web.prod.dc2.internal.{END}",
+        f"cluster.v1.web.default-2.dc2.internal.{END}",
+        f"cluster.web.prod.east.external.{END}",
         "tcp.upstream.web.default.default.dc1.downstream_cx_total",
         f"cluster.dc2.internal.{END}",
     ],

@@ -1,0 +1,177 @@
+"""The calls of a proxy to one upstream: its listener, or its filter chain in that of a transparent proxy."""
+
+import msgspec
+
+from mesh import naming
+from mesh.chains import UDP
+from mesh.naming import (
+    PREPARED_QUERY,
+)
+from mesh.services.central_defaults import UPSTREAM_ROUTERS
+from mesh.snapshot.datagrams import add_udp_listener
+from mesh.snapshot.dependencies import (
+    Chain,
+    QueryResult,
+)
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.endpoints import is_address
+from mesh.snapshot.parts import (
+    ClientTls,
+    Cluster,
+    FilterChain,
+    HttpProxy,
+    Listener,
+    TcpProxy,
+)
+from mesh.snapshot.requests import RouteTable, VirtualHost
+from mesh.snapshot.route_filters import with_filters
+from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
+from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
+from model.go.durations import SECOND
+from model.structs.catalog import Upstream
+
+
+class Upstreams:
+    """Adds upstreams to a draft; they have their namespaces in stored form, as `Draft.upstreams`."""
+
+    def __init__(self, draft: Draft, trust_domain: str) -> None:
+        self._draft = draft
+        self._trust_domain = trust_domain
+
+    def _settings(self, upstream: Upstream) -> Settings:
+        context = f"upstream {_service_label(upstream)}"
+        return Settings(upstream.config, context, self._draft.add_problem, UPSTREAM_KEYS)
+
+    def add_listener(self, upstream: Upstream) -> None:
+        """Add a listener for one upstream."""
+        if not upstream.local_bind_port and not upstream.local_bind_socket_path:
+            return  # Transparent proxies reach it at its virtual address.
+        settings = self._settings(upstream)
+        traffic = self._traffic(upstream, settings)
+        if traffic is None:
+            return
+        chain = self._traffic_chain(upstream, traffic)
+        address = upstream.local_bind_socket_path or upstream.local_bind_address or "127.0.0.1"
+        if address == "localhost":
+            address = "127.0.0.1"
+        if not is_address(address) and self._draft.registration.reads_http:  # The built-in proxy resolves names.
+            self._draft.add_problem(f"upstream {_service_label(upstream)}: {address} is not an IP address to listen on")
+            return
+        port = 0 if upstream.local_bind_socket_path else upstream.local_bind_port
+        self._draft.listeners.append(
+            Listener(
+                naming.listener_name(_label(upstream), address, port or None),
+                address,
+                port,
+                "outbound",
+                (chain,),
+                socket_mode=upstream.local_bind_socket_mode,
+                balance_connections=bool(settings.choice("balance_outbound_connections", (EXACT_BALANCE,))),
+                upstream=_service_label(upstream),
+                custom=self._custom_listener(upstream, settings),
+            )
+        )
+        if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.string("protocol")):
+            add_udp_listener(self._draft, self._draft.listeners[-1], upstream, settings)
+
+    def filter_chain(self, upstream: Upstream, addresses: tuple[str, ...], dialed: int = 0) -> FilterChain | None:
+        """Return the chain for calls to an upstream, or for those `dialed` at a number; None while it is unknown."""
+        traffic = self._traffic(upstream, self._settings(upstream))
+        return self._traffic_chain(upstream, traffic, addresses, dialed) if traffic is not None else None
+
+    def _traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
+        if upstream.destination_type == PREPARED_QUERY:
+            return self._query_traffic(upstream, settings)
+        if upstream.destination_peer:
+            return peer_traffic(self._draft, upstream, self._trust_domain, settings)
+        dependency = self.with_own_router(self._chain_dependency(upstream, settings))
+        return chain_traffic(self._draft, dependency, self._trust_domain, parse_upstream_options(settings))
+
+    def _traffic_chain(
+        self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
+    ) -> FilterChain:
+        name, namespace, label = upstream.destination_name, upstream.destination_namespace, _label(upstream, dialed)
+        stat_prefix = naming.upstream_stats(name, upstream.datacenter or self._draft.datacenter, namespace)
+        if upstream.destination_peer and upstream.destination_type != PREPARED_QUERY:
+            stat_prefix = naming.peered_upstream_stats(name, upstream.destination_peer, namespace)
+        if traffic.protocol == "tcp":
+            return FilterChain(TcpProxy(traffic.clusters), stat_prefix, addresses=addresses)
+        routes = traffic.dialed.get(dialed, traffic.routes)
+        self._draft.routes[label] = RouteTable(label, (VirtualHost(label, ("*",), routes),))
+        return FilterChain(with_filters(HttpProxy(label, traffic.protocol), routes), stat_prefix, addresses=addresses)
+
+    def with_own_router(self, dependency: Chain) -> Chain:
+        """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
+        routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
+        router = routers.get(dependency.service) if isinstance(routers, dict) else None
+        if not router or not isinstance(router, str) or dependency.namespace != self._draft.namespace:
+            return dependency
+        own = msgspec.structs.replace(dependency, service=router)
+        chain = self._draft.require(own)
+        return own if chain is not None and chain.has_router else dependency
+
+    def _chain_dependency(self, upstream: Upstream, settings: Settings) -> Chain:
+        return Chain(
+            upstream.destination_name,
+            self._draft.datacenter,
+            evaluate_in=upstream.datacenter or self._draft.datacenter,
+            protocol=settings.string("protocol") if self._draft.registration.reads_http else "tcp",
+            connect_timeout=round((settings.milliseconds("connect_timeout_ms") or 0) * SECOND),
+            gateway_mode=upstream.mesh_gateway.mode,
+            port=upstream.destination_port.lower(),
+            namespace=upstream.destination_namespace,
+        )
+
+    def _custom_listener(self, upstream: Upstream, settings: Settings) -> str:
+        """Return the custom listener of an upstream.
+
+        It is ignored if the service has routing entries, which it would otherwise disable.
+        """
+        custom = {key: settings.string(key) for key in ("envoy_listener_json", "envoy_cluster_json")}
+        if any(custom.values()) and upstream.destination_type != PREPARED_QUERY and not upstream.destination_peer:
+            chain = self._draft.require(self._chain_dependency(upstream, settings))
+            if chain is not None and not chain.default:
+                ignored_keys = " and ".join(key for key, value in custom.items() if value)
+                reason = "the service has a router, splitter or resolver"
+                self._draft.add_problem(f"upstream {_service_label(upstream)}: {ignored_keys} ignored, as {reason}")
+                return ""
+        return custom["envoy_listener_json"]
+
+    def _query_traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
+        draft, datacenter = self._draft, upstream.datacenter or self._draft.datacenter
+        result = draft.require(QueryResult(upstream.destination_name, datacenter))
+        if result is None:
+            return None
+        options = parse_upstream_options(settings)
+        name = naming.service_sni(upstream.destination_name, datacenter, self._trust_domain)
+        protocol = draft.protocol(settings.string("protocol"))
+        identity = naming.service_uri(result.service, result.datacenter, self._trust_domain, result.namespace)
+        cluster = Cluster(
+            name,
+            result.service,
+            protocol=protocol,
+            tls=ClientTls(
+                naming.service_sni(result.service, result.datacenter, self._trust_domain, result.namespace),
+                (identity,),
+                versions=draft.tls_versions(incoming=False),
+            ),
+            connect_timeout=settings.milliseconds("connect_timeout_ms") or 5.0,
+            limits=options.limits,
+            outliers=options.outliers,
+            custom=options.custom,
+            namespace=result.namespace,
+        )
+        draft.add_cluster(cluster, result.endpoints)
+        return single_cluster_traffic(name, protocol)
+
+
+def _service_label(upstream: Upstream) -> str:
+    return naming.service_label(upstream.destination_name, upstream.destination_namespace)
+
+
+def _label(upstream: Upstream, dialed: int = 0) -> str:
+    """Return the name of an upstream, unique among all that a proxy may have."""
+    is_query, peer = upstream.destination_type == PREPARED_QUERY, upstream.destination_peer
+    return naming.upstream_label(
+        _service_label(upstream), is_query, upstream.destination_port, peer, upstream.datacenter, dialed
+    )
