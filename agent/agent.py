@@ -13,6 +13,7 @@ from agent import config_reload, remote_exec
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
 from agent.cluster.events import Event, Events
+from agent.cluster.namespaced_caller import NamespacedCaller
 from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
 from agent.config.stanzas.acl import check_policies
@@ -127,13 +128,14 @@ class Agent:
             tokens,
             self.explain_unavailability,
             lambda: self.delegate.gossip.size,
+            self._has_namespaces,
         )
-        self.registrations = Registrations(
-            config, self.local, data.path, self.node_id, self.agent_caller, self._reads_http
-        )
+        checks_caller = NamespacedCaller(self.agent_caller, self._has_namespaces)
+        self.registrations = Registrations(config, self.local, data.path, self.node_id, checks_caller, self._reads_http)
         self.checks = self.registrations.checks
+        defaults_caller = NamespacedCaller(self.delegate, self._has_namespaces)
         self.central_defaults = (
-            CentralDefaults(self.delegate, self.local, config.datacenter, lambda: self.namespaces.enabled)
+            CentralDefaults(defaults_caller, self.local, config.datacenter, self._has_namespaces)
             if config.central_config
             else None
         )
@@ -153,7 +155,9 @@ class Agent:
         self.http = HttpServer(self, reader, open_ports, slow_addresses)
         if server is not None and self.http.responses is not None:
             server.on_namespaces_switched.append(self.http.responses.clear)
-        packets = PacketCache(reader or self.cache, self.delegate, lambda: tokens.dns, config, self.dns_cache)
+        packets = PacketCache(
+            reader or self.cache, self.delegate, lambda: tokens.dns, config, self.dns_cache, self._has_namespaces
+        )
         self.dns = DnsServer(packets, config)
         self.xds_server = XdsServer(
             self.proxies,
@@ -245,6 +249,9 @@ class Agent:
             lambda: self.namespaces.enabled,
         )
 
+    def _has_namespaces(self) -> bool:
+        return self.namespaces.enabled
+
     def _reads_http(self, proxy_id: ScopedID) -> bool | None:
         return self.proxies.reads_http(proxy_id)
 
@@ -255,13 +262,12 @@ class Agent:
         )
 
         def run_command(event: Event) -> None:
-            self.tasks.run("a remote command", commands.handle(event.payload))
+            self.tasks.run("a remote command", commands.handle(event.payload, self.namespaces.named(event.namespace)))
 
-        return Events(
-            config.node_name,
-            lambda: [(service.id, list(service.tags or ())) for service in local.services.values()],
-            {remote_exec.EVENT: run_command},
-        )
+        def list_services(namespace: str) -> list[tuple[str, list[str]]]:
+            return [(row.id, list(row.tags or ())) for row in local.services.values() if row.namespace == namespace]
+
+        return Events(config.node_name, list_services, {remote_exec.EVENT: run_command})
 
     @property
     def node_meta(self) -> dict[str, str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from agent import config_reload
 from agent.agent import Agent
+from agent.cluster.client import Client
 from agent.cluster.coordinates import report_coordinates
 from agent.cluster.join import Join, Plan, create_join_plans, has_servers, join_pool, stay_joined
 from agent.config.definitions.services import DefinitionError
@@ -127,6 +128,9 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     if agent.central_defaults is not None:
         stop_at_exit(agent.central_defaults.stop)
     agent.registrations.load()
+    stored_services = agent.local.services.keys() - agent.local.services_from_files
+    if isinstance(agent.delegate, Client) and any(key.namespace for key in stored_services):
+        agent.delegate.assume_namespaces()  # They were enabled, and their TTL checks must work without servers.
     agent.local.start()
 
     stop_at_exit(agent.dns.stop)

@@ -2,7 +2,8 @@
 
 The event names a prefix and a session. The job is at `<prefix>/<session>/job`. Under `<prefix>/<session>/<node>/` the
 agent writes `ack`, then `out/00000` … (empty ones are heartbeats), and finally `exit`. All of these keys are locked by
-the session, so they are deleted with it. Disabled unless `disable_remote_exec` is false.
+the session, so they are deleted with it. Keys and session are in the event's namespace.
+Disabled unless `disable_remote_exec` is false.
 """
 
 import asyncio
@@ -41,6 +42,7 @@ class JobAnnouncement(NamedTuple):
 
     prefix: str
     session: str
+    namespace: str = ""
 
 
 class Job(NamedTuple):
@@ -103,8 +105,8 @@ class RemoteExec:
         self._datacenter = datacenter
         self._running = 0
 
-    async def handle(self, payload: bytes) -> None:
-        """Run the job of an event; errors are logged."""
+    async def handle(self, payload: bytes, namespace: str = "") -> None:
+        """Run the job of an event, whose namespace is given as calls name it; errors are logged."""
         if not self._is_allowed:
             log.info("ignoring a remote command, because disable_remote_exec is set")
             return
@@ -113,7 +115,7 @@ class RemoteExec:
             return
         self._running += 1
         try:
-            announcement = parse_announcement(payload)
+            announcement = parse_announcement(payload)._replace(namespace=namespace)
             job = await self._fetch_job(announcement)
             if await self._write_result(announcement, "ack", b""):
                 code = await self._run_job(announcement, job)
@@ -129,7 +131,8 @@ class RemoteExec:
         for attempt in range(JOB_ATTEMPTS):
             if attempt:
                 await asyncio.sleep(JOB_RETRY_INTERVAL)
-            reply = await self._call("KVS.Get", KeyRequest(key=key, datacenter=self._datacenter))
+            args = KeyRequest(key=key, datacenter=self._datacenter, namespace=announcement.namespace)
+            reply = await self._call("KVS.Get", args)
             if reply.entries:
                 return parse_job(reply.entries[0].value or b"")
         raise InvalidJob(f"there is no job at {key}")
@@ -137,8 +140,9 @@ class RemoteExec:
     async def _write_result(self, announcement: JobAnnouncement, name: str, value: bytes) -> bool:
         """Write a key with a result; returns False when the session is gone, and with it the caller."""
         key = f"{announcement.prefix}/{announcement.session}/{self._node}/{name}"
-        entry = DirEntry(key=key, value=value or None, session=announcement.session)
-        return bool(await self._call("KVS.Apply", KVSRequest(op="lock", dir_ent=entry, datacenter=self._datacenter)))
+        entry = DirEntry(key=key, value=value or None, session=announcement.session, namespace=announcement.namespace)
+        args = KVSRequest(op="lock", dir_ent=entry, datacenter=self._datacenter)
+        return bool(await self._call("KVS.Apply", args))
 
     async def _write_output(self, announcement: JobAnnouncement, name: str, value: bytes) -> bool:
         try:

@@ -36,7 +36,8 @@ class ServerRole:
     def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
         """Return the methods for dataplanes and peers, by name."""
         server = self.server
-        return public_calls(server) | dns_calls(server, config, lambda: self._tokens.dns) | server.peer_port.handlers
+        dns = dns_calls(server, config, lambda: self._tokens.dns, lambda: server.has_namespaces)
+        return public_calls(server) | dns | server.peer_port.handlers
 
     def fair_share(self) -> float:
         """Return how many streams of proxies this server should have at most."""

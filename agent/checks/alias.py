@@ -30,7 +30,7 @@ class Local(Protocol):
 
 
 class AliasContext(NamedTuple):
-    """The data that alias checks need: this agent, its node's names, and the cluster."""
+    """What alias checks need: this agent, its node's names, and the cluster; `caller` takes stored namespaces."""
 
     local: Local
     nodes: tuple[str, ...]
@@ -94,7 +94,9 @@ def follow_remote(
     """Create a long poll for an alias of another node; `update(status, output)` is called with every result."""
 
     def request() -> NodeSpecificRequest:
-        return NodeSpecificRequest(node=check.alias_node, datacenter=context.datacenter, allow_stale=True)
+        return NodeSpecificRequest(
+            node=check.alias_node, datacenter=context.datacenter, allow_stale=True, namespace=check_id.namespace
+        )
 
     async def evaluate(reply: IndexedHealthChecks) -> Result:
         services_reply = await context.caller.call("Catalog.NodeServiceList", request())

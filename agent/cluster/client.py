@@ -136,6 +136,10 @@ class Client:
         """Leave the pool."""
         await self.gossip.leave()
 
+    def assume_namespaces(self) -> None:
+        """Take namespaces as enabled until the first server's tags are known."""
+        self.has_namespaces |= not any(member.status is Status.ALIVE for member in self.gossip.servers())
+
     def _on_gossip(self, event: Event) -> None:
         if isinstance(event, MemberEvent):
             log.info("serf: %s: %s %s", event.kind.value, event.member.name, event.member.address)

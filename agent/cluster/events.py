@@ -29,12 +29,14 @@ class Event(msgspec.Struct, frozen=True):
     tag_filter: str = ""
     version: int = 1
     ltime: int = 0
+    namespace: str = ""
+    """Where the filter looks for services, in stored form. The event itself is for all namespaces."""
 
     def encode(self) -> bytes:
         """Return the payload for gossip (new-spec msgpack)."""
         body: dict[str, Any] = {"ID": self.id, "n": self.name, "v": self.version}
         optional = {"p": self.payload, "nf": self.node_filter, "sf": self.service_filter, "tf": self.tag_filter}
-        body |= {key: value for key, value in optional.items() if value}
+        body |= {key: value for key, value in (*optional.items(), ("ns", self.namespace)) if value}
         packed: bytes = msgpack.packb(
             {key: body[key] for key in sorted(body)}, use_bin_type=True, unicode_errors="surrogateescape"
         )
@@ -51,6 +53,7 @@ class Event(msgspec.Struct, frozen=True):
             "TagFilter": self.tag_filter,
             "Version": self.version,
             "LTime": self.ltime,
+            **({"Namespace": self.namespace} if self.namespace and self.service_filter else {}),
         }
 
 
@@ -72,6 +75,7 @@ def decode(gossiped: GossipUserEvent) -> Event | None:
             tag_filter=str(body.get("tf") or ""),
             version=int(body.get("v") or 1),
             ltime=gossiped.ltime,
+            namespace=str(body.get("ns") or ""),
         )
     except (ValueError, KeyError, TypeError, AttributeError, msgpack.exceptions.UnpackException):
         return None
@@ -92,14 +96,14 @@ def _matches(pattern: str, text: str) -> bool:
 class Events:
     """The newest events for this node.
 
-    `services()` lists (id, tags) of the agent's services. `internal` maps the names of internal (non-user)
-    events to their handlers.
+    `services(namespace)` lists (id, tags) of the agent's services there. `internal` maps the names of internal
+    (non-user) events to their handlers.
     """
 
     def __init__(
         self,
         node: str,
-        services: Callable[[], list[tuple[str, list[str]]]],
+        services: Callable[[str], list[tuple[str, list[str]]]],
         internal: Mapping[str, Callable[[Event], None]] = MappingProxyType({}),
     ) -> None:
         self._node = node
@@ -108,7 +112,7 @@ class Events:
         self._changes = ChangeCounter()
         self._internal = internal
 
-    def make(self, name: str, payload: bytes, node: str, service: str, tag: str) -> Event:
+    def make(self, name: str, payload: bytes, node: str, service: str, tag: str, namespace: str = "") -> Event:
         """Create an event. Raises ValueError for an invalid filter, or a tag filter without a service filter."""
         name, node, service, tag = (_to_valid_utf8(string) for string in (name, node, service, tag))
         if tag and not service:
@@ -118,7 +122,7 @@ class Events:
                 compile_regexp(pattern)
             except RegexpError as error:
                 raise ValueError(f"Invalid {filter_kind} filter: {error}") from None
-        return Event(str(uuid.uuid4()), name, payload, node, service, tag)
+        return Event(str(uuid.uuid4()), name, payload, node, service, tag, namespace=namespace)
 
     def on_gossip(self, message: GossipUserEvent) -> None:
         """Handle a gossip event."""
@@ -140,7 +144,7 @@ class Events:
         return any(
             _matches(event.service_filter, service)
             and (not event.tag_filter or any(_matches(event.tag_filter, tag) for tag in tags))
-            for service, tags in self._services()
+            for service, tags in self._services(event.namespace)
         )
 
     def find(self, name: str) -> list[Event]:

@@ -124,6 +124,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         check_output_max_size=read.number("check_output_max_size", 4096),
         enable_debug=read.flag("enable_debug", dev),
         disable_remote_exec=read.flag("disable_remote_exec", True),
+        report_enterprise=read.flag("report_enterprise"),
         dns=_read_dns(read.section("dns_config")),
         http=_read_http(read.section("http_config")),
         tls=tls,
@@ -287,6 +288,7 @@ def _read_dns(read: SettingsReader) -> DnsConfig:
         ),
         use_cache=read.flag("use_cache"),
         cache_max_age=read.seconds("cache_max_age"),
+        prefer_namespace=read.flag("prefer_namespace"),
     )
 
 

@@ -56,7 +56,6 @@ _NOT_FOR_GRPC = "verify_incoming"
 IGNORED = {
     "acl_enforce_version_8": 'config key "acl_enforce_version_8" is deprecated and should be removed',
     "tls_prefer_server_cipher_suites": "The 'tls_prefer_server_cipher_suites' field is deprecated and will be ignored.",
-    "dns_config.prefer_namespace": "The 'dns_config.prefer_namespace' field is deprecated and will be ignored.",
     "telemetry.disable_compat_1.9": "The 'telemetry.disable_compat_1.9' field is deprecated and will be ignored.",
 }
 

@@ -273,6 +273,10 @@ KEYS: dict[str, tuple[object, str]] = {
     "dns_config.max_stale": ("87600h", "Queries the leader if a response would be older than this."),
     "dns_config.node_ttl": ("0s", "TTL of responses for nodes and for `.virtual` names."),
     "dns_config.only_passing": (False, "Also omits instances whose checks have a warning."),
+    "dns_config.prefer_namespace": (
+        False,
+        "Once namespaces are enabled, reads X in `web.service.X.consul` as a namespace, not as a datacenter.",
+    ),
     "dns_config.recursor_strategy": ("sequential", "Order in which recursors are tried: `sequential` or `random`."),
     "dns_config.recursor_timeout": ("2s", "How long to wait for a recursor."),
     "dns_config.service_ttl": ({}, "TTL of responses, by service name; `web*` and `*` are allowed."),
@@ -439,6 +443,11 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "rejoin_after_leave": (False, "Rejoins the cluster at start, even after leaving it."),
     "reporting": _NOT_YET,
+    "report_enterprise": (
+        False,
+        "Makes `/v1/agent/self` report a version with `+ent` and the feature `Namespaces`. Nomad and consul-esm use "
+        "namespaces only then.",
+    ),
     "retry_interval": ("30s", "Time between attempts to join."),
     "retry_interval_wan": ("30s", "Time between attempts to join the WAN pool."),
     "retry_join": (
@@ -553,6 +562,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "watches.http_handler_config.tls_skip_verify": (False, "Does not verify the server's certificate."),
     "watches.key": (None, "Key to watch, for the type `key`."),
     "watches.name": (None, "Event to watch, for the type `event`."),
+    "watches.namespace": (Varies("that of the token"), "Namespace to watch, once namespaces are enabled."),
+    "watches.partition": ("default", "Admin partition; only `default` exists."),
     "watches.passingonly": (False, "Only healthy instances, for the type `service`."),
     "watches.prefix": (None, "Prefix to watch, for the type `keyprefix`."),
     "watches.service": (None, "Service to watch, for the types `service` and `checks`."),

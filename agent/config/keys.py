@@ -14,7 +14,7 @@ SUPPORTED = frozenset(
         *("max_query_time", "node_id", "node_meta", "node_name", "performance", "ports", "primary_datacenter"),
         *("raft_protocol", "recursors", "rejoin_after_leave", "retry_interval", "retry_join", "retry_max"),
         *("server", "service", "services", "session_ttl_min", "skip_leave_on_interrupt", "start_join", "ui"),
-        *("locality", "ui_config"),
+        *("locality", "report_enterprise", "ui_config"),
         *("disable_update_check", "disable_anonymous_signature", "disable_keyring_file", "disable_host_node_id"),
         *("autopilot", "disable_remote_exec", "protocol", "ui_content_path", "enable_central_service_config"),
         *("advertise_addr_ipv4", "advertise_addr_ipv6", "advertise_addr_wan", "advertise_addr_wan_ipv4"),

@@ -80,7 +80,7 @@ _WATCH: Stanza = {
     **dict.fromkeys(
         (
             *("args", "datacenter", "handler", "handler_type", "key", "name", "passingonly", "prefix", "service"),
-            *("filter", "state", "tag", "token", "type"),
+            *("filter", "namespace", "partition", "state", "tag", "token", "type"),
         ),
         LEAF,
     ),

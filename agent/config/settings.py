@@ -67,6 +67,7 @@ class DnsConfig(msgspec.Struct, frozen=True):
     soa: Soa = Soa()
     use_cache: bool = False
     cache_max_age: float = 0.0
+    prefer_namespace: bool = False
 
 
 class HttpConfig(msgspec.Struct, frozen=True):
@@ -341,6 +342,7 @@ class Config(msgspec.Struct, frozen=True):
     discard_check_output: bool = False
     check_output_max_size: int = 4096
     disable_remote_exec: bool = True
+    report_enterprise: bool = False
     enable_debug: bool = False
     dns: DnsConfig = DnsConfig()
     http: HttpConfig = HttpConfig()

@@ -81,7 +81,7 @@ def check_service(prefix: str, raw: dict[str, Any]) -> None:
 def _check_check_definition(prefix: str, raw: dict[str, Any]) -> None:
     try:
         problem = validate_definition(files.parse_check(raw).check)
-    except JsonError as error:
+    except (JsonError, DefinitionError) as error:
         raise ConfigError(f"{prefix}: {_explain(error)}") from None
     if problem:
         raise ConfigError(f"{prefix}: {problem}")

@@ -29,7 +29,6 @@ IGNORED_KEYS: dict[str, str] = {
     **{f"telemetry.{name}": "lictor sends no metrics to Circonus" for name in CIRCONUS},
     "connect.enable_serverless_plugin": "the extension builtin/aws/lambda calls AWS Lambda functions instead",
     "connect.test_ca_leaf_root_change_spread": "it is for Consul's own tests",
-    "dns_config.prefer_namespace": _ENTERPRISE,
     "enable_xds_load_balancing": _XDS_BALANCING,
     **dict.fromkeys(
         (f"http_config.{name}_timeout" for name in ("idle", "read", "read_header", "write")), _HTTP_TIMEOUT

@@ -17,10 +17,11 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import Rotation, valid_ttl
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Record, Reply, labels_of, text_of
-from model.errors import NoPathToDatacenter, PermissionDenied, QueryNotFound, RpcError
+from model.errors import InvalidNamespace, NoPathToDatacenter, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import ServiceKind
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled
 from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest, QuerySource, ServiceSpecificRequest
@@ -83,6 +84,7 @@ class Resolver:
 
     Reads use `token`, and go to `replies` if it has the data, otherwise to `caller`. `cache` is for
     `dns_config.use_cache`. `turn` is the position in the rotation of instances; without it, their order is random.
+    `namespace` is the spelled namespace of names that have none; it is empty unless namespaces are enabled.
     """
 
     def __init__(
@@ -93,11 +95,13 @@ class Resolver:
         replies: ReplyCache | None = None,
         token: str = "",
         turn: int | None = None,
+        namespace: str = "",
     ) -> None:
         self._caller = caller
         self._cache = cache if config.dns.use_cache else None
         self._replies = replies
         self._token = token
+        self._namespace = namespace
         self.config = config
         self._turn = random.getrandbits(30) if turn is None else turn
         self._turns = 1
@@ -193,7 +197,9 @@ class Resolver:
 
     async def _add_name_servers(self, reply: Reply, zone: Labels, section: list[Record]) -> None:
         ttl = valid_ttl(self.config.dns.node_ttl)
-        servers = await self._read_service(names.ParsedName("service", "consul", "", self.config.datacenter))
+        namespace = DEFAULT_NAMESPACE if self._namespace else ""
+        parsed = names.ParsedName("service", "consul", "", self.config.datacenter, namespace=namespace)
+        servers = await self._read_service(parsed)
         for instance in self._select_instances(servers)[:3]:
             assert instance.node is not None
             target = records.node_name(instance.node, zone)
@@ -205,9 +211,15 @@ class Resolver:
 
     # Names in a zone
 
+    def _parse(self, ask: _Lookup) -> names.ParsedName:
+        labels, config = [label.decode("utf-8", "replace") for label in ask.name[: -len(ask.zone)]], self.config
+        if not self._namespace:
+            return names.parse(labels, config.datacenter)
+        parsed = names.parse_with_namespaces(labels, config.datacenter, config.dns.prefer_namespace)
+        return parsed if parsed.namespace else parsed._replace(namespace=self._namespace)
+
     async def _resolve_name(self, reply: Reply, ask: _Lookup) -> None:
-        labels = ask.name[: len(ask.name) - len(ask.zone)]
-        parsed = names.parse([label.decode("utf-8", "replace") for label in labels], self.config.datacenter)
+        parsed = self._parse(ask)
         if parsed.kind == "node":
             await self._resolve_node(reply, ask, parsed)
         elif parsed.kind in ("service", "connect", "ingress", "api-gateway"):
@@ -293,6 +305,7 @@ class Resolver:
             datacenter=parsed.datacenter,
             allow_stale=self.config.dns.allow_stale,
             peer_name=parsed.peer,
+            namespace=parsed.namespace,
         )
         address = (await self._call("Catalog.VirtualIPForService", args)).value
         record = records.address_record(ask.name, address, valid_ttl(self.config.dns.node_ttl)) if address else None
@@ -366,6 +379,7 @@ class Resolver:
             datacenter=parsed.datacenter,
             allow_stale=self.config.dns.allow_stale,
             peer_name=parsed.peer,
+            namespace=parsed.namespace,
         )
         return await (self._read if self._cache is None else self._read_cache)("Health.ServiceNodes", args)
 
@@ -408,7 +422,7 @@ class Resolver:
         try:
             read = self._read if self._cache is None else self._read_cache
             rpc_reply = self._value_of(await read("PreparedQuery.Execute", args))
-        except QueryNotFound:
+        except (QueryNotFound, InvalidNamespace):  # A template may take the namespace from the name.
             self._add_negative_answer(reply, ask.zone)
             return
         ttl = self._service_ttl(rpc_reply.service)
@@ -479,14 +493,20 @@ class Resolver:
             if is_same_ip(node.address, address) and (target := records.node_name(node, zone)):
                 reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
                 return True
-        args = ServiceSpecificRequest(service_address=address, datacenter=datacenter, allow_stale=allow_stale)
+        args = ServiceSpecificRequest(
+            service_address=address,
+            datacenter=datacenter,
+            allow_stale=allow_stale,
+            namespace=ANY_NAMESPACE if self._namespace else "",
+        )
         try:
             services_reply = await self._read("Catalog.ServiceNodes", args)
         except RpcError:
             return False
         for row in services_reply.value.service_nodes or ():
             if is_same_ip(row.service_address, address):
-                target = (*labels_of(row.service_name), b"service", *labels_of(datacenter), *zone)
+                suffix = names.service_suffix(spelled(row.namespace) if self._namespace else "", datacenter)
+                target = (*labels_of(row.service_name), *labels_of(suffix), *zone)
                 if wire.fits(target):
                     reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
         return bool(reply.answers)

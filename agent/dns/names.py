@@ -7,11 +7,19 @@
 
 After node, service, connect, ingress and api-gateway, a datacenter may be written <dc>.dc; after node, service and
 virtual, a peer <peer>.peer.
+
+Once namespaces are enabled, these may follow service, connect, ingress, api-gateway and virtual:
+
+[.<namespace>.ns][.default.ap][.<dc>.dc|.<peer>.peer]         .<namespace>.<dc>, after virtual .<namespace>.<peer>
 """
 
 from typing import NamedTuple
 
+from model.namespaces import DEFAULT_NAMESPACE, is_valid_name, partition_problem
+
 KINDS = ("service", "connect", "ingress", "api-gateway", "node", "query", "addr", "virtual")
+_NAMESPACED_KINDS = ("service", "connect", "ingress", "api-gateway", "virtual")
+_QUALIFIERS = ("ns", "ap", "dc", "peer")
 
 
 class ParsedName(NamedTuple):
@@ -28,10 +36,12 @@ class ParsedName(NamedTuple):
     """The requested named port of the service."""
     fallback_tag: str = ""
     """The same labels read as a tag, as Consul 1.16 does; used if no instance has that port."""
+    namespace: str = ""
+    """The namespace as spelled, if the name has one."""
 
 
 def parse(labels: list[str], own_datacenter: str) -> ParsedName:
-    """Parse the labels before the domain."""
+    """Parse the labels before the domain, as in a cluster without namespaces."""
     if not labels:
         return ParsedName("apex")
     lower = [label.lower() for label in labels]
@@ -54,6 +64,53 @@ def parse(labels: list[str], own_datacenter: str) -> ParsedName:
         datacenter = lower[2] if len(lower) == 3 else own_datacenter
         return _parse_srv(labels[:2], datacenter)
     return ParsedName("")
+
+
+def parse_with_namespaces(labels: list[str], own_datacenter: str, prefer_namespace: bool = False) -> ParsedName:
+    """Parse the labels before the domain. With `prefer_namespace`, a single label after the kind is no datacenter."""
+    lower = [label.lower() for label in labels]
+    end, qualifiers = _split_qualifiers(lower, prefer_namespace)
+    if not qualifiers:
+        return parse(labels, own_datacenter)
+    kind, namespace = lower[end - 1], qualifiers.pop("ns", "")
+    if partition_problem(qualifiers.pop("ap", "")) or (namespace and not is_valid_name(namespace)):
+        return ParsedName("")
+    if kind not in _NAMESPACED_KINDS and namespace not in ("", DEFAULT_NAMESPACE):
+        return ParsedName("")
+    datacenter, peer = qualifiers.get("dc", own_datacenter), qualifiers.get("peer", "")
+    if peer and ("dc" in qualifiers or kind not in ("service", "node", "virtual")):
+        return ParsedName("")
+    if kind == "virtual":
+        return ParsedName(kind, labels[end - 2], "", datacenter, peer, namespace=namespace)
+    return _parse_kind(kind, labels[: end - 1], datacenter)._replace(peer=peer, namespace=namespace)
+
+
+def _split_qualifiers(lower: list[str], prefer_namespace: bool) -> tuple[int, dict[str, str]]:
+    """Return the number of labels up to the kind, and what follows it; nothing if `parse` reads the name alone.
+
+    A namespace may be named like a kind, so the labelled form is tried first.
+    """
+    end, qualifiers = len(lower), dict[str, str]()
+    while end > 3 and lower[end - 1] in _QUALIFIERS and lower[end - 1] not in qualifiers:
+        qualifiers[lower[end - 1]] = lower[end - 2]
+        end -= 2
+        if lower[end - 1] == "virtual" or (lower[end - 1] in KINDS and ("ns" in qualifiers or "ap" in qualifiers)):
+            return end, qualifiers
+    end = next((end for end in range(len(lower), max(1, len(lower) - 3), -1) if lower[end - 1] in KINDS), 0)
+    kind, scope = lower[end - 1] if end else "", lower[end:]
+    if kind in _NAMESPACED_KINDS and len(scope) == 2 and scope[1] not in _QUALIFIERS:
+        return end, {"ns": scope[0], "peer" if kind == "virtual" else "dc": scope[1]}
+    if kind in _NAMESPACED_KINDS and len(scope) == 1 and prefer_namespace and kind != "virtual":
+        return end, {"ns": scope[0]}
+    return 0, {}
+
+
+def service_suffix(namespace: str, datacenter: str) -> str:
+    """Return what follows the name of a service in a spelled namespace; "" for a cluster without namespaces."""
+    if not namespace:
+        return f"service.{datacenter}"
+    is_ambiguous = namespace in KINDS or datacenter in (*KINDS, *_QUALIFIERS)
+    return f"service.{namespace}.ns.{datacenter}.dc" if is_ambiguous else f"service.{namespace}.{datacenter}"
 
 
 def _parse_kind(kind: str, labels: list[str], datacenter: str) -> ParsedName:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from agent.cluster.cache import Cache
 from agent.config.settings import Config
 from agent.dns.answer import Cacheability, Resolver
+from model.namespaces import DEFAULT_NAMESPACE
 from model.store.clock_cache import ClockCache
 from rpc.caller import Caller
 from rpc.replies import ReplyCache
@@ -79,7 +80,11 @@ class PacketCache:
         token: Callable[[], str],
         config: Config,
         cache: Cache | None = None,
+        has_namespaces: Callable[[], bool] = bool,
     ) -> None:
+        self._has_namespaces = has_namespaces
+        self._namespace = ""
+        """The namespace of names without one, as the cached responses assume it."""
         self._replies = replies
         self._caller = caller
         self._get_token = token
@@ -110,15 +115,20 @@ class PacketCache:
 
     async def respond(self, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Return the response to a packet, and cache it if that is worthwhile; None to drop the packet."""
+        namespace = DEFAULT_NAMESPACE if self._has_namespaces() else ""
+        if namespace != self._namespace:
+            self._namespace = namespace
+            self.packets.clear()
         config, token, key = self._config, self._token, packet[2:]
         entry = self.packets.entries.get(key) if udp else None
         replies = self._replies if self._replies.is_current(self._max_stale) else None
         turn = entry.take_turn() if entry is not None and entry.is_valid else None
-        resolver = Resolver(self._caller, config, self._cache, replies, token, turn)
+        resolver = Resolver(self._caller, config, self._cache, replies, token, turn, namespace)
         resolution = await resolver.resolve(packet, udp, client)
         response, cacheability = resolution.packet, resolution.cacheability
         self.made += 1
-        is_wanted = udp and len(packet) <= MAX_QUESTION and config is self._config and token == self._token
+        is_current = config is self._config and token == self._token and namespace == self._namespace
+        is_wanted = udp and len(packet) <= MAX_QUESTION and is_current
         if is_wanted and response is not None and cacheability is not None and self.packets.should_cache(key):
             self._store_response(key, response[2:], cacheability)
         return response

@@ -50,7 +50,11 @@ class CentralDefaults:
         def has_namespaces() -> bool:
             return bool(registered.namespace) or self._has_namespaces()
 
+        asked_with_namespaces = False
+
         def request() -> ServiceConfigRequest:
+            nonlocal asked_with_namespaces
+            asked_with_namespaces = has_namespaces()
             return ServiceConfigRequest(
                 name=defaults_name(registered),
                 upstream_ids=upstreams_of(registered, has_namespaces()) or None,
@@ -61,10 +65,13 @@ class CentralDefaults:
             )
 
         def apply_defaults(reply: ServiceConfigResponse) -> None:
+            if has_namespaces() != asked_with_namespaces:  # Such as on a client that knew no server when it asked.
+                long_poll.refresh_now()
+                return
             self._local.set_effective_service(with_defaults(registered, reply, has_namespaces()))
             self._local.release(service_id, HOLD_REASON)
 
-        long_poll = LongPoll(
+        long_poll: LongPoll[None] = LongPoll(
             self._caller,
             "ConfigEntry.ResolveServiceConfig",
             request,

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from functools import partial
 from typing import Any
 
@@ -17,22 +17,16 @@ import msgspec
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
+from agent.services.node_catalog import NodeCatalog, NodeRows
+from agent.services.sync_attempt import PostponedServices, SyncAttempt, gather_limited
 from eventloop.change_counter import ChangeCounter
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
 from mesh.services.stopped_agents import stopping_check
-from model.codec.wire import WireError
-from model.errors import AccessDenied, ClusterUnavailable, NoLeader, RpcError
+from model.errors import ClusterUnavailable, NoLeader, RpcError
 from model.kinds import PASSING
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
-from model.structs.catalog_rpc import (
-    DeregisterRequest,
-    IndexedHealthChecks,
-    IndexedNodeServiceList,
-    NodeSpecificRequest,
-    RegisterRequest,
-)
 from rpc.caller import Caller
 
 log = logging.getLogger("lictor.agent")
@@ -51,40 +45,6 @@ MAX_HOLD_WAIT = 5.0
 """Seconds for which a registration request waits for held services."""
 ANNOUNCE_TIMEOUT = 3.0
 """Seconds for which a stopping agent waits for the servers."""
-MAX_CONCURRENT_CALLS = 32
-"""Maximum concurrent calls to the servers."""
-
-
-class _SyncAttempt:
-    """The calls of one sync: a rejected one does not prevent the others."""
-
-    def __init__(self) -> None:
-        self._first_error: RpcError | None = None
-
-    async def attempt(self, subject: str, call: Callable[[], Awaitable[None]]) -> bool:
-        """Make a call; returns False if it was rejected. Raises RpcError when no server is available."""
-        try:
-            await call()
-        except ClusterUnavailable:
-            raise
-        except AccessDenied as error:
-            # An immediate retry would not help: a token has to change. The next full sync retries it.
-            log.warning("%s is blocked by ACLs: %s", subject, error.text)
-            return False
-        except RpcError as error:
-            log.warning("The catalog refused a registration: item=%s error=%s", subject, error.text)
-            self._first_error = self._first_error or error
-            return False
-        except WireError as error:
-            log.error("Cannot sync to the catalog: item=%s error=%s", subject, error)
-            self._first_error = self._first_error or RpcError(str(error))
-            return False
-        return True
-
-    def finish(self) -> None:
-        """Raise the first RpcError, if any, so that the sync is retried."""
-        if self._first_error is not None:
-            raise self._first_error
 
 
 class LocalState:
@@ -99,10 +59,15 @@ class LocalState:
         tokens: AgentTokens | None = None,
         explain_unavailability: Callable[[], str] = str,
         count_agents: Callable[[], int] = int,
+        has_namespaces: Callable[[], bool] = bool,
     ) -> None:
         """`explain_unavailability` returns why no server responds, `count_agents` the size of the datacenter."""
         self._count_agents = count_agents
-        self._caller = caller
+        self._catalog = NodeCatalog(caller, has_namespaces)
+        self._has_namespaces = has_namespaces
+        self._has_compared_namespaces = False
+        """Whether the last full sync covered all namespaces."""
+        self._postponed = PostponedServices(self._retry_postponed)
         self.node = node
         self._is_server = is_server
         self.output_interval = output_interval
@@ -132,8 +97,8 @@ class LocalState:
         self._revisions = ChangeCounter()
         self._tasks = Tasks(log)
         self.on_change: list[Callable[[ScopedID], None]] = []
-        self.on_catalog_read: list[Callable[[list[HealthCheck]], None]] = []
-        """Called with the catalog's checks of this node, before a full sync compares them."""
+        self.on_catalog_read: list[Callable[[NodeRows], None]] = []
+        """Called with the catalog's rows of this node, before a full sync compares them."""
         self.synced = asyncio.Event()
         """Set once everything that the agent had at its start is in the catalog."""
         self._explain_unavailability = explain_unavailability
@@ -171,7 +136,8 @@ class LocalState:
             else:
                 effective = msgspec.structs.replace(service, tags=self.services[service_id].tags)
         # A rejected registration may succeed with the new token.
-        if self.services.get(service_id) != effective or self._service_tokens.get(service_id, "") != token:
+        is_changed = self.services.get(service_id) != effective or self._service_tokens.get(service_id, "") != token
+        if is_changed or service_id in self._postponed:
             self._changes.mark_service(service_id)
         self.registered[service_id], self.services[service_id] = service, effective
         _store_token(self._service_tokens, service_id, token)
@@ -186,6 +152,7 @@ class LocalState:
         del self.services[service_id], self.registered[service_id]
         self._service_tokens.pop(service_id, None)
         self._recently_registered.discard(service_id)
+        self._postponed.discard(service_id)
         self._drop_holds(service_id)
         self._changes.mark_service_removed(service_id)
         self._notify_change(service_id)
@@ -227,6 +194,14 @@ class LocalState:
         self._holds.pop(service_id, None)
         if not self._holds:
             self._nothing_held.set()
+
+    def _retry_postponed(self, service_ids: Collection[ScopedID]) -> None:
+        for service_id in service_ids:
+            if service_id in self.services:
+                self._changes.mark_service(service_id)
+            else:  # It was removed while its call was under way.
+                self._postponed.discard(service_id)
+        self._schedule_sync()
 
     def request_full_sync(self) -> None:
         """Compare with the catalog soon: rejected registrations may be allowed now."""
@@ -358,13 +333,16 @@ class LocalState:
         for check_id in list(self._output_timers):
             self._cancel_output_timer(check_id)
         await self._tasks.close()
+        self._postponed.close()
         self._wake_waiters(self._change_count)
 
     async def announce_stop(self) -> None:
         """Signal callers of this host's proxies to prefer other instances; the next start undoes this."""
         try:
             async with asyncio.timeout(ANNOUNCE_TIMEOUT):
-                await self._register(None, [stopping_check(self.node.node)], True, self._tokens.agent)
+                await self._catalog.register(
+                    self.node, None, [stopping_check(self.node.node)], True, self._tokens.agent
+                )
         except (RpcError, TimeoutError) as error:
             log.warning("Cannot notify callers that this agent is stopping: error=%s", str(error) or "timeout")
 
@@ -381,6 +359,7 @@ class LocalState:
             self._dirty.clear()
             self._urgent.clear()
             change_count, nothing_held = self._change_count, self._nothing_held.is_set()
+            self._needs_full_sync |= self._has_namespaces() != self._has_compared_namespaces
             try:
                 if self._needs_full_sync or loop.time() > next_full_sync:
                     await self.sync()
@@ -434,78 +413,69 @@ class LocalState:
         if any(self.services[key].enable_tag_override for key in changed):
             await self.sync()  # The catalog is authoritative for their tags.
             return
-        attempt = _SyncAttempt()
+        attempt = SyncAttempt(self._postponed)
         covered_checks = {
             check for check, service in changes.removed_checks.items() if service in changes.removed_services
         }
         await self._deregister_all(attempt, changes.removed_services, changes.removed_checks.keys() - covered_checks)
-        checks_by_service: dict[ScopedID, list[HealthCheck]] = {}
-        for check_id in changes.checks:
-            if check_id in self.checks:
-                checks_by_service.setdefault(owner_key(self.checks[check_id]), []).append(self.checks[check_id])
-        await self._register_all(attempt, changes.services, checks_by_service, False)
+        await self._register_all(attempt, changes.services, changes.checks, False)
         attempt.finish()
 
     async def sync(self) -> None:
         """Compare with the catalog once and repair the differences. Raises RpcError."""
         self._changes = PendingChanges()
-        agent_token = self._tokens.agent
-        request = NodeSpecificRequest(node=self.node.node, datacenter=self.node.datacenter, token=agent_token)
-        services_reply = await self._caller.call("Catalog.NodeServiceList", request)
-        assert isinstance(services_reply, IndexedNodeServiceList)
-        checks_reply = await self._caller.call("Health.NodeChecks", request)
-        assert isinstance(checks_reply, IndexedHealthChecks)
-        remote_services = services_reply.node_services.services or []
-        self.services.update(adopt_catalog_tags(self.services, remote_services, self._recently_registered))
+        rows = await self._catalog.read(self.node, self._tokens.agent)
+        self._has_compared_namespaces = rows.has_namespaces
+        self.services.update(adopt_catalog_tags(self.services, rows.services, self._recently_registered))
         for callback in self.on_catalog_read:
-            callback(checks_reply.health_checks or [])
+            callback(rows)
         diff = await run_or_offload(
             lambda: compute_catalog_diff(
                 self.node,
                 dict(self.services),
                 dict(self.checks),
-                services_reply.node_services.node,
-                remote_services,
-                checks_reply.health_checks or [],
+                rows.node,
+                rows.services,
+                rows.checks,
                 self._is_server,
                 self._output_timers.keys(),
             )
         )
-        attempt = _SyncAttempt()
+        attempt = SyncAttempt(self._postponed)
         await self._deregister_all(attempt, diff.deregister_services, diff.deregister_checks)
         if diff.node and not diff.register_services and not diff.register_checks:
             await attempt.attempt(f"node={self.node.node}", self._register_node)
-        update_node = diff.node
-        checks_by_service: dict[ScopedID, list[HealthCheck]] = {}
-        for check_id in diff.register_checks:
-            if check_id in self.checks:
-                checks_by_service.setdefault(owner_key(self.checks[check_id]), []).append(self.checks[check_id])
-        await self._register_all(attempt, diff.register_services, checks_by_service, update_node)
+        services = dict.fromkeys([*diff.register_services, *filter(self._postponed.__contains__, self.services)])
+        await self._register_all(attempt, services, diff.register_checks, diff.node)
         attempt.finish()
         self._needs_full_sync = False
 
     async def _deregister_all(
-        self, attempt: _SyncAttempt, services: Collection[ScopedID], checks: Collection[ScopedID]
+        self, attempt: SyncAttempt, services: Collection[ScopedID], checks: Collection[ScopedID]
     ) -> None:
         """Deregister services, then checks."""
         for kind, ids in (("service", services), ("check", checks)):
-            calls = [partial(self._deregister, key.namespace, **{f"{kind}_id": key.id}) for key in ids]
-            await _gather_limited(
+            deregister = partial(self._catalog.deregister, self.node, self._tokens.agent)
+            calls = [partial(deregister, key.namespace, **{f"{kind}_id": key.id}) for key in ids]
+            await gather_limited(
                 [attempt.attempt(f"{kind}={identifier}", call) for identifier, call in zip(ids, calls, strict=True)]
             )
 
     async def _register_all(
         self,
-        attempt: _SyncAttempt,
+        attempt: SyncAttempt,
         services: Collection[ScopedID],
-        checks: dict[ScopedID, list[HealthCheck]],
+        check_ids: Collection[ScopedID],
         update_node: bool,
     ) -> None:
         """Register services, each with its checks, then the other checks; the first call updates the node."""
         calls: list[Coroutine[Any, Any, bool]] = []
         held_ids = set(self._holds)  # A service released meanwhile is synced as a whole, before its checks.
-        services = [service_name for service_name in services if service_name not in held_ids]
-        checks = {service_name: rows for service_name, rows in checks.items() if service_name not in held_ids}
+        services = [service_id for service_id in services if service_id not in held_ids]
+        checks: dict[ScopedID, list[HealthCheck]] = {}
+        for check in filter(None, map(self.checks.get, check_ids)):
+            if (owner := owner_key(check)) not in held_ids:
+                checks.setdefault(owner, []).append(check)
         if update_node and (self._tokens.agent or not (services or checks)):  # Other tokens may not write the node.
             update_node = not await attempt.attempt(f"node={self.node.node}", self._register_node)
         for service_id in services:
@@ -514,72 +484,47 @@ class LocalState:
                 continue
             token = self.service_token(service_id)
             service_checks = checks.pop(service_id, [])
+            if service_id in self._postponed:
+                service_checks = self.checks_of(service_id)
             combined = [check for check in service_checks if self.check_token(check_key(check)) == token]
             if len(combined) < len(service_checks):
                 checks[service_id] = [check for check in service_checks if check not in combined]
             registration = partial(self._register_service, service, combined, skip=not update_node)
-            call = attempt.attempt(f"service={service_id}", registration)
+            call = attempt.attempt(f"service={service_id}", registration, service_id)
             if update_node:  # The node first; the others need it.
                 update_node = not await call
             else:
                 calls.append(call)
-        await _gather_limited(calls)
-        for rows in checks.values():
+        await gather_limited(calls)
+        for owner, rows in checks.items():
             for check in rows:
-                if check_key(check) not in self.checks:
+                if check_key(check) not in self.checks or owner in self._postponed:
                     continue
-                call = attempt.attempt(
-                    f"check={check_key(check)}", partial(self._register_check, check, skip=not update_node)
-                )
+                registration = partial(self._register_check, check, skip=not update_node)
+                call = attempt.attempt(f"check={check_key(check)}", registration, owner)
                 if update_node:
                     update_node = not await call
                 else:
                     calls.append(call)
-        await _gather_limited(calls)
+        await gather_limited(calls)
+        if update_node and services and all(service_id in self._postponed for service_id in services):
+            await attempt.attempt(f"node={self.node.node}", self._register_node)
 
     async def _register_service(self, service: NodeService, checks: list[HealthCheck], skip: bool) -> None:
-        await self._register(service, checks, skip, self.service_token(service_key(service)))
-        if self.services.get(service_key(service)) is service:
-            self._recently_registered.discard(service_key(service))
-        log.info("Synced service: service=%s", service_key(service))
+        service_id = service_key(service)
+        await self._catalog.register(self.node, service, checks, skip, self.service_token(service_id))
+        self._postponed.discard(service_id)
+        if self.services.get(service_id) is service:
+            self._recently_registered.discard(service_id)
+        log.info("Synced service: service=%s", service_id)
 
     async def _register_check(self, check: HealthCheck, skip: bool) -> None:
-        await self._register(None, [check], skip, self.check_token(check_key(check)))
+        await self._catalog.register(self.node, None, [check], skip, self.check_token(check_key(check)))
         log.debug("Synced check: check=%s", check_key(check))
 
     async def _register_node(self) -> None:
-        await self._register(None, [], False, self._tokens.agent)
+        await self._catalog.register(self.node, None, [], False, self._tokens.agent)
         log.info("Synced node info")
-
-    async def _register(self, service: NodeService | None, checks: list[HealthCheck], skip: bool, token: str) -> None:
-        node = self.node
-        await self._caller.call(
-            "Catalog.Register",
-            RegisterRequest(
-                datacenter=node.datacenter,
-                id=node.id,
-                node=node.node,
-                address=node.address,
-                tagged_addresses=node.tagged_addresses,
-                node_meta=node.meta,
-                locality=node.locality,
-                service=service,
-                checks=checks or None,
-                skip_node_update=skip,
-                token=token,
-            ),
-        )
-
-    async def _deregister(self, namespace: str, service_id: str = "", check_id: str = "") -> None:
-        request = DeregisterRequest(
-            datacenter=self.node.datacenter,
-            node=self.node.node,
-            service_id=service_id,
-            check_id=check_id,
-            namespace=namespace,
-            token=self._tokens.agent,
-        )
-        await self._caller.call("Catalog.Deregister", request)
 
 
 def _store_token(tokens: dict[ScopedID, str], identifier: ScopedID, token: str) -> None:
@@ -587,20 +532,3 @@ def _store_token(tokens: dict[ScopedID, str], identifier: ScopedID, token: str) 
         tokens[identifier] = token
     else:
         tokens.pop(identifier, None)
-
-
-async def _gather_limited(calls: list[Coroutine[Any, Any, bool]]) -> None:
-    """Make calls concurrently, up to a limit, so that they share the servers' log flushes; empties `calls`.
-
-    Raises the first exception, once the calls in progress have finished.
-    """
-    try:
-        while calls:
-            batch, calls[:MAX_CONCURRENT_CALLS] = calls[:MAX_CONCURRENT_CALLS], []
-            for outcome in await asyncio.gather(*batch, return_exceptions=True):
-                if isinstance(outcome, BaseException):
-                    raise outcome
-    finally:
-        for call in calls:
-            call.close()  # Never started.
-        calls.clear()

@@ -26,6 +26,7 @@ from agent.config.validation import parse_definitions
 from agent.services.changes import Change, ChangeQueue, Plan
 from agent.services.exposed_checks import ExposedChecks
 from agent.services.local_state import LocalState
+from agent.services.node_catalog import NodeRows
 from agent.services.registration_store import RegistrationStore
 from mesh.services.idle_sidecars import add_advice
 from model.dead_services import NodeState, removal_timeout
@@ -111,14 +112,14 @@ class Registrations:
                 self.local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_INITIAL_HOLD, self._mark_checked)
 
-    def _adopt_catalog_results(self, rows: list[HealthCheck]) -> None:
+    def _adopt_catalog_results(self, rows: NodeRows) -> None:
         """Restore the last results of the checks that have not run since startup."""
-        for row in rows:
+        for row in rows.checks:
             check_id = check_key(row)
             if check_id in self._unchecked and row.service_id == self.local.checks[check_id].service_id:
                 self.checks.set_status(check_id, row.status)
                 self.local.update_check(check_id, row.status, row.output)
-        self._unchecked.clear()
+        self._unchecked = {key for key in self._unchecked if key.namespace and not rows.has_namespaces}
 
     def _mark_checked(self, check_id: ScopedID | None = None) -> None:
         """Record the first result of a check; None: stop waiting for the others."""
@@ -350,7 +351,7 @@ class Registrations:
         proxy = self.local.services[owner_key(check)].proxy
         if proxy is None or not proxy.destination_service_id or self._reads_http(owner_key(check)) is not None:
             return output
-        return add_advice(proxy.destination_service_id, output)
+        return add_advice(proxy.destination_service_id, output, check.namespace)
 
     def update_ttl_check(self, check_id: ScopedID, status: str, output: str) -> None:
         """Set the status of a TTL check; it survives a restart until the TTL expires."""

@@ -90,6 +90,8 @@ def compose_target(watch: WatchDefinition, index: int) -> str:
             params.extend((name, item) for item in (value if isinstance(value, list) else [str(value)]))
     if watch.datacenter:
         params.append(("dc", watch.datacenter))
+    if watch.namespace:
+        params.append(("ns", watch.namespace))
     if index:
         params.append(("index", str(index)))
     return quote(watch.query.path) + (f"?{urlencode(params)}" if params else "")

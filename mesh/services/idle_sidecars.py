@@ -5,9 +5,10 @@ import re
 _OUTPUT = re.compile(r"No proxy runs for \S+\. Start one: .*? \((.*)\)", re.DOTALL)
 
 
-def add_advice(service_id: str, output: str) -> str:
+def add_advice(service_id: str, output: str, namespace: str = "") -> str:
     """Prefix a check's output with what is missing and how to start it."""
-    return f"No proxy runs for {service_id}. Start one: lictor connect envoy -sidecar-for={service_id} ({output})"
+    flags = f"-sidecar-for={service_id}" + (f" -namespace={namespace}" if namespace else "")
+    return f"No proxy runs for {service_id}. Start one: lictor connect envoy {flags} ({output})"
 
 
 def remove_advice(output: str) -> str:

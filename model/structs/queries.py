@@ -2,17 +2,18 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, WIRE_OMIT, Wire
+from model.codec.wire import HIDDEN, WIRE_OMIT, NamespaceReference, OwnNamespace, RequestNamespace, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import QuerySource
 
 
 class QueryFailoverTarget(Wire, frozen=True):
-    """A failover target of a prepared query."""
+    """A failover target of a prepared query; without a namespace, it has that of the query."""
 
     datacenter: str = ""
     peer: str = ""
+    namespace: NamespaceReference = ""
 
 
 class QueryFailoverOptions(Wire, frozen=True):
@@ -38,7 +39,7 @@ class QueryTemplateOptions(Wire, frozen=True):
 
 
 class ServiceQuery(Wire, frozen=True):
-    """The criteria of a prepared query."""
+    """The criteria of a prepared query; without a namespace, it looks in `default`."""
 
     connect: bool = False
     failover: QueryFailoverOptions = QueryFailoverOptions()
@@ -51,6 +52,7 @@ class ServiceQuery(Wire, frozen=True):
     service: str = ""
     service_meta: dict[str, str] | None = None
     tags: list[str] | None = None
+    namespace: NamespaceReference = ""
 
 
 class PreparedQuery(Wire, frozen=True):
@@ -74,6 +76,7 @@ class PreparedQueryRequest(Wire, frozen=True):
     op: str = ""
     query: PreparedQuery | None = None
     token: Annotated[str, HIDDEN] = ""
+    namespace: RequestNamespace = ""
 
 
 class PreparedQuerySpecificRequest(Query, frozen=True):
@@ -118,6 +121,7 @@ class PreparedQueryExecuteResponse(Meta, frozen=True):
     nodes: list[CheckServiceNode] | None = None
     peer_name: str = ""
     service: str = ""
+    namespace: OwnNamespace = ""
 
 
 class PreparedQueryExplainResponse(Meta, frozen=True):

@@ -150,6 +150,7 @@ def _map_strings(service: ServiceQuery, path: str, change: Callable[[str, str], 
                 target,
                 datacenter=change(target.datacenter, f"{path}.Failover.Targets[{position}].Datacenter"),
                 peer=change(target.peer, f"{path}.Failover.Targets[{position}].Peer"),
+                namespace=change(target.namespace, f"{path}.Failover.Targets[{position}].Namespace").lower(),
             )
             for position, target in enumerate(targets)
         ]
@@ -158,6 +159,7 @@ def _map_strings(service: ServiceQuery, path: str, change: Callable[[str, str], 
         service=change(service.service, f"{path}.Service"),
         near=change(service.near, f"{path}.Near"),
         peer=change(service.peer, f"{path}.Peer"),
+        namespace=change(service.namespace, f"{path}.Namespace").lower(),  # Resolvers vary the case of DNS names.
         tags=of_list(service.tags, "Tags"),
         ignore_check_ids=of_list(service.ignore_check_ids, "IgnoreCheckIDs"),
         node_meta=of_map(service.node_meta, "NodeMeta"),

@@ -1,12 +1,15 @@
 """Services and checks in the format of configuration files: HCL blocks, keys in any spelling, `args` for a script."""
 
+import contextvars
 import functools
 import typing
 from typing import Any, NamedTuple
 
+from agent.config.definitions.services import parse_namespace
 from agent.config.schema import fold_key, merge_values
 from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.go.json import JsonError, from_json
+from model.namespaces import partition_problem, spelled
 from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckType, ServiceDefinition, Weights
 
@@ -29,27 +32,45 @@ class StandaloneCheck(NamedTuple):
 
 def parse_service(raw: dict[str, Any]) -> ServiceDefinition:
     """Parse a service's definition. Raises JsonError."""
-    return from_json(ServiceDefinition, to_api_format(raw), style="agent")
+    # A reload may run in an HTTP request, whose context rejects namespaces until they are enabled.
+    return contextvars.Context().run(from_json, ServiceDefinition, to_api_format(raw), style="agent")
 
 
 def parse_check(raw: dict[str, Any]) -> StandaloneCheck:
-    """Parse a check's definition. Raises JsonError."""
+    """Parse a check's definition. Raises JsonError, DefinitionError."""
     fields = _convert_stanza(raw, CheckType)
+    namespace = parse_namespace(_pop_namespace(fields))
     type_fields = {key: value for key, value in fields.items() if key not in ("ID", "ServiceID", "Token")}
     check_type = from_json(CheckType, type_fields, style="agent")
     name = str(fields.get("Name") or "")
     check_id = str(fields.get("ID") or check_type.check_id or name)
-    return StandaloneCheck(
-        check_type, check_id, name, str(fields.get("ServiceID") or ""), str(fields.get("Token") or "")
-    )
+    service_id = str(fields.get("ServiceID") or "")
+    if namespace and not service_id:
+        raise JsonError("namespace: a check without a service_id belongs to the node, which all namespaces share")
+    return StandaloneCheck(check_type, check_id, name, service_id, str(fields.get("Token") or ""), namespace)
+
+
+def _pop_namespace(fields: dict[str, Any]) -> str:
+    """Remove the namespace from the fields of a check, and return it. Raises JsonError."""
+    namespace = fields.pop("Namespace", None) or ""
+    if not isinstance(namespace, str):
+        raise JsonError("namespace must be a string")
+    return namespace
 
 
 def to_api_format(raw: dict[str, Any]) -> dict[str, Any]:
-    """Convert a service's definition in a file to the format of the agent's API."""
-    return _convert_stanza(raw, ServiceDefinition)
+    """Convert a service's definition in a file to the format of the agent's API. Raises JsonError."""
+    fields = _convert_stanza(raw, ServiceDefinition)
+    namespace = spelled(str(fields.get("Namespace") or ""))
+    connect = fields.get("Connect")
+    for service in (fields, connect.get("SidecarService") if isinstance(connect, dict) else None):
+        for check in service.get("Checks", ()) if isinstance(service, dict) else ():
+            if isinstance(check, dict) and _pop_namespace(check) not in ("", namespace):
+                raise JsonError(f'check.namespace: a check must be in the namespace of its service, "{namespace}"')
+    return fields
 
 
-_FILE_NAMES = {"args": "ScriptArgs", "id": "ID", "serviceid": "ServiceID", "token": "Token"}
+_FILE_NAMES = {"args": "ScriptArgs", "id": "ID", "namespace": "Namespace", "serviceid": "ServiceID", "token": "Token"}
 """Names in files that do not exist in the API, or have another meaning there."""
 
 
@@ -64,6 +85,9 @@ def _convert_stanza(raw: dict[str, Any], cls: type[Wire]) -> dict[str, Any]:
         if cls is ServiceDefinition and folded in ("check", "checks"):
             items = value if isinstance(value, list) else [value]
             checks.setdefault(folded, []).extend(_convert_inline_check(item) for item in items if item is not None)
+        elif folded == "partition" and cls in (ServiceDefinition, CheckType):
+            if problem := partition_problem(_convert_value(value, str)):
+                raise JsonError(f"partition: {problem}")
         elif field is not None:
             converted[field.name] = _convert_value(value, field.kind)
         else:

@@ -14,11 +14,12 @@ from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import default_port, with_default_port
 from mesh.services.validation import service_problems
 from mesh.snapshot.settings import Settings
+from model.errors import InvalidNamespace
 from model.go.durations import SECOND
 from model.go.errors import format_address
 from model.go.weak_decode import format_errors
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
-from model.namespaces import stored
+from model.namespaces import check_name, spelled, stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import (
     CheckType,
@@ -78,6 +79,15 @@ def validate_check(check: CheckType, scripts_allowed: bool) -> None:
             "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true",
             500,
         )
+
+
+def parse_namespace(name: str) -> str:
+    """Return the stored form of a definition's namespace. Raises DefinitionError."""
+    try:
+        check_name(name)
+    except InvalidNamespace as error:
+        raise DefinitionError(error.text) from None
+    return stored(name)
 
 
 def validate_meta(meta: dict[str, str] | None, kind: str = "") -> None:
@@ -141,7 +151,7 @@ def create_service_row(definition: ServiceDefinition) -> NodeService:
         enable_tag_override=definition.enable_tag_override,
         proxy=_set_upstream_types(definition.proxy or ConnectProxyConfig()),
         connect=ServiceConnect(native=connect.native) if connect else ServiceConnect(),
-        namespace=stored(definition.namespace),
+        namespace=parse_namespace(definition.namespace),
     )
     _raise_problems(service_problems(service))
     return with_default_port(service)
@@ -208,7 +218,7 @@ def expand(
     """
     sidecar = definition.connect.sidecar_service if definition.connect else None
     if sidecar is not None:
-        _raise_problems(_sidecar_problems(definition.kind, sidecar))
+        _raise_problems(_sidecar_problems(definition, sidecar))
     service = create_service_row(definition)
     expanded = [ExpandedService(service, create_checks(service, list_checks(definition), node, scripts_allowed))]
     if sidecar is not None:
@@ -216,10 +226,12 @@ def expand(
     return expanded
 
 
-def _sidecar_problems(kind: str, sidecar: ServiceDefinition) -> list[str]:
+def _sidecar_problems(definition: ServiceDefinition, sidecar: ServiceDefinition) -> list[str]:
     problems = []
-    if kind in GATEWAY_KINDS:
-        problems.append(f"A {kind} cannot have a sidecar service defined")
+    if definition.kind in GATEWAY_KINDS:
+        problems.append(f"A {definition.kind} cannot have a sidecar service defined")
+    if sidecar.namespace not in ("", namespace := spelled(definition.namespace)):
+        problems.append(f'A SidecarService must be in the namespace of its service, "{namespace}"')
     if sidecar.id:
         problems.append("A SidecarService cannot specify an ID as this is managed by the agent")
     if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:

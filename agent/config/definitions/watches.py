@@ -5,9 +5,12 @@ from urllib.parse import urlsplit
 
 from agent.config.definitions.watch_types import InvalidWatch, WatchQuery, create_query
 from agent.config.urls import strip_credentials
+from model.errors import InvalidNamespace
 from model.go.durations import SECOND, DurationError, parse_duration
+from model.namespaces import check_name, partition_problem
 
 HANDLER_KEYS = frozenset(("args", "datacenter", "handler", "handler_type", "http_handler_config", "token", "type"))
+_TENANT_KEYS = frozenset(("namespace", "partition"))
 DEFAULT_TIMEOUT = 10.0
 
 
@@ -36,6 +39,8 @@ class WatchDefinition(NamedTuple):
     datacenter: str
     token: str
     handler: ScriptHandler | HttpHandler
+    namespace: str = ""
+    """If empty, that of the token."""
 
 
 def parse_watch(raw: dict[str, Any]) -> WatchDefinition:
@@ -44,13 +49,18 @@ def parse_watch(raw: dict[str, Any]) -> WatchDefinition:
     kind = settings.get("type", "")
     if not isinstance(kind, str):
         raise InvalidWatch(f"type: expected a string, got {kind!r}")
-    parameters = {key: _validate_parameter(key, value) for key, value in settings.items() if key not in HANDLER_KEYS}
+    parameters = {
+        key: _validate_parameter(key, value)
+        for key, value in settings.items()
+        if key not in HANDLER_KEYS | _TENANT_KEYS
+    }
     return WatchDefinition(
         kind,
         create_query(kind, parameters),
         _read_string(settings, "datacenter"),
         _read_string(settings, "token"),
         _parse_handler(settings),
+        _read_namespace(settings),
     )
 
 
@@ -59,6 +69,17 @@ def _read_string(settings: dict[str, Any], key: str) -> str:
     if not isinstance(value, str):
         raise InvalidWatch(f"{key}: expected a string, got {value!r}")
     return value
+
+
+def _read_namespace(settings: dict[str, Any]) -> str:
+    if problem := partition_problem(settings.get("partition")):
+        raise InvalidWatch(f"partition: {problem}")
+    namespace = _read_string(settings, "namespace")
+    try:
+        check_name(namespace, may_be_any=True)
+    except InvalidNamespace as error:
+        raise InvalidWatch(error.text) from None
+    return namespace
 
 
 def _validate_parameter(key: str, value: Any) -> Any:

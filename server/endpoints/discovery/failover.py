@@ -1,4 +1,4 @@
-"""Failover of prepared queries: to other datacenters, or to services that peers export."""
+"""Failover of prepared queries: to other namespaces or datacenters, or to services that peers export."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from model.errors import NoPathToDatacenter, RpcError
+from model.namespaces import resolve
 from model.structs.catalog import CheckServiceNode
 from model.structs.queries import (
     PreparedQuery,
@@ -23,7 +24,7 @@ log = logging.getLogger("lictor.server")
 def failover_targets(failover: QueryFailoverOptions, datacenters: Sequence[str]) -> list[QueryFailoverTarget]:
     """Return the failover targets in order. `datacenters` are all known ones, nearest first, with the local one.
 
-    Unknown datacenters and the local one are left out.
+    Unknown datacenters are left out, and so is the local one unless the target names a namespace.
     """
     if failover.targets:
         candidates = list(failover.targets)
@@ -32,7 +33,14 @@ def failover_targets(failover: QueryFailoverOptions, datacenters: Sequence[str])
         names = other_datacenters[: failover.nearest_n] + list(failover.datacenters or ())
         candidates = [QueryFailoverTarget(datacenter=name) for name in dict.fromkeys(names)]
     known_datacenters = set(datacenters[1:])
-    return [target for target in candidates if target.peer or target.datacenter in known_datacenters]
+    return [
+        target for target in candidates if _is_local(target, datacenters[0]) or target.datacenter in known_datacenters
+    ]
+
+
+def _is_local(target: QueryFailoverTarget, datacenter: str) -> bool:
+    """Return whether this datacenter's state has the instances of a target."""
+    return bool(target.peer or (target.namespace and target.datacenter in ("", datacenter)))
 
 
 async def execute_failover(
@@ -40,19 +48,20 @@ async def execute_failover(
     args: PreparedQueryExecuteRequest,
     query: PreparedQuery,
     result: PreparedQueryExecuteResponse,
-    find_in_peer: Callable[[str], list[CheckServiceNode]],
+    find_here: Callable[[str, str], list[CheckServiceNode]],
 ) -> PreparedQueryExecuteResponse:
     """Return the result of the first target with instances; or of the last target if none has any.
 
-    `find_in_peer` returns the instances that were imported from a peer.
+    `find_here(peer, namespace)` returns the instances that were imported from a peer, or for "" the local ones.
     """
     local = context.datacenter
     datacenters = [local, *(name for name in context.datacenters() if name != local)]
     for number, target in enumerate(failover_targets(query.service.failover, datacenters), 1):
-        if target.peer:
-            nodes = find_in_peer(target.peer)
+        namespace = resolve(target.namespace, query.service.namespace)
+        if _is_local(target, local):
+            nodes, datacenter = find_here(target.peer, namespace), "" if target.peer else local
             result = msgspec.structs.replace(
-                result, nodes=nodes, datacenter="", peer_name=target.peer, failovers=number
+                result, nodes=nodes, datacenter=datacenter, peer_name=target.peer, failovers=number, namespace=namespace
             )
             if nodes:
                 break
@@ -61,7 +70,7 @@ async def execute_failover(
             connect=args.connect,
             datacenter=target.datacenter,
             limit=args.limit,
-            query=query,
+            query=msgspec.structs.replace(query, service=msgspec.structs.replace(query.service, namespace=namespace)),
             token=args.token,
             allow_stale=args.allow_stale,
             require_consistent=args.require_consistent,
@@ -69,6 +78,8 @@ async def execute_failover(
         result = msgspec.structs.replace(result, failovers=number)
         try:
             reply = await _execute_remote(context, request)
+            if reply.namespace != namespace:  # An older server has ignored the field.
+                raise RpcError("its servers do not support namespaces")
         except RpcError as error:
             log.warning(
                 "Failed querying for service in datacenter: service=%s datacenter=%s error=%s",
@@ -76,7 +87,12 @@ async def execute_failover(
             )
             continue
         result = msgspec.structs.replace(
-            result, nodes=reply.nodes, dns=reply.dns, datacenter=reply.datacenter or target.datacenter, peer_name=""
+            result,
+            nodes=reply.nodes,
+            dns=reply.dns,
+            datacenter=reply.datacenter or target.datacenter,
+            peer_name="",
+            namespace=namespace,
         )
         if reply.nodes:
             break

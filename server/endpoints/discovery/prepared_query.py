@@ -6,11 +6,12 @@ import msgspec
 
 from mesh.services.metadata import pairs_problem
 from model.commands import CommandType
-from model.errors import MalformedId, PermissionDenied, QueryNotFound, RpcError
+from model.errors import MalformedId, NamespacesDisabled, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import CRITICAL, PASSING
 from model.names import NodeName
+from model.namespaces import check_name, stored
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
@@ -28,7 +29,7 @@ from model.structs.queries import (
 from server.endpoints.discovery.failover import execute_failover
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import connect_instances
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.registry import follow_up, read, write
 from server.query.selection import matches_meta, sort_by_distance
@@ -69,12 +70,14 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
             authz.require("query", "write", query.name)
         try:
             _check_definition(query)
+            query = _assign_namespace(context, args, query)
         except RpcError as error:
             raise error.prefixed("Invalid prepared query: ") from None
     elif args.op != "delete":
         raise RpcError(f"Unknown prepared query operation: {args.op}")
     try:
-        request = msgspec.structs.replace(args, query=query, token="")
+        _check_session(context, args, query)
+        request = msgspec.structs.replace(args, query=query, token="", namespace="")
         await propose(context, CommandType.PREPARED_QUERY, request)
     except RpcError as error:
         raise error.prefixed("raft apply failed: ") from None
@@ -112,6 +115,41 @@ def _check_definition(query: PreparedQuery) -> None:
             raise RpcError(f"Bad DNS TTL '{query.dns.ttl}': {error}") from None
         if ttl < 0:
             raise RpcError(f"DNS TTL '{ttl}', must be >=0")
+
+
+def _assign_namespace(context: Context, args: PreparedQueryRequest, query: PreparedQuery) -> PreparedQuery:
+    """Return a query that names the call's namespace, unless it has one of its own. Raises RpcError."""
+    store, service = context.fsm.store, query.service
+    namespace, authz = scope(context, args, args.namespace)
+    if namespace and not service.namespace:
+        service = msgspec.structs.replace(service, namespace=namespace)
+    references = {"Service.Namespace": service.namespace}
+    for position, target in enumerate(service.failover.targets or ()):
+        references[f"Service.Failover.Targets[{position}].Namespace"] = target.namespace
+    for field, name in references.items():
+        try:
+            if stored(name) and not store.namespaces.enabled:
+                raise NamespacesDisabled("create one with `lictor namespace create`")
+            if not (query.template.type and "${" in name):
+                check_name(name)
+        except RpcError as error:
+            raise error.prefixed(f"{field}: ") from None
+    target_namespace = stored(service.namespace)
+    # An unnamed query needs no permission, so only a caller that can see into a namespace learns that it is missing.
+    is_local = not service.peer and "${" not in target_namespace
+    if is_local and authz.within(target_namespace).service_read(service.service):
+        store.namespaces.require_writable(target_namespace)
+    return msgspec.structs.replace(query, service=service)
+
+
+def _check_session(context: Context, args: PreparedQueryRequest, query: PreparedQuery) -> None:
+    """Raise the error for an unknown session if the query's is in another namespace, and hidden from the caller."""
+    session = context.fsm.store.sessions.rows.get(query.session)
+    namespace, authz = scope(context, args, args.namespace)
+    if session is None or session.namespace == namespace:
+        return
+    if not authz.within(session.namespace).allowed("session", "read", session.node):
+        raise RpcError(f'invalid session "{query.session}"')
 
 
 def _redact_token(query: PreparedQuery, authz: Authorizer) -> PreparedQuery:
@@ -190,6 +228,7 @@ def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
         datacenter="" if service.peer else context.datacenter,
         peer_name=service.peer,
         results_filtered_by_acls=hidden,
+        namespace=stored(service.namespace),
     )
 
 
@@ -202,12 +241,14 @@ async def execute_with_failover(
         return result
     query = _resolve(context, args)
 
-    def find_in_peer(peer: str) -> list[CheckServiceNode]:
-        service = msgspec.structs.replace(query.service, peer=peer, connect=args.connect or query.service.connect)
+    def find_here(peer: str, namespace: str) -> list[CheckServiceNode]:
+        service = msgspec.structs.replace(
+            query.service, peer=peer, namespace=namespace, connect=args.connect or query.service.connect
+        )
         nodes, _ = _find_healthy(context, service, authorizer(context, query if query.token else args))
         return nodes[: args.limit] if args.limit > 0 else nodes
 
-    return await execute_failover(context, args, query, result, find_in_peer)
+    return await execute_failover(context, args, query, result, find_here)
 
 
 @read("PreparedQuery.ExecuteRemote")
@@ -225,18 +266,21 @@ def execute_remote(
         dns=args.query.dns,
         datacenter=context.datacenter,
         results_filtered_by_acls=hidden,
+        namespace=stored(service.namespace),
     )
 
 
 def _find_healthy(context: Context, service: ServiceQuery, authz: Authorizer) -> tuple[list[CheckServiceNode], bool]:
     """Return the healthy instances that a query matches, in random order, and whether the token hid some."""
-    catalog = context.fsm.store.catalog.for_peer(service.peer)
+    check_name(service.namespace)  # A template may have taken it from the caller.
+    namespace = stored(service.namespace)
+    catalog = context.fsm.store.catalog.for_peer(service.peer).within(namespace)
     if service.connect:
-        instances, _ = connect_instances(context.fsm.store, service.service, None, service.peer)
+        instances, _ = connect_instances(context.fsm.store, service.service, None, service.peer, namespace)
     else:
         instances, _ = catalog.service_instances(service.service)
     rows = catalog.with_checks(instances)
-    seen = filter_visible(rows, authz)  # Before any other criterion; see `selection.py`.
+    seen = filter_visible(rows, authz.within(namespace))  # Before any other criterion; see `selection.py`.
     healthy = [row for row in seen if _matches(row, service)]
     random.Random(context.random()).shuffle(healthy)
     return healthy, len(seen) < len(rows)

@@ -39,3 +39,10 @@ async def test_an_event_arrives_unchanged() -> None:
     found, index = await events.list_blocking("deploy", 0, 0.0)
     assert [(one.id, one.payload, one.ltime) for one in found] == [(sent.id, b"\xff\x00", 7)]
     assert index > 1
+
+
+def test_a_service_filter_looks_in_the_namespace_of_its_event() -> None:
+    events = Events("node1", lambda namespace: [("web", [])] if namespace == "shop" else [])
+    for namespace in ("", "blog", "shop"):
+        events.on_gossip(gossiped(events.make("deploy", b"", "", "web", "", namespace).encode()))
+    assert [event.to_api()["Namespace"] for event in events.find("deploy")] == ["shop"]

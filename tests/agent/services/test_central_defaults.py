@@ -100,3 +100,12 @@ async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState
     local.put_service(NodeService(id="web", service="web"))
     await asyncio.sleep(0.05)
     assert not cluster.asked and not local.is_held(ScopedID("web"))
+
+
+async def test_defaults_are_requested_again_once_namespaces_turn_out_to_be_enabled(cluster: Cluster) -> None:
+    local = LocalState(cluster, Node(node="n1"), False)
+    central = CentralDefaults(cluster, local, "dc1", lambda: bool(cluster.asked))
+    local.put_service(proxy())
+    await until_async(lambda: not local.is_held(ScopedID("p")))
+    assert [(args.namespace, args.min_query_index) for args in cluster.asked[:2]] == [("", 0), ("default", 0)]
+    await central.stop()

@@ -5,8 +5,7 @@ from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
-
-"""The oldest and the newest supported protocol between agents; the oldest is used."""
+from model.namespaces import ANY_NAMESPACE
 
 
 def maint(flags: Flags) -> int:
@@ -40,5 +39,8 @@ def _print_maintenance(api: ApiClient) -> int:
             print(f"Node:\n  Name:   {node}\n  Reason: {printable(check['Notes'])}\n")
     for check in checks.values():
         if check["CheckID"].startswith("_service_maintenance:"):
-            print(f"Service:\n  ID:     {printable(check['ServiceID'])}\n  Reason: {printable(check['Notes'])}\n")
+            prefix = f"{check['Namespace']}/" if api.namespace == ANY_NAMESPACE else ""
+            print(
+                f"Service:\n  ID:     {prefix}{printable(check['ServiceID'])}\n  Reason: {printable(check['Notes'])}\n"
+            )
     return 0

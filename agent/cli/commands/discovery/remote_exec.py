@@ -22,6 +22,7 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.durations import SECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp
+from model.namespaces import DEFAULT_NAMESPACE
 
 SESSION_TTL = 15
 NODE_FAILED_EXIT_CODE = 2
@@ -117,7 +118,7 @@ def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
     """Keep a session alive for the block; deletes it and its keys afterwards."""
     body: dict[str, Any] = {"Name": "Remote Exec", "TTL": f"{SESSION_TTL}s", "Behavior": "delete"}
     if flags["datacenter"]:
-        servers = api.get("/v1/health/service/consul", passing=True)
+        servers = api.within(DEFAULT_NAMESPACE if api.namespace else "").get("/v1/health/service/consul", passing=True)
         if not servers:
             raise CommandError(f"datacenter {flags['datacenter']} has no healthy server to hold the session")
         body |= {"Node": servers[0]["Node"]["Node"]}

@@ -12,6 +12,7 @@ from agent.cli.output import fail, format_columns
 from http_client.api.protocol import ApiError
 from model.go.text import go_quote
 from model.kinds import CHECK_STATUSES, PASSING
+from model.namespaces import ANY_NAMESPACE
 
 DESCRIPTION_FLAGS = ("address", "id", "kind", "meta", "name", "port", "socket", "tag", "tagged-address")
 """The flags that describe a service without a file."""
@@ -71,13 +72,19 @@ def _parse_tagged_address(name: str, text: str) -> dict[str, Any]:
     return {"Address": host.removeprefix("[").removesuffix("]"), "Port": int(port)}
 
 
+def _applies_to(check: dict[str, Any], service: dict[str, Any]) -> bool:
+    is_own = check["ServiceID"] == service["ID"] and check.get("Namespace") == service.get("Namespace")
+    return is_own or not check["ServiceID"]
+
+
 def list_services(flags: Flags) -> int:
     """List the agent's services with their health, and the reason for any that is unhealthy."""
     api = create_client(flags)
     services, checks = api.get("/v1/agent/services"), api.get("/v1/agent/checks")
     rows = [["ID", "Service", "Address", "Status", "Reason"]]
-    for identifier, service in sorted(services.items()):
-        own_checks = [check for check in checks.values() if check["ServiceID"] in ("", identifier)]
+    for service in sorted(services.values(), key=lambda row: (row.get("Namespace", ""), row["ID"])):
+        identifier = f"{service['Namespace']}/{service['ID']}" if api.namespace == ANY_NAMESPACE else service["ID"]
+        own_checks = [check for check in checks.values() if _applies_to(check, service)]
         worst = max(own_checks, key=lambda check: CHECK_STATUSES.index(check["Status"]), default={"Status": PASSING})
         reason = "" if worst["Status"] == PASSING else worst.get("Output") or worst.get("Notes") or worst["Name"]
         address = service["SocketPath"] if service.get("SocketPath") else f"{service['Address']}:{service['Port']}"
@@ -118,7 +125,7 @@ def deregister(flags: Flags) -> int:
         name = definition.get("Name", "")
         identifier = definition.get("ID") or name
         try:
-            api.put(f"/v1/agent/service/deregister/{identifier}")
+            api.within(definition.get("Namespace") or api.namespace).put(f"/v1/agent/service/deregister/{identifier}")
         except ApiError as error:
             return fail(f"Error deregistering service {go_quote(name or identifier)}: {error}")
         print(f"Deregistered service: {identifier}")

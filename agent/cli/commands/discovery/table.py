@@ -94,12 +94,13 @@ Lists the names of all services. With -namespace='*', it lists those of all name
         """
 Sends an event to all agents of a datacenter, or to those that the flags select. Events travel by gossip: they can
 arrive in any order, or occasionally not at all, and carry about 100 bytes. `lictor watch -type=event` reacts to them.
+All namespaces share events; -namespace says where -service looks.
 
     $ lictor event -name=deploy 1.2.3
     $ lictor event -name=restart -service=web -tag=canary
 """,
         "[PAYLOAD]",
-        BOTH,
+        TENANT,
         "Error firing event",
     ),
     "exec": Command(
@@ -119,12 +120,13 @@ arrive in any order, or occasionally not at all, and carry about 100 bytes. `lic
         """
 Runs a command on all nodes whose agents allow it (disable_remote_exec = false), or on those that the flags select, and
 prints its output. With -, it runs a script from standard input. The exit code is 2 if the command fails on any node.
+With -namespace, -service looks there, and the job's keys are there: the agents' tokens must be allowed to write them.
 
     $ lictor exec uptime
     $ lictor exec -service=web -- systemctl reload nginx
 """,
         "[-|COMMAND...]",
-        BOTH,
+        TENANT,
         "Error running the command",
         ("command",),
         child=True,

@@ -3,6 +3,15 @@
 from typing import Any
 
 from agent.config.definitions.services import DefinitionError, create_check_row, validate_check
+from agent.http.api.agent.lookups import (
+    find_check,
+    find_service,
+    is_filtered,
+    is_within,
+    key_by_id,
+    require_namespace,
+    resolve_id,
+)
 from agent.http.api.agent.presentation import filter_rows, unknown
 from agent.http.api.agent.registration_rights import require_check_id
 from agent.http.api.agent.services import commit_and_sync
@@ -11,6 +20,7 @@ from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.changes import Change
 from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner
+from model.codec.wire import OwnNamespace
 from model.go.json import encode_json, to_json
 from model.kinds import CHECK_STATUSES, CRITICAL, PASSING, WARNING
 from model.scoped_ids import ScopedID, check_key
@@ -25,32 +35,31 @@ class CheckDefinition(CheckType, frozen=True):
     id: str = ""
     service_id: str = ""
     token: str = ""
+    namespace: OwnNamespace = ""
 
 
 @route("GET", "/v1/agent/checks", Operation(query=(FILTER,), answer=dict[str, HealthCheck]))
 async def checks(request: ApiRequest) -> Any:
     """This agent's checks."""
     agent = request.agent
-    authz = await request.authorizer()
+    namespace, authz = await request.scope(may_be_any=True)
 
     def respond() -> ApiResponse:
-        rows = {key.id: check for key, check in agent.local.checks.items()}
+        rows = {key: row for key, row in agent.local.checks.items() if is_within(key, namespace) or not row.service_id}
         # Permissions first: a filter must not reveal the contents of hidden checks.
-        visible = {
-            key: to_json(check)
-            for key, check in sorted(rows.items())
-            if _can_read(authz, check, agent.config.node_name)
-        }
-        headers = request.filtered_headers(len(visible) < len(rows))
+        visible = {key: to_json(row) for key, row in rows.items() if _can_read(authz, row, agent.config.node_name)}
+        headers = request.filtered_headers(is_filtered(authz, namespace, len(visible) < len(rows)))
         if request.param("filter"):
             visible = filter_rows(request.param("filter"), HealthCheck, rows, visible)
-        return ApiResponse(encode_json(visible, request.pretty), 200, JSON, headers)
+        return ApiResponse(encode_json(key_by_id(visible), request.pretty), 200, JSON, headers)
 
     return respond
 
 
 def _can_read(authz: Authorizer, check: HealthCheck, node: str) -> bool:
-    return authz.service_read(check.service_name) if check.service_name else authz.node_read(node)
+    if check.service_name:
+        return authz.within(check.namespace).service_read(check.service_name)
+    return authz.node_read(node)
 
 
 @route(
@@ -72,12 +81,19 @@ async def register_check(request: ApiRequest) -> ApiResponse:
         validate_check(base, agent.config.enable_script_checks)
     except DefinitionError as error:
         raise HttpError(error.status, str(error)) from None
-    authz = await request.authorizer()
+    namespace, authz = await request.scope(definition.namespace)
+    owner_id = ScopedID(definition.service_id, namespace)
+    if not definition.service_id:
+        await require_namespace(request, namespace)
+        authz = authz.within("")  # The node's checks are shared by all namespaces, and kept in `default`.
+    elif namespace and (service := find_service(request, authz, owner_id)) is not None:
+        authz.require("service", "write", service.service)
+        await require_namespace(request, namespace)
 
     def plan() -> Change:
-        owner = agent.local.services.get(ScopedID(definition.service_id))
+        owner = find_service(request, authz, owner_id)
         if definition.service_id and owner is None:
-            raise HttpError(404, f'ServiceID "{definition.service_id}" does not exist')
+            raise HttpError(404, f'ServiceID "{owner_id}" does not exist')
         row = create_check_row(base, agent.config.node_name, owner, check_id, definition.name)
         require_check_owner(authz, row, agent.config.node_name)
         require_check_id(agent, authz, row)
@@ -89,27 +105,26 @@ async def register_check(request: ApiRequest) -> ApiResponse:
 @route("PUT", "/v1/agent/check/deregister/", Operation("{id}", statuses={404: NO_CHECK}), prefix=True)
 async def deregister_check(request: ApiRequest) -> ApiResponse:
     """Remove a check."""
-    authz = await request.authorizer()
-
-    def plan() -> Change:
-        _require_check_write(request, authz)
-        return Change(removed_checks=[ScopedID(request.rest)])
-
-    return await commit_and_sync(request, plan)
+    key, authz = await resolve_id(request)
+    return await commit_and_sync(request, lambda: Change(removed_checks=[_authorize_check(request, authz, key)]))
 
 
-def _require_check_write(request: ApiRequest, authz: Authorizer) -> None:
-    """Raise HttpError if the check in the path does not exist, RpcError if the token may not write it."""
-    check = request.agent.local.checks.get(ScopedID(request.rest))
+def _authorize_check(request: ApiRequest, authz: Authorizer, key: ScopedID) -> ScopedID:
+    """Return the key of the check that a request means.
+
+    Raises HttpError if it does not exist, RpcError if the token may not write it.
+    """
+    check = find_check(request, authz, key)
     if check is None:
-        raise HttpError(404, unknown("check", request.rest))
-    require_check_owner(authz, check, request.agent.config.node_name)
+        raise HttpError(404, unknown("check", key))
+    require_check_owner(authz.within(check.namespace), check, request.agent.config.node_name)
+    return check_key(check)
 
 
-async def _update_ttl_check(request: ApiRequest, status: str, output: str) -> ApiResponse:
+async def _update_ttl_check(request: ApiRequest, status: str, output: str, named: str = "") -> ApiResponse:
     agent = request.agent
-    check_id = ScopedID(request.rest)
-    _require_check_write(request, await request.authorizer())
+    key, authz = await resolve_id(request, named)
+    check_id = _authorize_check(request, authz, key)
     if not agent.checks.is_ttl(check_id):
         raise HttpError(500, f'CheckID "{check_id}" does not have associated TTL')
     agent.registrations.update_ttl_check(check_id, status, output)
@@ -148,4 +163,4 @@ async def check_update(request: ApiRequest) -> ApiResponse:
     update = await request.body(CheckUpdate)
     if update.status not in CHECK_STATUSES:
         raise HttpError(400, f"Invalid check status: '{update.status}'")
-    return await _update_ttl_check(request, update.status, update.output)
+    return await _update_ttl_check(request, update.status, update.output, update.namespace)

@@ -3,11 +3,14 @@
 from functools import partial
 from typing import Any
 
+from agent.http.api.agent.lookups import find_requested_service, is_within
 from agent.http.api.agent.presentation import shown_service
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import JSON, TEXT, ApiRequest, ApiResponse, HttpError, route
+from model.acl.authorizer import Authorizer
 from model.go.json import encode_json, to_json
 from model.kinds import CRITICAL, MAINTENANCE, NODE_MAINTENANCE, PASSING, SERVICE_MAINTENANCE, WARNING, HealthStatus
+from model.namespaces import ANY_NAMESPACE
 from model.scoped_ids import THE_NODE, ScopedID, service_key
 from model.structs.catalog import HealthCheck, NodeService
 
@@ -69,7 +72,7 @@ def _wants_text(request: ApiRequest) -> bool:
 )
 async def health_by_id(request: ApiRequest) -> ApiResponse:
     """The health of one service, as a status code."""
-    service_row = request.agent.local.services.get(ScopedID(request.rest))
+    _, service_row = await find_requested_service(request)
     if not request.rest:
         raise HttpError(500, "Missing serviceID")
     if service_row is None:
@@ -77,7 +80,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
             raise HttpError(404, f"ServiceId {request.rest} not found")
         missing_body = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return ApiResponse(encode_json(missing_body, request.pretty), 404, JSON)
-    await request.require("service", "read", service_row.service)
+    (await request.authorizer()).within(service_row.namespace).require("service", "read", service_row.service)
     status, body = _compose_health(request, service_row)
     if _wants_text(request):
         return ApiResponse(status.encode(), _STATUS_CODES[status], TEXT)
@@ -94,12 +97,20 @@ async def health_by_name(request: ApiRequest) -> Any:
     """The worst health among a service's local instances, as a status code."""
     if not request.rest:
         raise HttpError(500, "Missing service Name")
-    await request.require("service", "read", request.rest)
-    return partial(_health_by_name, request)
+    namespace, authz = await request.scope(may_be_any=True)
+    if namespace != ANY_NAMESPACE:
+        authz.require("service", "read", request.rest)
+    return partial(_health_by_name, request, namespace, authz)
 
 
-def _health_by_name(request: ApiRequest) -> ApiResponse:
-    rows = [item for _, item in sorted(request.agent.local.services.items()) if item.service == request.rest]
+def _health_by_name(request: ApiRequest, namespace: str, authz: Authorizer) -> ApiResponse:
+    rows = [
+        row
+        for key, row in sorted(request.agent.local.services.items())
+        if row.service == request.rest
+        and is_within(key, namespace)
+        and authz.within(key.namespace).service_read(row.service)
+    ]
     if not rows:
         if _wants_text(request):
             raise HttpError(404, f"ServiceName {request.rest} Not Found")

@@ -1,15 +1,19 @@
 """Services and checks as the agent's API shows them, and the messages that its endpoints share."""
 
-from typing import Any
+from typing import Any, TypeVar
 
 from agent.http.routing import HttpError
 from model.filter import BAD_FILTER, FilterError, compile_filter, is_expression
 from model.go.json import to_json
 from model.kinds import PROXY_KINDS
+from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, spelled
+from model.scoped_ids import ScopedID
 from model.structs.catalog import HealthCheck, NodeService
 
+K = TypeVar("K")
 
-def unknown(what: str, identifier: str) -> str:
+
+def unknown(what: str, identifier: ScopedID) -> str:
     return f'Unknown {what} ID "{identifier}". Ensure that the {what} ID is passed, not the {what} name.'
 
 
@@ -38,6 +42,8 @@ def shown_service(service: NodeService, datacenter: str) -> dict[str, Any]:
     connect = to_json(service.connect)
     if connect:
         body["Connect"] = connect
+    if service.namespace or NAMESPACES_IN_JSON.get():
+        body |= {"Namespace": spelled(service.namespace), "Partition": DEFAULT_PARTITION}
     body["Datacenter"] = datacenter
     if service.locality is not None:
         body["Locality"] = to_json(service.locality)
@@ -58,7 +64,7 @@ def _proxy_row(service: NodeService) -> dict[str, Any]:
     return proxy
 
 
-def filter_rows(expression: str, cls: Any, rows: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
+def filter_rows(expression: str, cls: Any, rows: dict[K, Any], shown: dict[K, Any]) -> dict[K, Any]:
     """Return the shown rows whose structs match a filter expression."""
     try:
         passes = compile_filter(expression, cls)

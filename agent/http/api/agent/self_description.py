@@ -16,6 +16,7 @@ from model.go.json import to_json
 
 BUILD_DATE = "1970-01-01T00:00:01Z"
 """The build date that Consul reports when none was set."""
+_ENTERPRISE = "ent"
 
 
 class AgentMember(Wire, frozen=True):
@@ -51,7 +52,7 @@ def describe(agent: AgentContext) -> dict[str, Any]:
             "NodeID": agent.node_id,
             "Revision": "",
             "Server": config.server,
-            "Version": CONSUL_VERSION,
+            "Version": f"{CONSUL_VERSION}+{_ENTERPRISE}" if config.report_enterprise else CONSUL_VERSION,
             "BuildDate": BUILD_DATE,
         },
         "DebugConfig": debug_config(config, agent.node_id),
@@ -72,7 +73,7 @@ def _xds(config: Config) -> dict[str, Any]:
 
 def stats(agent: AgentContext) -> dict[str, dict[str, str]]:
     """Return sections of statistics, as `info` shows them."""
-    local = agent.local
+    local, is_enterprise = agent.local, agent.config.report_enterprise
     return {
         "agent": {
             "check_monitors": str(agent.checks.count_checks()[0]),
@@ -86,8 +87,9 @@ def stats(agent: AgentContext) -> dict[str, dict[str, str]]:
             "prerelease": "",
             "revision": "",
             "version": CONSUL_VERSION,
-            "version_metadata": "",
+            "version_metadata": _ENTERPRISE if is_enterprise else "",
         },
+        **({"license": {"features": "Namespaces"}} if is_enterprise else {}),
         **agent.delegate.stats(),
         "runtime": {
             "arch": platform.machine(),

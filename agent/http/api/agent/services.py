@@ -4,12 +4,23 @@ import asyncio
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from agent.config.definitions.services import (
     DefinitionError,
     ExpandedService,
     expand,
     validate_address,
     validate_statuses,
+)
+from agent.http.api.agent.lookups import (
+    find_requested_service,
+    find_service,
+    is_filtered,
+    is_within,
+    key_by_id,
+    require_namespace,
+    resolve_id,
 )
 from agent.http.api.agent.presentation import filter_rows, shown_service, unknown
 from agent.http.api.agent.registration_rights import authorize_service, is_code_restricted
@@ -21,6 +32,7 @@ from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
+from model.namespaces import spelled
 from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.catalog import NodeService, ServiceDefinition
 
@@ -33,17 +45,17 @@ REPLACE_CHECKS = Param("replace-existing-checks", "Remove existing checks that a
 async def services(request: ApiRequest) -> Any:
     """This agent's services."""
     agent = request.agent
-    authz = await request.authorizer()
+    namespace, authz = await request.scope(may_be_any=True)
 
     def respond() -> ApiResponse:
-        rows = {key.id: row for key, row in agent.local.services.items()}
+        rows = {key: row for key, row in agent.local.services.items() if is_within(key, namespace)}
         # Permissions first: a filter must not reveal the contents of hidden services.
-        visible = {key: row for key, row in sorted(rows.items()) if authz.service_read(row.service)}
-        headers = request.filtered_headers(len(visible) < len(rows))
+        visible = {key: row for key, row in rows.items() if authz.within(key.namespace).service_read(row.service)}
+        headers = request.filtered_headers(is_filtered(authz, namespace, len(visible) < len(rows)))
         shown = {key: shown_service(row, agent.config.datacenter) for key, row in visible.items()}
         if request.param("filter"):
             shown = filter_rows(request.param("filter"), NodeService, rows, shown)
-        return ApiResponse(encode_json(shown, request.pretty), 200, JSON, headers)
+        return ApiResponse(encode_json(key_by_id(shown), request.pretty), 200, JSON, headers)
 
     return respond
 
@@ -62,10 +74,10 @@ async def service(request: ApiRequest) -> ApiResponse:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait
     while True:
-        row = agent.local.services.get(ScopedID(request.rest))
+        service_id, row = await find_requested_service(request)
         if row is None:
-            raise HttpError(404, f"unknown service ID: {request.rest}")
-        await request.require("service", "read", row.service)
+            raise HttpError(404, f"unknown service ID: {service_id}")
+        (await request.authorizer()).within(row.namespace).require("service", "read", row.service)
         # With hundreds of upstreams, the hash alone takes long.
         digest, body = await run_or_offload(partial(_encode_service, row, agent.config.datacenter, request.pretty))
         remaining = deadline - loop.time()
@@ -89,10 +101,18 @@ async def register_service(request: ApiRequest) -> ApiResponse:
     """Add or replace a service, with its checks and its sidecar."""
     definition = await request.body(ServiceDefinition, style="agent")
     agent = request.agent
+    if agent.namespaces.enabled:
+        namespace, _ = await request.scope(definition.namespace)
+        definition = msgspec.structs.replace(definition, namespace=spelled(namespace))
     checked_parts = _expand(request, definition)
-    authz = await request.authorizer()
+    namespace = checked_parts[0].service.namespace
+    authz = (await request.authorizer()).within(namespace)
     restricts_code = await is_code_restricted(request, authz, checked_parts)
     replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
+
+    if namespace:
+        authz.require("service", "write", definition.name)
+        await require_namespace(request, namespace)
 
     def plan() -> Change:
         # Another sidecar may have taken the port meanwhile.
@@ -128,20 +148,20 @@ async def commit_and_sync(request: ApiRequest, plan: Plan) -> ApiResponse:
 )
 async def deregister_service(request: ApiRequest) -> ApiResponse:
     """Remove a service, its checks and its sidecar."""
-    authz = await request.authorizer()
+    service_id, authz = await resolve_id(request)
 
     def plan() -> Change:
-        _require_service_write(request, authz)
-        return request.agent.registrations.plan_deregistration(ScopedID(request.rest))
+        _require_service_write(request, authz, service_id)
+        return request.agent.registrations.plan_deregistration(service_id)
 
     return await commit_and_sync(request, plan)
 
 
-def _require_service_write(request: ApiRequest, authz: Authorizer) -> None:
+def _require_service_write(request: ApiRequest, authz: Authorizer, service_id: ScopedID) -> None:
     """Raise HttpError if the service in the path does not exist, RpcError if the token may not write it."""
-    service = request.agent.local.services.get(ScopedID(request.rest))
+    service = find_service(request, authz, service_id)
     if service is None:
-        raise HttpError(404, unknown("service", request.rest))
+        raise HttpError(404, unknown("service", service_id))
     authz.require("service", "write", service.service)
 
 
@@ -166,13 +186,12 @@ async def service_maintenance(request: ApiRequest) -> ApiResponse:
     """Start or end maintenance of a service."""
     request.require_rest("service ID")
     enable = _parse_flag(request, "enable")
-    authz, registrations = await request.authorizer(), request.agent.registrations
+    service_id, authz = await resolve_id(request)
+    registrations = request.agent.registrations
 
     def plan() -> Change:
-        _require_service_write(request, authz)
-        return registrations.plan_maintenance(
-            ScopedID(request.rest), enable, request.param("reason"), request.own_token
-        )
+        _require_service_write(request, authz, service_id)
+        return registrations.plan_maintenance(service_id, enable, request.param("reason"), request.own_token)
 
     return await commit_and_sync(request, plan)
 

@@ -31,6 +31,7 @@ async def fire(request: ApiRequest) -> Any:
     """Send a user event."""
     request.require_rest("name")
     agent = request.agent
+    namespace = (await request.scope())[0] if agent.namespaces.enabled else ""
     try:
         event = agent.events.make(
             request.rest,
@@ -38,6 +39,7 @@ async def fire(request: ApiRequest) -> Any:
             node=request.param("node"),
             service=request.param("service"),
             tag=request.param("tag"),
+            namespace=namespace,
         )
     except ValueError as error:
         raise HttpError(500, str(error)) from None

@@ -7,10 +7,11 @@ import msgspec
 from agent.http.api.discovery.catalog import source
 from agent.http.descriptions import ASK, CACHED, NEAR, READ, WRITE, Operation, Param
 from agent.http.numbers import parse_bool, parse_signed
-from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route
+from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route, rpc_error
 from model.codec.bare_json import to_bare_json
-from model.errors import AccessDenied, QueryNotFound, RpcError
+from model.errors import AccessDenied, InvalidNamespace, NamespaceNotFound, NamespacesDisabled, QueryNotFound, RpcError
 from model.go.json import encode_json, to_json
+from model.namespaces import NAMESPACES_IN_JSON, spelled
 from model.structs.base import Meta
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
@@ -27,6 +28,7 @@ CONNECT = Param("connect", "Proxies of the service, or instances with native mes
 EXECUTE = (*ASK, NEAR, CACHED, Param("limit", "Maximum number of instances.", "number"), CONNECT)
 EXECUTED = {
     "Service": str,
+    "Namespace": str,
     "Nodes": list[CheckServiceNode],
     "DNS": QueryDNSOptions,
     "Datacenter": str,
@@ -44,7 +46,9 @@ EXECUTED = {
 
 def _error_response(error: RpcError, request: ApiRequest, headers: bool = True) -> ApiResponse:
     status = 403 if isinstance(error, AccessDenied) else 500
-    if isinstance(error, QueryNotFound) and not request.wants_cached:
+    if isinstance(error, (InvalidNamespace, NamespacesDisabled, NamespaceNotFound)):
+        status = rpc_error(error).status
+    elif isinstance(error, QueryNotFound) and not request.wants_cached:
         status = 404
     text = QueryNotFound.TEXT if isinstance(error, QueryNotFound) else error.text
     extra = meta_headers(Meta(), request, consistency=False) if headers else {}
@@ -65,7 +69,7 @@ async def list_queries(request: ApiRequest) -> ApiResponse:
 async def create(request: ApiRequest) -> Any:
     """Create a prepared query and return its ID."""
     query = await request.body(PreparedQuery)
-    args = PreparedQueryRequest(op="create", query=query, datacenter=request.datacenter)
+    args = PreparedQueryRequest(op="create", query=query, datacenter=request.datacenter, namespace=request.namespace)
     return {"ID": await request.call("PreparedQuery.Apply", args)}
 
 
@@ -146,6 +150,7 @@ async def read(request: ApiRequest) -> ApiResponse:
 def _compose_result(request: ApiRequest, reply: PreparedQueryExecuteResponse) -> ApiResponse:
     body = {
         "Service": reply.service,
+        **({"Namespace": spelled(reply.namespace)} if NAMESPACES_IN_JSON.get() else {}),
         "Nodes": [_instance_row(row) for row in reply.nodes or []],
         "DNS": to_json(reply.dns),
         "Datacenter": "" if reply.peer_name else reply.datacenter or request.agent.config.datacenter,
@@ -176,7 +181,9 @@ async def update(request: ApiRequest) -> ApiResponse:
     """Change a query."""
     query = msgspec.structs.replace(await request.body(PreparedQuery, may_be_empty=True), id=request.rest)
     try:
-        args = PreparedQueryRequest(op="update", query=query, datacenter=request.datacenter)
+        args = PreparedQueryRequest(
+            op="update", query=query, datacenter=request.datacenter, namespace=request.namespace
+        )
         await request.call("PreparedQuery.Apply", args)
     except RpcError as error:
         return _error_response(error, request, headers=False)

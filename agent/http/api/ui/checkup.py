@@ -54,7 +54,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
     members = await agent.delegate.gossip.list_members()
     sidecars = {
         key: service.proxy.destination_service_id or service.proxy.destination_service_name
-        if authz.service_read(service.service)
+        if authz.within(key.namespace).service_read(service.service)
         else "(hidden service)"
         for key, service in agent.local.services.items()
         if service.kind == CONNECT_PROXY and service.proxy is not None

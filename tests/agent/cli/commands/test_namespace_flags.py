@@ -4,7 +4,7 @@ from agent.cli.command import NAMESPACE, PARTITION
 from agent.cli.commands import COMMANDS
 
 ABOUT_THE_CLUSTER = (
-    *("acl bootstrap", "acl set-agent-token", "catalog datacenters", "check", "connect ca", "debug", "event", "exec"),
+    *("acl bootstrap", "acl set-agent-token", "catalog datacenters", "check", "connect ca", "debug"),
     *("force-leave", "info", "join", "keyring", "leave", "members", "migrate", "monitor", "namespace", "operator"),
     *("peering", "reload", "rtt", "services exported-services", "services imported-services", "snapshot restore"),
     "troubleshoot",
