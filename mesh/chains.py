@@ -14,6 +14,7 @@ import msgspec
 
 from mesh import naming
 from mesh.lookup import Lookup, referred_namespace
+from mesh.sameness import find_members
 from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -132,13 +133,16 @@ def compile_chain(
     overrides: Overrides = Overrides(),
     port: str = "",
     namespace: str = "",
+    default_group: str = "",
 ) -> CompiledDiscoveryChain:
     """Return the chain of a service as `datacenter` sees it. Raises RpcError for contradictory entries.
 
     For a named `port` it has that port's protocol. Splitters and resolvers choose instances, so they apply to every
     port; routes match the paths of one port, so they apply to the port that they name, or else to the default port.
+    Services without a failover of their own fail over to the sameness group `default_group`.
     """
-    return _Compiler(ServiceRef(name, namespace), lookup, datacenter, trust_domain, overrides, port).compile()
+    service = ServiceRef(name, namespace)
+    return _Compiler(service, lookup, datacenter, trust_domain, overrides, port, default_group).compile()
 
 
 def dialed_routes(node: DiscoveryGraphNode) -> dict[int, list[DiscoveryRoute]]:
@@ -155,13 +159,19 @@ def match_of(route: ServiceRoute | None) -> ServiceRouteMatch:
 
 
 class _Destination(NamedTuple):
-    """The destination of a resolver, before redirects. `port` is as in `DiscoveryTarget`."""
+    """The destination of a resolver, before redirects. `port` is as in `DiscoveryTarget`.
+
+    After a redirect to a sameness group it is the first member, and `fallbacks` are the others. All these are
+    `in_group`: a further redirect to a group leaves them in this cluster.
+    """
 
     service: ServiceRef
     subset: str
     datacenter: str
     peer: str = ""
     port: str | None = None
+    in_group: bool = False
+    fallbacks: tuple["_Destination", ...] = ()
 
     @property
     def id(self) -> str:
@@ -183,8 +193,16 @@ class _Compiler:
     """One compilation."""
 
     def __init__(
-        self, service: ServiceRef, lookup: Lookup, datacenter: str, trust_domain: str, overrides: Overrides, port: str
+        self,
+        service: ServiceRef,
+        lookup: Lookup,
+        datacenter: str,
+        trust_domain: str,
+        overrides: Overrides,
+        port: str,
+        default_group: str,
     ) -> None:
+        self.default_group = default_group
         self.service = service
         self.port = port.lower()
         self.lookup = lookup
@@ -376,6 +394,7 @@ class _Compiler:
         if key in self.nodes:
             return key
         target = self.target(destination, entry)
+        failover = self.failover(destination, entry)
         self.nodes[key] = DiscoveryGraphNode(
             type="resolver",
             name=target_id,
@@ -383,9 +402,9 @@ class _Compiler:
             resolver=DiscoveryResolver(
                 connect_timeout=target.connect_timeout,
                 request_timeout=entry.request_timeout if entry is not None else 0,
-                default=entry is None,
+                default=entry is None and failover is None,
                 target=target_id,
-                failover=self.failover(destination, entry) if entry is not None and not destination.peer else None,
+                failover=failover,
             ),
         )
         return key
@@ -404,9 +423,8 @@ class _Compiler:
             self.check_same_protocol(destination.service, destination.port)
             if not isinstance(entry, ServiceResolverConfigEntry):
                 return self.validate_destination(destination, None), None
-            redirected = self.apply_redirect(destination, entry)
-            if redirected != destination:
-                destination = redirected
+            destination = self.apply_redirect(destination, entry)
+            if destination.id != target_id:
                 continue
             if not destination.subset and entry.default_subset:
                 destination = destination._replace(subset=entry.default_subset)
@@ -500,13 +518,29 @@ class _Compiler:
             "",
         )
 
-    def failover(self, destination: _Destination, entry: ServiceResolverConfigEntry) -> DiscoveryFailover | None:
-        definitions = entry.failover or {}
-        definition = definitions.get(destination.subset) or definitions.get("*")
-        if definition is None:
+    def failover_definition(
+        self, destination: _Destination, entry: ServiceResolverConfigEntry | None
+    ) -> ServiceResolverFailover | None:
+        """Return the failover of a service of this cluster: its resolver's, or else that to the default group."""
+        definitions = (entry and entry.failover) or {}
+        if definition := definitions.get(destination.subset) or definitions.get("*"):
+            return definition
+        if not self.default_group:
+            return None
+        defaults = self.entry(EntryKind.SERVICE_DEFAULTS, destination.service)
+        if isinstance(defaults, ServiceConfigEntry) and (defaults.external_sni or defaults.destination is not None):
+            return None  # It is outside the mesh, so no peer exports it.
+        return ServiceResolverFailover(sameness_group=self.default_group)
+
+    def failover(self, destination: _Destination, entry: ServiceResolverConfigEntry | None) -> DiscoveryFailover | None:
+        if destination.fallbacks:
+            definition, others = ServiceResolverFailover(), iter(destination.fallbacks)
+        elif not destination.peer and (found := self.failover_definition(destination, entry)) is not None:
+            definition, others = found, self.failover_destinations(destination, found)
+        else:
             return None
         targets: list[str] = []
-        for other in self.failover_destinations(destination, definition):
+        for other in others:
             resolved, other_entry = (other, None) if other.peer else self.follow_redirects(other)
             if resolved.id == destination.id or resolved.id in targets:
                 continue
@@ -524,6 +558,14 @@ class _Compiler:
             return destination
         service = self.referred(destination.service, redirect.service, redirect.namespace)
         subset = redirect.service_subset or (destination.subset if service == destination.service else "")
+        if redirect.sameness_group and not destination.in_group:
+            members = [
+                _Destination(service, "" if peer else subset, destination.datacenter, peer, destination.port, True)
+                for peer in find_members(self.lookup, redirect.sameness_group)
+            ]
+            if not members:
+                raise RpcError(f'sameness group "{redirect.sameness_group}" does not exist')
+            return members[0]._replace(fallbacks=tuple(members[1:]))
         if redirect.peer:
             return destination._replace(service=service, subset="", peer=redirect.peer)
         return destination._replace(
@@ -535,9 +577,14 @@ class _Compiler:
     ) -> Iterator[_Destination]:
         targets = definition.targets or [
             ServiceResolverFailoverTarget(
-                datacenter, definition.namespace, service=definition.service, service_subset=definition.service_subset
+                datacenter,
+                definition.namespace,
+                peer=peer,
+                service=definition.service,
+                service_subset=definition.service_subset,
             )
             for datacenter in definition.datacenters or [""]
+            for peer in (find_members(self.lookup, definition.sameness_group) if definition.sameness_group else [""])
         ]
         for target in targets:
             service = self.referred(destination.service, target.service, target.namespace)

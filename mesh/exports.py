@@ -1,15 +1,22 @@
 """The services that are exported to peers, and how peers connect, from the configuration entries. Pure."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+
+import msgspec
 
 from model.kinds import EntryKind
-from model.structs.config_entries import ExportedServicesConfigEntry, MeshConfigEntry
+from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, is_valid_name, spelled, stored
+from model.structs.catalog import PeeredDecisions, PeeringServiceMeta, ServiceRef
+from model.structs.config_entries import ExportedServicesConfigEntry, MeshConfigEntry, ServiceConsumer
 
 EXPORTS = (EntryKind.EXPORTED_SERVICES, "default")
 """Kind and name of the entry."""
 WILDCARD = "*"
-NEVER_EXPORTED = frozenset(("consul",))
+NEVER_EXPORTED = frozenset((ServiceRef("consul"),))
 """Services that a wildcard does not cover."""
+
+Exports = dict[ServiceRef, set[ServiceConsumer]]
+"""The consumers of each exported service."""
 
 
 def uses_mesh_gateways(mesh: MeshConfigEntry | None) -> bool:
@@ -17,25 +24,87 @@ def uses_mesh_gateways(mesh: MeshConfigEntry | None) -> bool:
     return mesh is not None and mesh.peering is not None and mesh.peering.peer_through_mesh_gateways
 
 
-def consuming_peers(entry: ExportedServicesConfigEntry | None, service: str) -> set[str]:
-    """Return the peers that may use a service."""
+def without_namespaces(entry: ExportedServicesConfigEntry | None) -> ExportedServicesConfigEntry | None:
+    """Return the entry as it applies until namespaces are enabled: like Consul, lictor ignores those in it."""
+    if entry is None or not any(service.namespace for service in entry.services or ()):
+        return entry
+    services = [msgspec.structs.replace(service, namespace="") for service in entry.services or ()]
+    return msgspec.structs.replace(entry, services=services)
+
+
+def consuming_peers(entry: ExportedServicesConfigEntry | None, service: str, namespace: str = "") -> set[str]:
+    """Return the peers that may use a service of a namespace, given in stored form."""
+    has_wildcard = ServiceRef(service, namespace) not in NEVER_EXPORTED
     return {
         consumer.peer
         for exported in (entry.services if entry is not None else None) or ()
-        if exported.name == service or (exported.name == WILDCARD and service not in NEVER_EXPORTED)
+        if (exported.name == service and stored(exported.namespace) == namespace)
+        or (exported.name == WILDCARD and has_wildcard and stored(exported.namespace) in (namespace, ANY_NAMESPACE))
         for consumer in exported.consumers or ()
         if consumer.peer
     }
 
 
-def list_exported_services(entry: ExportedServicesConfigEntry | None, peer: str, services: Iterable[str]) -> list[str]:
-    """Return the services that a peer may use, by name; `services` are those for which a wildcard stands."""
-    names: set[str] = set()
-    for service in (entry.services if entry is not None else None) or ():
-        if any(consumer.peer == peer for consumer in service.consumers or ()):
-            names.update(
-                (name for name in services if name not in NEVER_EXPORTED)
-                if service.name == WILDCARD
-                else (service.name,)
-            )
-    return sorted(names)
+def resolve_exports(
+    entry: ExportedServicesConfigEntry | None, find_services: Callable[[str], Iterable[ServiceRef]]
+) -> Exports:
+    """Return the services that an entry exports, by namespace and name.
+
+    `find_services` returns those for which a wildcard stands in a namespace, or in all for "*".
+    """
+    exports: Exports = {}
+    for exported in (entry.services if entry is not None else None) or ():
+        namespace = stored(exported.namespace)
+        if exported.name == WILDCARD:
+            services = [service for service in find_services(namespace) if service not in NEVER_EXPORTED]
+        else:
+            services = [ServiceRef(exported.name, namespace)]
+        for service in services:
+            exports.setdefault(service, set()).update(exported.consumers or ())
+    return dict(sorted(exports.items(), key=lambda item: (item[0].namespace, item[0].name)))
+
+
+def exported_to(exports: Exports, peer: str) -> list[ServiceRef]:
+    """Return the services that a peer may use."""
+    consumer = ServiceConsumer(peer=peer)
+    return [service for service, consumers in exports.items() if consumer in consumers]
+
+
+def find_decisions(meta: PeeringServiceMeta, namespace: str) -> PeeredDecisions | None:
+    """Return what a peer has decided about our callers in a namespace; None if it does not report that."""
+    if not namespace:
+        return meta.decisions
+    by_namespace = {decisions.source_namespace: decisions for decisions in meta.namespace_decisions or ()}
+    return by_namespace.get(namespace) or by_namespace.get(ANY_NAMESPACE)
+
+
+def allowed_callers(decisions: PeeredDecisions) -> tuple[str, ...] | None:
+    """Return the services that may call, even if only for some requests; None if all may, unless denied."""
+    callers = [*(decisions.allowed or ()), *(decisions.by_request or ())]
+    return None if WILDCARD in callers else tuple(sorted(callers))
+
+
+def allowed_callers_by_namespace(meta: PeeringServiceMeta) -> tuple[tuple[str, tuple[str, ...] | None], ...]:
+    """Return `allowed_callers` for each namespace that a peer reports on; "*" stands for the rest but `default`."""
+    of_default = tuple(meta.callers.names or ()) if meta.callers is not None else None
+    return ("", of_default), *(
+        (item.source_namespace, allowed_callers(item)) for item in meta.namespace_decisions or ()
+    )
+
+
+def stream_name(service: ServiceRef, has_namespaces: bool) -> str:
+    """Return the name of a service on a stream; `has_namespaces` says whether both peers have them.
+
+    It is PARTITION/NAMESPACE/NAME, as in Consul Enterprise, where the name alone would not do.
+    """
+    if service.namespace or (has_namespaces and "/" in service.name):
+        return f"{DEFAULT_PARTITION}/{spelled(service.namespace)}/{service.name}"
+    return service.name
+
+
+def parse_stream_name(name: str) -> Iterator[ServiceRef]:
+    """Yield the services that a name on a stream can mean: a peer without namespaces may have slashes in a name."""
+    yield ServiceRef(name)
+    parts = name.split("/", 2)
+    if len(parts) == 3 and is_valid_name(parts[0]) and is_valid_name(parts[1]):
+        yield ServiceRef(parts[2], stored(parts[1]))

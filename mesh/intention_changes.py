@@ -105,7 +105,8 @@ def _apply_delete(entries: Iterable[Entry], change: IntentionMutation) -> Entry 
     else:
         wanted = change.source, change.value.peer if change.value is not None else ""
         entry = _without_ids(_find_entry(entries, change.destination), change.source)
-        match = next((item for item in entry.sources or () if (source_of(entry, item), item.peer) == wanted), None)
+        sources = (item for item in entry.sources or () if not item.sameness_group)
+        match = next((item for item in sources if (source_of(entry, item), item.peer) == wanted), None)
         if match is None:
             return None
         removed = match
@@ -145,8 +146,8 @@ def check_entry(entry: Entry) -> None:
         if "*" in source.name and source.name != "*":
             raise RpcError(f"{field}.Name: wildcard character '*' cannot be used with partial values")
         check_namespace(f"{field}.Name", source.name, f"{field}.Namespace", source.namespace)
-        if source.sameness_group:
-            raise RpcError(f"{field}.SamenessGroup: Sameness groups are a Consul Enterprise feature. ")
+        if source.sameness_group and source.peer:
+            raise RpcError(f"{field}: cannot set SamenessGroup and Peer at the same time")
         if source.permissions:
             if source.action:
                 raise RpcError(f"{field}.Action must be omitted if Permissions are specified")
@@ -158,9 +159,9 @@ def check_entry(entry: Entry) -> None:
         if len(source.description) > 512:
             raise RpcError(f"{field}.Description exceeds maximum length 512")
         callers = source_of(entry, source)
-        if (callers, source.peer) in names:
+        if (callers, source.peer, source.sameness_group) in names:
             raise RpcError(f'{field} defines "{callers}" more than once')
-        names.add((callers, source.peer))
+        names.add((callers, source.peer, source.sameness_group))
     check_requirements(entry)
 
 

@@ -65,6 +65,7 @@ def as_intention(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         source_ns=spelled(caller.namespace),
         source_name=source.name,
         source_peer=source.peer,
+        source_sameness_group=source.sameness_group,
         destination_ns=spelled(entry.namespace),
         destination_name=entry.name,
         source_type=source.type or "consul",
@@ -273,7 +274,7 @@ def with_source(entry: ServiceIntentionsConfigEntry, source: SourceIntention) ->
     """Return the entry with a source added, or replaced under its name."""
     sources, written = list(entry.sources or ()), (source_of(entry, source), source.peer)
     for position, other in enumerate(sources):
-        if (source_of(entry, other), other.peer) == written:
+        if (source_of(entry, other), other.peer) == written and not other.sameness_group:
             sources[position] = source
             break
     else:

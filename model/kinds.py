@@ -33,7 +33,6 @@ class EntryKind(_Text):
     FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
     RATE_LIMIT = "rate-limit"
     SAMENESS_GROUP = "sameness-group"
-    """Only Consul Enterprise stores this kind; reads of it are always empty."""
 
 
 ROUTING_KINDS = (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_RESOLVER)

@@ -17,6 +17,7 @@ import msgspec
 from mesh.documents.tokens import Token, refuse_invalid_tokens
 from model.kinds import EntryKind
 from model.names import EntryKey
+from model.namespaces import qualified, stored
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     IntentionHTTPPermission,
@@ -57,6 +58,28 @@ class AccessRule(NamedTuple):
 DENY_ALL, ALLOW_NOTHING = AccessRule(False, (WILDCARD,)), AccessRule(True, ())
 
 
+class Origin(NamedTuple):
+    """Where the callers of an intention are. Access rules cover only `HERE`: this cluster's `default`."""
+
+    peer: str = ""
+    sameness_group: str = ""
+    namespace: str = ""
+
+    def denial(self, name: str) -> SourceIntention:
+        """Return the intention that denies one of these callers."""
+        return SourceIntention(
+            name=name, action="deny", peer=self.peer, sameness_group=self.sameness_group, namespace=self.namespace
+        )
+
+
+HERE = Origin()
+
+
+def origin_of(source: SourceIntention) -> Origin:
+    """Return where the callers of an intention for a service in `default` are."""
+    return Origin(source.peer, source.sameness_group, stored(source.namespace))
+
+
 class Baseline(NamedTuple):
     """The state without any document.
 
@@ -68,24 +91,26 @@ class Baseline(NamedTuple):
     unusable: Mapping[str, str] = {}
     """Why conditions on requests cannot be stored for some services, by their names."""
 
-    def sources_of(self, service: str, peer: str = "") -> dict[str, SourceIntention]:
-        """Return the manual intentions for a service's callers in this cluster or in a peer."""
+    def sources_of(self, service: str, origin: Origin = HERE) -> dict[str, SourceIntention]:
+        """Return the manual intentions for a service's callers of one origin."""
         entry = self.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
         return {
             source.name: source
             for source in (entry.sources if entry is not None else None) or ()
-            if source.peer == peer
+            if origin_of(source) == origin
         }
 
 
 class Caller(NamedTuple):
-    """A service of this cluster, or of a peer."""
+    """A service of this cluster, of a peer, or of a sameness group."""
 
     name: str
-    peer: str = ""
+    origin: Origin = HERE
 
     def __str__(self) -> str:
-        return f"{self.name} of the peer {self.peer}" if self.peer else self.name
+        peer, group, namespace = self.origin
+        place = f" of the peer {peer}" if peer else f" of the sameness group {group}" if group else ""
+        return qualified(self.name, namespace) + place
 
 
 class MergedIntentions(NamedTuple):
@@ -130,10 +155,10 @@ def compose_intentions(
     present = baseline.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
     if present is None:
         return merged
-    of_peers = [item for item in present.sources or () if item.peer]  # Documents do not cover them.
-    sources = [*(merged.entry.sources or ()), *of_peers]
+    others = [item for item in present.sources or () if origin_of(item) != HERE]  # Documents do not cover them.
+    sources = [*(merged.entry.sources or ()), *others]
     is_for_all = any(rule.allows or rule.applies_to(WILDCARD) for rule in rules)
-    kept = [Caller(item.name, item.peer) for item in of_peers if is_for_all and not _denies_all(item)]
+    kept = [Caller(item.name, origin_of(item)) for item in others if is_for_all and not _denies_all(item)]
     return merged._replace(entry=msgspec.structs.replace(present, sources=sources), kept=(*merged.kept, *kept))
 
 
@@ -164,14 +189,16 @@ def without_requests(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsCo
 
 def add_denials(entry: ServiceIntentionsConfigEntry, rules: Sequence[AccessRule]) -> ServiceIntentionsConfigEntry:
     """Return an entry with denials applied to the callers that it covers."""
-    sources = {(source.name, source.peer): source for source in entry.sources or ()}
-    if (others := sources.get((WILDCARD, ""))) is not None and not _denies_all(others):
+    sources = {(source.name, origin_of(source)): source for source in entry.sources or ()}
+    if (others := sources.get((WILDCARD, HERE))) is not None and not _denies_all(others):
         for name in sorted({name for rule in rules for name in (*rule.sources, *rule.excepted)}):
             sources.setdefault(
-                (name, ""), SourceIntention(name=name, action=others.action, permissions=others.permissions)
+                (name, HERE), SourceIntention(name=name, action=others.action, permissions=others.permissions)
             )
     restricted = [
-        source if source.peer else _apply_denials(source, [rule for rule in rules if rule.applies_to(source.name)])
+        source
+        if origin_of(source) != HERE
+        else _apply_denials(source, [rule for rule in rules if rule.applies_to(source.name)])
         for source in sources.values()
     ]
     return msgspec.structs.replace(entry, sources=restricted)
@@ -205,10 +232,10 @@ def _merge_allowing(
 
 
 def merge_native_intentions(entry: ServiceIntentionsConfigEntry, baseline: Baseline) -> MergedIntentions:
-    """Merge a document's native intentions with the manual ones, separately for each peer's callers."""
+    """Merge a document's native intentions with the manual ones, separately for each origin of callers."""
     present = baseline.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, entry.name))
     rows = [*(entry.sources or ()), *((present.sources if present is not None else None) or ())]
-    merged = [_merge_native(entry, baseline, peer) for peer in sorted({"", *(item.peer for item in rows)})]
+    merged = [_merge_native(entry, baseline, origin) for origin in sorted({HERE, *map(origin_of, rows)})]
     sources = [source for item in merged for source in item.entry.sources or ()]
     return MergedIntentions(
         msgspec.structs.replace(entry, sources=sources),
@@ -218,16 +245,16 @@ def merge_native_intentions(entry: ServiceIntentionsConfigEntry, baseline: Basel
     )
 
 
-def _merge_native(entry: ServiceIntentionsConfigEntry, baseline: Baseline, peer: str) -> MergedIntentions:
-    documented = {source.name: source for source in entry.sources or () if source.peer == peer}
+def _merge_native(entry: ServiceIntentionsConfigEntry, baseline: Baseline, origin: Origin) -> MergedIntentions:
+    documented = {source.name: source for source in entry.sources or () if origin_of(source) == origin}
     return _merge_manual(
         entry.name,
         documented,
-        baseline.sources_of(entry.name, peer),
+        baseline.sources_of(entry.name, origin),
         frozenset(),
         documented.keys() - {WILDCARD},
         lambda source: documented[source.name] if _denies_all(documented.get(source.name)) else source,
-        peer,
+        origin,
     )
 
 
@@ -238,7 +265,7 @@ def _merge_manual(
     denied: AbstractSet[str],
     names: AbstractSet[str],
     restrict: Callable[[SourceIntention], SourceIntention],
-    peer: str = "",
+    origin: Origin = HERE,
 ) -> MergedIntentions:
     """Merge the intentions of documents with manual ones.
 
@@ -248,10 +275,10 @@ def _merge_manual(
     denied_names = denied | {name for name, source in manual.items() if _denies_all(source)}
     if WILDCARD in denied_names:
         denied_names |= documented.keys() - manual.keys()
-    denials = {name: manual.get(name) or SourceIntention(name=name, peer=peer, action="deny") for name in denied_names}
+    denials = {name: manual.get(name) or origin.denial(name) for name in denied_names}
     sources = {**documented, **denials}
     held = [
-        Caller(name, peer) for name, source in documented.items() if name in denied_names and not _denies_all(source)
+        Caller(name, origin) for name, source in documented.items() if name in denied_names and not _denies_all(source)
     ]
     manually_allowed: list[Caller] = []
     overruled: list[str] = []
@@ -263,9 +290,9 @@ def _merge_manual(
         if others is None or _denies_all(sources[name]) or _are_equivalent(sources[name], others):
             continue
         if name == WILDCARD or name in names:
-            overruled.append(str(Caller(name, peer)))
+            overruled.append(str(Caller(name, origin)))
         else:
-            manually_allowed.append(Caller(name, peer))
+            manually_allowed.append(Caller(name, origin))
     return MergedIntentions(
         _compose_entry(service, [*sources.values()]), tuple(held), tuple(manually_allowed), tuple(overruled)
     )

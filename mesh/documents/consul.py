@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.documents.access import WILDCARD, AccessRule
+from mesh.documents.access import HERE, WILDCARD, AccessRule, origin_of
 from mesh.documents.document import Document, DocumentRefused, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.names import Names
@@ -90,7 +90,9 @@ def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[s
         # A name takes precedence over `*`, also in the document that has the entry.
         other = draft.parts.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
         named = [
-            source.name for source in (other.entry.sources if other is not None else None) or () if not source.peer
+            source.name
+            for source in (other.entry.sources if other is not None else None) or ()
+            if origin_of(source) == HERE
         ]
         excepted = tuple(name for name in named if name not in restricted and name != WILDCARD)
         draft.add_rules(document, [service], [AccessRule(False, tuple(restricted), excepted=excepted)])

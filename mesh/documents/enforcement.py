@@ -286,7 +286,8 @@ def _report_other_intentions(
         (item, f"does not keep {item} from calling {service}, which an intention allows") for item in merged.kept
     ]
     for caller, reason in reasons:
-        hint = "" if caller.peer else f": lictor intention delete '{caller.name}' '{service}'"  # No peer support.
+        is_remote = caller.origin.peer or caller.origin.sameness_group  # The command cannot name those.
+        hint = "" if is_remote else f": lictor intention delete '{caller}' '{service}'"
         document.note("", f"{reason} in {origin.reference}" if origin else f"{reason} that was made by hand{hint}")
 
 

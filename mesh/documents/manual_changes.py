@@ -1,10 +1,11 @@
 """Separates the manual part of an entry from that of documents."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 
+from mesh.documents.access import origin_of
 from mesh.intentions import decide, destination_of, intentions_of, source_of
 from model.codec.wire import Wire
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -52,8 +53,8 @@ def find_revoked(
         if not was_there or key in remaining or key in earlier or (item.action == "deny" and not item.permissions):
             continue
         decision = decide(ordered, source_of(present, item), destination_of(present), default_allow, item.peer)
-        if not decision.allowed and not (decision.by is not None and decision.by.permissions):
-            denials.append(SourceIntention(name=item.name, peer=item.peer, action="deny"))
+        if item.sameness_group or not (decision.allowed or (decision.by is not None and decision.by.permissions)):
+            denials.append(origin_of(item).denial(item.name))
     return denials
 
 
@@ -80,12 +81,12 @@ def _extract(before: Any, made: Any, present: Any) -> Any:
     return present
 
 
-def _by_name(values: Sequence[Any] | None) -> dict[tuple[str, str, int], Any]:
+def _by_name(values: Sequence[Any] | None) -> dict[tuple[str, Hashable, int], Any]:
     """Group the values of a list by name; several may share one."""
-    result: dict[tuple[str, str, int], Any] = {}
+    result: dict[tuple[str, Hashable, int], Any] = {}
     for item in values or ():
-        name, peer = item.name, getattr(item, "peer", "")
-        result[name, peer, sum(key[:2] == (name, peer) for key in result)] = item
+        origin = origin_of(item) if isinstance(item, SourceIntention) else getattr(item, "peer", "")
+        result[item.name, origin, sum(key[:2] == (item.name, origin) for key in result)] = item
     return result
 
 

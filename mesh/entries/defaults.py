@@ -15,12 +15,14 @@ from mesh.entries.numbers import count_problem, milliseconds_problem
 from mesh.entries.tls import check_groups, check_tls
 from mesh.entries.traffic import require_name
 from mesh.extensions.rules import check_extensions
+from mesh.intention_changes import check_namespace
 from mesh.services.localities import check_localities
 from mesh.services.ports import MAX_PORTS, is_port_name
 from mesh.services.validation import exposed_path_problems
 from model.errors import RpcError
 from model.go.json import JsonError, parse_json
 from model.kinds import EntryKind
+from model.namespaces import partition_problem
 from model.structs.catalog import AccessLogsConfig, ExposePath
 from model.structs.config_entries import (
     DestinationConfig,
@@ -250,7 +252,9 @@ def check_proxy_defaults_name(name: str) -> None:
         raise RpcError(f'invalid name ("{name}"), only "global" is supported')
 
 
-def normalize_exported_services(entry: ExportedServicesConfigEntry) -> ExportedServicesConfigEntry:
+def normalize_exported_services(
+    entry: ExportedServicesConfigEntry, has_namespaces: bool
+) -> ExportedServicesConfigEntry:
     """Return the stored form of an exported-services. Raises RpcError."""
     if entry.name not in ("", "default"):
         raise RpcError(f'invalid name ("{entry.name}"), only "default" is supported')
@@ -258,6 +262,8 @@ def normalize_exported_services(entry: ExportedServicesConfigEntry) -> ExportedS
         service_field = f"Services[{number}]"
         if not service.name:
             raise RpcError(f"{service_field}: service name cannot be empty")
+        if has_namespaces:
+            check_namespace(f"{service_field}.Name", service.name, f"{service_field}.Namespace", service.namespace)
         if not service.consumers:
             raise RpcError(f"{service_field}: must have at least one consumer")
         for position, consumer in enumerate(service.consumers):
@@ -267,8 +273,8 @@ def normalize_exported_services(entry: ExportedServicesConfigEntry) -> ExportedS
                 raise RpcError(f"{consumer_field}: must define at most one of Peer, Partition, or SamenessGroup")
             if not consumer_kinds:
                 raise RpcError(f"{consumer_field}: must define at least one of Peer, Partition, or SamenessGroup")
-            if consumer.sameness_group:
-                raise RpcError(f"{consumer_field}: sameness-groups are an enterprise-only feature")
             if "*" in (consumer.partition, consumer.peer):
                 raise RpcError(f"{consumer_field}: exporting to all peers or partitions (wildcard) is not supported")
+            if has_namespaces and (problem := partition_problem(consumer.partition)):
+                raise RpcError(f"{consumer_field}.Partition: {problem}")
     return msgspec.structs.replace(entry, name="default")

@@ -16,6 +16,7 @@ from mesh.entries.exports import check_export, find_exported
 from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocol
 from mesh.entries.references import WILDCARD, chained_services
+from mesh.entries.sameness_groups import check_group_links
 from mesh.lookup import Lookup, WithoutNamespaces
 from model.errors import RpcError
 from model.kinds import CHAIN_KINDS, LINKING_KINDS, ROUTING_KINDS, SHARED_KINDS, EntryKind
@@ -86,6 +87,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], key: EntryKey, entry: A
     if kind in LINKING_KINDS and entry is not None:
         _check_gateway_name(lookup, key)
     check_links(lookup, entries, kind, key.name, entry)
+    check_group_links(lookup, entries, kind, key.name, entry)
     if isinstance(entry, ServiceConfigEntry | ProxyConfigEntry):
         _check_plain_connections(lookup, key, entry)
     if kind not in _CHECKED_KINDS:

@@ -25,6 +25,7 @@ WRITE_ORDER = (
     EntryKind.PROXY_DEFAULTS,
     EntryKind.MESH,
     EntryKind.JWT_PROVIDER,
+    EntryKind.SAMENESS_GROUP,
     EntryKind.SERVICE_DEFAULTS,
     EntryKind.SERVICE_RESOLVER,
     EntryKind.SERVICE_SPLITTER,

@@ -123,13 +123,14 @@ def _check_redirect(
     for field, value in (("Namespace", redirect.namespace), ("Partition", redirect.partition)):
         if stored(value) and not has_namespaces:
             raise RpcError(f"Redirect: Setting {field} requires Consul Enterprise")
-    if redirect.sameness_group:
-        raise RpcError("Redirect: Setting SamenessGroup requires Consul Enterprise")
-    if redirect.peer:
+    if redirect.sameness_group and redirect.peer:
+        raise RpcError("Redirect.SamenessGroup cannot be set with Redirect.Peer")
+    if redirect.peer or redirect.sameness_group:
+        remote = "Peer" if redirect.peer else "SamenessGroup"
         conflicting = {"ServiceSubset": redirect.service_subset, "Datacenter": redirect.datacenter}
         for field, value in conflicting.items():
             if value:
-                raise RpcError(f"Redirect.Peer cannot be set with Redirect.{field}")
+                raise RpcError(f"Redirect.{remote} cannot be set with Redirect.{field}")
     if not redirect.service:
         for field, value in (
             ("ServiceSubset", redirect.service_subset),
@@ -162,7 +163,14 @@ def _check_failover(
     if stored(failover.namespace) and not has_namespaces:
         raise RpcError(f"{bad}: Setting Namespace requires Consul Enterprise")
     if failover.sameness_group:
-        raise RpcError(f"{bad}: Setting SamenessGroup requires Consul Enterprise")
+        conflicting = {
+            "ServiceSubset": failover.service_subset,
+            "Datacenters": failover.datacenters,
+            "Targets": failover.targets,
+        }
+        for field, is_set in conflicting.items():
+            if is_set:
+                raise RpcError(f"{bad}: SamenessGroup cannot be set with {field}")
     try:
         check_localities(None, failover.policy)
     except RpcError as error:

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, traffic
+from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, sameness_groups, traffic
 from mesh.entries.references import check_references
 from mesh.intention_changes import check_entry
 from mesh.intentions import normalize_intentions
@@ -38,7 +38,6 @@ def _normalize_intentions(
 _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
     config_entries.ServiceConfigEntry: defaults.normalize_service_defaults,
     config_entries.ProxyConfigEntry: defaults.normalize_proxy_defaults,
-    config_entries.ExportedServicesConfigEntry: defaults.normalize_exported_services,
     config_entries.MeshConfigEntry: defaults.normalize_mesh,
     config_entries.ServiceIntentionsConfigEntry: _normalize_intentions,
     ServiceRouterConfigEntry: traffic.normalize_router,
@@ -53,6 +52,7 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
     FileSystemCertificateConfigEntry: api_gateways.normalize_certificate_files,
     BoundAPIGatewayConfigEntry: lambda entry: entry,
     config_entries.GlobalRateLimitConfigEntry: rate_limits.normalize_rate_limit,
+    config_entries.SamenessGroupConfigEntry: sameness_groups.normalize_group,
 }
 
 
@@ -64,6 +64,8 @@ def normalize_entry(entry: Any, has_namespaces: bool = False) -> Any:
     check_references(entry, has_namespaces)
     if isinstance(entry, ServiceResolverConfigEntry):
         return traffic.normalize_resolver(entry, has_namespaces)
+    if isinstance(entry, config_entries.ExportedServicesConfigEntry):
+        return defaults.normalize_exported_services(entry, has_namespaces)
     return _NORMALIZERS[type(entry)](entry)
 
 

@@ -7,6 +7,7 @@ from mesh.chains import Overrides, compile_chain
 from mesh.explain.facts import CallPath, InstanceQuery, ProxyReport, Unknown
 from mesh.intentions import for_destination, intentions_of
 from mesh.lookup import bind_lookup
+from mesh.sameness import expand_intentions, find_default_group
 from model.errors import RpcError
 from model.names import EntryKey
 from model.structs.catalog import CheckServiceNode, ServiceRef
@@ -33,22 +34,16 @@ class EntriesOnly:
     def chain(self, service: ServiceRef, path: CallPath) -> CompiledDiscoveryChain | Unknown:
         try:
             datacenter = path.datacenter or self.datacenter
-            return compile_chain(
-                service.name,
-                self.lookup,
-                datacenter,
-                "",
-                Overrides(protocol=path.protocol),
-                path.port,
-                service.namespace,
-            )
+            overrides, group = Overrides(protocol=path.protocol), find_default_group(self.entries.values())
+            name, namespace = service.name, service.namespace
+            return compile_chain(name, self.lookup, datacenter, "", overrides, path.port, namespace, group)
         except RpcError as error:
             return Unknown("broken", error.text)
 
     def intentions(self, service: ServiceRef) -> Sequence[Intention] | Unknown:
         entries: Iterable[Any] = self.entries.values()
         written = [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
-        return for_destination(intentions_of(written), service)
+        return for_destination(intentions_of(expand_intentions(entry, self.lookup) for entry in written), service)
 
     def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         return None

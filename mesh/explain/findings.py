@@ -92,6 +92,7 @@ ADVICE = {
     "peer-unknown": "Connect the clusters: lictor peering generate-token there, then lictor peering establish here.",
     "peer-exports-nothing": "Add the service to the exported-services entry of the peer.",
     "peer-denies": "Allow it in the peer's cluster, with an intention that names the service and its Peer.",
+    "peer-without-namespaces": "Enable namespaces in the peer's cluster, or call from the namespace default.",
     "peer-decides": "Run it in that cluster: lictor explain -source-peer=PEER SRC DST",
     "port-unreachable": "Check for a firewall between the hosts, the sidecar's address, and whether it was drained.",
     "address-unusable": "Register it with an IP address or host name, and a port from 1 to 65535.",

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from mesh import naming
 from mesh.explain.facts import Call, Cluster, InstanceQuery, Unknown, service_of
 from mesh.explain.findings import Findings
+from mesh.exports import find_decisions
 from mesh.intentions import WILDCARD
 from mesh.services.idle_sidecars import remove_advice
 from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
@@ -171,7 +172,10 @@ def _check_peer(target: DiscoveryTarget, source: ServiceRef, rows: Rows, finding
     metas = [row.service.connect.peer_meta for row in rows if row.service is not None]
     meta = next((item for item in metas if item is not None), PeeringServiceMeta())
     peer, service = target.peer, service_of(target)
-    decisions = meta.decisions
+    if source.namespace and not meta.has_namespaces:
+        findings.fault("peer-without-namespaces", f"The peer {peer} has no namespaces, so {source} cannot call it")
+        return
+    decisions = find_decisions(meta, source.namespace)
     denied = source.name not in (meta.callers.names or ()) if meta.callers is not None else False
     if decisions is not None:
         listed = {*(decisions.allowed or ()), *(decisions.by_request or ()), *(decisions.denied or ())}

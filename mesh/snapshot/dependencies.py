@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from mesh.exports import allowed_callers_by_namespace
 from mesh.gateways.links import address_tag
 from mesh.intentions import rules_of
 from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
@@ -257,7 +258,7 @@ class Instances(Part, frozen=True):
     its non-default ports at those addresses, and `direct_ports` those at its instances. `places` has the localities of
     endpoints, if known. `outside` are terminating gateways, which lead to instances whose ports only their own
     registrations name. For a peer's service, its proxies define their server names and identities, and the peer may
-    list the services that its intentions allow to call (`callers`).
+    list the services that its intentions allow to call (`callers`, by namespace; None for all).
     """
 
     endpoints: tuple[Endpoint, ...] | None = ()
@@ -271,7 +272,8 @@ class Instances(Part, frozen=True):
     protocol: str = ""
     server_name: str = ""
     identities: tuple[str, ...] = ()
-    callers: tuple[str, ...] | None = None
+    callers: tuple[tuple[str, tuple[str, ...] | None], ...] = ()
+    peer_has_namespaces: bool = False
     is_last_resort: bool = False
     """Whether the endpoints are on hosts whose agents are stopping, because there are no others."""
 
@@ -337,7 +339,8 @@ class Endpoints(Dependency[Instances], frozen=True):
             protocol=meta.protocol if not self.port else _port_protocol(meta, self.port),
             server_name=(meta.sni or [""])[0],
             identities=tuple(meta.spiffe_id or ()),
-            callers=tuple(meta.callers.names or ()) if meta.callers is not None else None,
+            callers=allowed_callers_by_namespace(meta) if metas else (),
+            peer_has_namespaces=meta.has_namespaces,
         )
 
     def _localities(self, rows: Iterable[CheckServiceNode]) -> tuple[tuple[Endpoint, Locality], ...]:

@@ -6,11 +6,13 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming
-from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
+from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways, without_namespaces
+from mesh.lookup import bind_lookup
 from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
+from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization
 from mesh.snapshot.dependencies import (
@@ -128,7 +130,10 @@ def _add_local_clusters(draft: Draft, namespaces: str, trust_domain: str, timeou
         for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=namespaces)) or ()
         if isinstance(entry, ServiceResolverConfigEntry)
     }
-    exports = draft.require(Entry(*EXPORTS, datacenter))
+    lookup = bind_lookup(lambda key: draft.require(Entry(key.kind, key.name, datacenter)))
+    exports = expand_exports(lookup(*EXPORTS), lookup)
+    if not draft.has_namespaces:
+        exports = without_namespaces(exports)
     for reference in draft.require(Services(datacenter, namespace=namespaces)) or ():
         if reference in _NOT_IN_MESH:
             continue
@@ -141,7 +146,7 @@ def _add_local_clusters(draft: Draft, namespaces: str, trust_domain: str, timeou
             endpoints = draft.instances(dependency).endpoints
             if endpoints == () and not subset:
                 continue  # It has no instance in the mesh.
-            peers = sorted(consuming_peers(exports, service)) if not subset and not namespace else ()
+            peers = sorted(consuming_peers(exports, service, namespace)) if not subset else ()
             for name in (
                 naming.service_sni(service, datacenter, trust_domain, namespace, subset),
                 *(naming.peered_sni(service, peer, trust_domain, namespace) for peer in peers),

@@ -44,7 +44,7 @@ from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost,
 from mesh.snapshot.settings import Settings
 from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
-from model.namespaces import stored
+from model.namespaces import ANY_NAMESPACE, stored
 from model.structs.catalog import ServiceRef, Upstream
 from model.structs.discovery_chain import DiscoveryTarget
 
@@ -189,7 +189,8 @@ class _TransparentListener:
 
     def _allows_calls(self, service: _VirtualService) -> bool:
         """Return whether a peer allows this service to call one of its own, as far as it reports that."""
-        callers = self._instances(service).callers
+        by_namespace = dict(self._instances(service).callers)
+        callers = by_namespace.get(self._draft.namespace, by_namespace.get(ANY_NAMESPACE))
         return callers is None or self._draft.service.proxy.destination_service_name in callers
 
     def _instances(self, service: _VirtualService) -> Instances:

@@ -425,6 +425,10 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
             namespace=namespace,
         )
     instances = draft.instances(dependency)
+    if target.peer and draft.namespace and instances.endpoints and not instances.peer_has_namespaces:
+        # Its proxies could take this caller for the one of the same name in `default`.
+        draft.add_problem(f"peer {target.peer} has no namespaces, so only services in default can call its services")
+        instances = msgspec.structs.replace(instances, endpoints=())
     if port and instances.outside and draft.instances(msgspec.structs.replace(dependency, connect=False)).endpoints:
         instances = msgspec.structs.replace(instances, endpoints=(*(instances.endpoints or ()), *instances.outside))
     mode = target.mesh_gateway.mode

@@ -16,7 +16,7 @@ import msgspec
 
 from model.codec.wire import Field, Wire, fields_of
 from model.kinds import EntryKind
-from model.structs import acl, api_gateway, catalog, config_entries, intentions, jwt, kv, operator, routing
+from model.structs import acl, api_gateway, catalog, config_entries, intentions, jwt, kv, operator, peering, routing
 
 RECORD_TYPES = frozenset(
     (0, 2, 3, 4, 5, 6, 7, 9, 11, 12, 13, 14, 15, 16, 17, 19, 22, 23, 25, 27, 29, 30, 31, 32, 33, 35, 38, 40)
@@ -79,7 +79,9 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     catalog.ConnectProxyConfig: {"local_service_ports": FEATURE},
     catalog.HealthCheckDefinition: {"session_name": FEATURE},
     catalog.NodeService: {"ports": FEATURE},
-    catalog.PeeringServiceMeta: {"callers": FEATURE, "decisions": FEATURE, "ports": FEATURE},
+    catalog.PeeringServiceMeta: dict.fromkeys(
+        ("callers", "decisions", "has_namespaces", "namespace_decisions", "ports"), FEATURE
+    ),
     catalog.ServiceDefinition: {"ports": FEATURE},
     catalog.Upstream: {"destination_port": FEATURE},
     config_entries.IngressService: {"port": FEATURE},
@@ -95,6 +97,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     intentions.IntentionHTTPHeaderPermission: {"contains": RESTRICTION, "ignore_case": RESTRICTION},
     jwt.RemoteJWKS: {"use_sni": FEATURE},
     kv.DirEntry: {"expiration_time": FEATURE},
+    peering.StreamStatus: {"refused_services": FEATURE, "withheld_services": FEATURE},
     routing.ServiceResolverSubset: {"connect_timeout": FEATURE, "load_balancer": FEATURE},
     routing.ServiceRouteDestination: {
         **dict.fromkeys(("direct_response", "redirect"), RESTRICTION),
@@ -115,10 +118,14 @@ _SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
         f"builtin/{name}" for name in ("aws/lambda", "ext-authz", "lua", "property-override", "wasm")
     ),
     # These need Consul Enterprise.
+    (config_entries.ServiceConsumer, "sameness_group"): (),
+    (intentions.SourceIntention, "sameness_group"): (),
     (operator.AutopilotConfig, "redundancy_zone_tag"): (),
     (operator.AutopilotConfig, "upgrade_version_tag"): (),
     (routing.PrioritizeByLocality, "mode"): ("none",),
+    (routing.ServiceResolverFailover, "sameness_group"): (),
     (routing.ServiceResolverFailoverPolicy, "mode"): ("sequential",),
+    (routing.ServiceResolverRedirect, "sameness_group"): (),
 }
 """Fields that Consul keeps, but acts on only if they are empty or have one of these values."""
 _RESTRICTING_VALUES = frozenset(("lictor/cors", "lictor/jwt", "lictor/plain-callers", "lictor/rate-limit"))
@@ -164,7 +171,8 @@ def _find_in(value: Any, path: str) -> Iterator[UnsupportedSetting]:
             elif (supported := _SUPPORTED_VALUES.get((cls, field.attribute))) is None:
                 yield from _find_in(item, inner)
             elif item not in supported:
-                yield UnsupportedSetting(inner, item in _RESTRICTING_VALUES, item)
+                # Consul takes the source of an intention in a sameness group for a service of its own.
+                yield UnsupportedSetting(inner, item in _RESTRICTING_VALUES or cls is intentions.SourceIntention, item)
 
 
 def _is_set(field: Field, value: Any) -> bool:

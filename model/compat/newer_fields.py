@@ -44,6 +44,7 @@ from model.structs.config_entries import (
     MeshHTTPConfig,
     PassiveHealthCheck,
     PortConfig,
+    SamenessGroupConfigEntry,
     ServiceConfigEntry,
     UpstreamConfiguration,
 )
@@ -106,6 +107,7 @@ _NEWER_PROTOCOLS = {"http2": LogFormat.RELEASE_0_3, "grpc": LogFormat.RELEASE_0_
 _NEWER_KINDS: dict[type[Wire], LogFormat] = {
     FileSystemCertificateConfigEntry: LogFormat.RELEASE_0_2,
     GlobalRateLimitConfigEntry: LogFormat.RELEASE_0_4,
+    SamenessGroupConfigEntry: LogFormat.RELEASE_0_7,
 }
 _NEWER_OIDC_KEYS = (
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", "JWKSURL"),

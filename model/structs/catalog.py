@@ -154,17 +154,22 @@ class PeeredCallers(Wire, frozen=True):
 
 
 class PeeredDecisions(Wire, frozen=True):
-    """The intention decisions of an exported service for a peer's services; "*" stands for all others."""
+    """The intention decisions of an exported service for a peer's services in one namespace.
+
+    "*" stands for all other services, and as `source_namespace` for all other namespaces.
+    """
 
     allowed: list[str] | None = None
     by_request: list[str] | None = None
     denied: list[str] | None = None
+    source_namespace: Annotated[str, OMIT, WIRE_OMIT] = ""
 
 
 class PeeringServiceMeta(Wire, frozen=True):
     """The data that proxies in a peered cluster need to call an instance.
 
-    Empty `callers` means all. Consul has no `callers`, `decisions` or `ports`.
+    Empty `callers` means all. It and `decisions` are about callers in `default`, `namespace_decisions` about all
+    others, which may call only if the peer `has_namespaces`. Consul has only `protocol`, `sni` and `spiffe_id`.
     """
 
     callers: Annotated[PeeredCallers | None, OMIT, WIRE_OMIT] = None
@@ -173,6 +178,8 @@ class PeeringServiceMeta(Wire, frozen=True):
     protocol: str = ""
     sni: list[str] | None = None
     spiffe_id: list[str] | None = None
+    has_namespaces: Annotated[bool, OMIT, WIRE_OMIT] = False
+    namespace_decisions: Annotated[list[PeeredDecisions] | None, OMIT, WIRE_OMIT] = None
 
 
 class CheckType(Wire, frozen=True):

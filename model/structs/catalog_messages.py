@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from model.codec.protobuf import Inline, Message, converted
+from model.codec.protobuf import OMIT_EMPTY, Inline, Message, converted
 from model.structs import catalog
 
 
@@ -11,6 +11,7 @@ class _HeaderValues(NamedTuple):
 
 
 _RAFT_INDEX = Inline(create_index=1, modify_index=2)
+_ENTERPRISE_META = Inline(OMIT_EMPTY, namespace=1)
 _LOCALITY = Message(catalog.Locality, region=1, zone=2)
 _MESH_GATEWAY = Message(catalog.MeshGatewayConfig, mode=1)
 _HEADER_VALUES = converted(Message(_HeaderValues, values=1), _HeaderValues, lambda header: header.values)
@@ -82,6 +83,7 @@ SERVICE = Message(
     locally_registered_as_sidecar=13,
     raft_index=(14, _RAFT_INDEX),
     tagged_addresses=(15, Message(catalog.ServiceAddress, address=1, port=2)),
+    enterprise_meta=(16, _ENTERPRISE_META),
     socket_path=17,
     peer_name=18,
     locality=(19, _LOCALITY),
@@ -128,6 +130,7 @@ CHECK = Message(
     definition=(10, _CHECK_DEFINITION),
     raft_index=(11, _RAFT_INDEX),
     type=12,
+    enterprise_meta=(13, _ENTERPRISE_META),
     exposed_port=14,
     interval=15,
     timeout=16,

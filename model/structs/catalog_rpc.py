@@ -83,12 +83,17 @@ class NodeSpecificRequest(Query, frozen=True):
     peer_name: str = ""
 
 
+DEFAULT_GROUP = "*"
+"""Stands for the sameness group with `DefaultForFailover`, which has no members if there is none."""
+
+
 class ServiceSpecificRequest(Query, frozen=True):
     """Arguments of `Catalog.GatewayServices`, `Catalog.ServiceNodes`, `Catalog.VirtualIPForService`,
     `Health.ServiceChecks` and others.
 
     `health_filter_type` comes from client agents of Consul 1.19 and later: see
-    `server.endpoints.discovery.health_filter`.
+    `server.endpoints.discovery.health_filter`. With a `sameness_group`, `Health.ServiceNodes` chooses the first member
+    with a healthy instance; for `only_passing` one with warnings is not.
     """
 
     connect: bool = False
@@ -105,6 +110,8 @@ class ServiceSpecificRequest(Query, frozen=True):
     service_tags: list[str] | None = None
     source: QuerySource = QuerySource()
     tag_filter: bool = False
+    sameness_group: Annotated[str, WIRE_OMIT] = ""
+    only_passing: Annotated[bool, WIRE_OMIT] = False
 
 
 class ChecksInStateRequest(Query, frozen=True):

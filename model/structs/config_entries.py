@@ -228,7 +228,7 @@ class ServiceConsumer(Wire, frozen=True):
 
 
 class ExportedService(Wire, frozen=True):
-    """An exported service, and its consumers."""
+    """An exported service, and its consumers. `name` may be "*", and then `namespace` too."""
 
     consumers: list[ServiceConsumer] | None = None
     name: str = ""
@@ -241,6 +241,32 @@ class ExportedServicesConfigEntry(Wire, frozen=True):
     meta: Annotated[dict[str, str] | None, OMIT] = None
     name: str = ""
     services: list[ExportedService] | None = None
+    hash: Annotated[int, OMIT, WIRE_OMIT] = 0
+    create_index: int = 0
+    modify_index: int = 0
+    namespace: OwnNamespace = ""
+
+
+class SamenessGroupMember(Wire, frozen=True):
+    """A peer, or with the partition `default` this cluster."""
+
+    partition: Annotated[str, OMIT] = ""
+    peer: Annotated[str, OMIT] = ""
+
+
+class SamenessGroupConfigEntry(Wire, frozen=True):
+    """sameness-group: clusters in which equal names mean the same service, in the order of failover.
+
+    `include_local` makes this cluster the first member. With `default_for_failover`, services fail over to the members
+    unless their resolver says otherwise.
+    """
+
+    default_for_failover: Annotated[bool, OMIT] = False
+    include_local: Annotated[bool, OMIT] = False
+    kind: str = ""
+    members: list[SamenessGroupMember] | None = None
+    meta: Annotated[dict[str, str] | None, OMIT] = None
+    name: str = ""
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0

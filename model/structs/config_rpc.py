@@ -43,6 +43,7 @@ from model.structs.config_entries import (
     IngressGatewayConfigEntry,
     MeshConfigEntry,
     ProxyConfigEntry,
+    SamenessGroupConfigEntry,
     ServiceConfigEntry,
     ServiceIntentionsConfigEntry,
     TerminatingGatewayConfigEntry,
@@ -168,6 +169,7 @@ ConfigEntry = (
     | InlineCertificateConfigEntry
     | FileSystemCertificateConfigEntry
     | GlobalRateLimitConfigEntry
+    | SamenessGroupConfigEntry
 )
 """Any configuration entry; `mesh` and `exported-services` have no kind field on the wire."""
 
@@ -190,9 +192,8 @@ CONFIG_ENTRY_KINDS: dict[str, type[ConfigEntry]] = {
     EntryKind.INLINE_CERTIFICATE: InlineCertificateConfigEntry,
     EntryKind.FILE_SYSTEM_CERTIFICATE: FileSystemCertificateConfigEntry,
     EntryKind.RATE_LIMIT: GlobalRateLimitConfigEntry,
+    EntryKind.SAMENESS_GROUP: SamenessGroupConfigEntry,
 }
-KINDS_TO_READ = frozenset((*CONFIG_ENTRY_KINDS, EntryKind.SAMENESS_GROUP))
-"""The kinds that reads accept: those that only Consul Enterprise has are always empty."""
 
 
 def kind_of(entry: ConfigEntry) -> str:

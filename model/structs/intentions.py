@@ -85,6 +85,7 @@ class Intention(Wire, frozen=True):
     updated_at: Annotated[GoTime, OMIT] = ZERO_TIME
     create_index: int = 0
     modify_index: int = 0
+    source_sameness_group: Annotated[str, OMIT, WIRE_OMIT] = ""
 
 
 class SourceIntention(Wire, frozen=True):

@@ -39,9 +39,13 @@ class Problem(Wire, frozen=True):
 
 
 class Request(Wire, frozen=True):
-    """Subscribes to a kind of resource or, if it has a nonce, acknowledges a resource."""
+    """Subscribes to a kind of resource or, if it has a nonce, acknowledges a resource.
+
+    A subscription says whether its sender `has_namespaces`, which is lictor's own field.
+    """
 
     error: Problem | None = None
+    has_namespaces: bool = False
     peer_id: str = ""
     resource_url: Annotated[str, Name("ResourceURL")] = ""
     response_nonce: str = ""
@@ -97,14 +101,16 @@ class ServerAddresses(Wire, frozen=True):
 
 
 # Only these fields of an instance are sent to a peer, or accepted from one. Numbers from 1000 are lictor's own.
+_DECISIONS = Message(PeeredDecisions, allowed=1, by_request=2, denied=3, source_namespace=4)
 _PEER_META = catalog_messages.PEER_META.extend(
     ports=(1000, Message(PeeredPort, port=1, name=2, default=3, protocol=4)),
     callers=(1001, Message(PeeredCallers, names=1)),
-    decisions=(1002, Message(PeeredDecisions, allowed=1, by_request=2, denied=3)),
+    decisions=(1002, _DECISIONS),
+    namespace_decisions=(1003, _DECISIONS),
 )
 _SERVICE = catalog_messages.SERVICE.select(
     *("kind", "id", "service", "tags", "address", "meta", "port", "weights", "enable_tag_override"),
-    *("tagged_addresses", "socket_path"),
+    *("tagged_addresses", "socket_path", "enterprise_meta"),
     proxy=catalog_messages.PROXY.select("destination_service_name", "destination_service_id"),
     connect=catalog_messages.CONNECT.select("native", peer_meta=_PEER_META),
 ).extend(ports=(20, Message(ServicePort, port=1, name=2, default=3)))  # Since Consul 1.22.
@@ -112,7 +118,8 @@ _INSTANCE = catalog_messages.INSTANCE.select(
     node=catalog_messages.NODE.select("id", "node", "address", "datacenter", "tagged_addresses", "meta"),
     service=_SERVICE,
     checks=catalog_messages.CHECK.select(
-        "node", "check_id", "name", "status", "notes", "output", "service_id", "service_name", "service_tags", "type"
+        *("node", "check_id", "name", "status", "notes", "output", "service_id", "service_name", "service_tags"),
+        *("type", "enterprise_meta"),
     ),
 )
 _CONTENT = Message(Content, type_url=1, value=2)
@@ -123,7 +130,10 @@ _MESSAGES: dict[type, Message[Any]] = {
         Message(
             PeerMessage,
             open=(1, Message(Open, peer_id=1, stream_secret=2, remote=(3, peering_messages.REMOTE))),
-            request=(2, Message(Request, peer_id=1, response_nonce=2, resource_url=3, error=(5, _PROBLEM))),
+            request=(
+                2,
+                Message(Request, peer_id=1, response_nonce=2, resource_url=3, error=(5, _PROBLEM), has_namespaces=1000),
+            ),
             response=(
                 3,
                 Message(Response, nonce=1, resource_url=2, resource_id=3, resource=(4, _CONTENT), operation=5),

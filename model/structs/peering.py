@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, Name, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, OwnNamespace, Wire
 from model.go.time import GoTime
 from model.structs.base import Meta, Query
 
@@ -22,13 +22,19 @@ class RemoteInfo(Wire, frozen=True):
 
 
 class StreamStatus(Wire, frozen=True):
-    """The status of the stream with a peer. Only available on the leader."""
+    """The status of the stream with a peer. Only available on the leader.
+
+    Services outside `default` are not exported to a peer without namespaces (`withheld_services`), and not imported
+    while this cluster has none (`refused_services`).
+    """
 
     imported_services: list[str] | None = None
     exported_services: list[str] | None = None
     last_heartbeat: GoTime | None = None
     last_receive: GoTime | None = None
     last_send: GoTime | None = None
+    withheld_services: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    refused_services: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
 
 
 class Peering(Wire, frozen=True):
@@ -62,6 +68,7 @@ class ResolvedExportedService(Wire, frozen=True):
 
     service: str = ""
     consumers: ServiceConsumers = ServiceConsumers()
+    namespace: OwnNamespace = ""
 
 
 class IndexedExportedServices(Meta, frozen=True):
@@ -75,6 +82,7 @@ class ImportedService(Wire, frozen=True):
 
     service: str = ""
     source_peer: Annotated[str, OMIT] = ""
+    namespace: OwnNamespace = ""
 
 
 class IndexedImportedServices(Meta, frozen=True):

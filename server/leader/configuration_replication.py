@@ -30,7 +30,7 @@ from server.state.config_entries import content_hash, entry_key
 log = logging.getLogger("lictor.leader")
 
 POLL_SETTINGS = PollSettings(wait=60.0, least=1.0, first_pause=0.5, longest_pause=30.0)
-_BASE_KINDS = (EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_DEFAULTS)
+_BASE_KINDS = (EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_DEFAULTS, EntryKind.SAMENESS_GROUP)
 """Kinds that others depend on: a route, say, needs a service with the protocol HTTP."""
 
 
@@ -51,7 +51,11 @@ def diff_entries(local: list[Any], remote: list[Any]) -> list[EntryChange]:
         if key not in local_by_key or content_hash(local_by_key[key]) != content_hash(entry)
     ]
     removed = [EntryChange("delete", entry) for key, entry in local_by_key.items() if key not in remote_by_key]
-    return [*removed, *sorted(written, key=lambda change: kind_of(change.entry) not in _BASE_KINDS)]
+    changes = [*removed, *sorted(written, key=lambda change: kind_of(change.entry) not in _BASE_KINDS)]
+    # A group goes only after the intentions that name it: without members, their denials would cover no caller.
+    return sorted(
+        changes, key=lambda change: (change.op, kind_of(change.entry)) == ("delete", EntryKind.SAMENESS_GROUP)
+    )
 
 
 class ConfigurationReplication:

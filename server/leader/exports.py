@@ -7,14 +7,15 @@ reached through our mesh gateways, which the peer treats as the service's proxie
 from collections.abc import Iterable, Sequence
 
 from mesh import naming
-from mesh.intentions import WILDCARD, decide, intentions_of
+from mesh.exports import allowed_callers
+from mesh.intentions import WILDCARD, decide, for_destination, source_side
 from mesh.naming import GatewayIdentity, ServiceIdentity
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import PEERED_PORTS
-from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, EntryKind, ServiceKind
-from model.namespaces import DEFAULT_NAMESPACE
+from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, ServiceKind
+from model.namespaces import ANY_NAMESPACE, spelled
 from model.store.watches import Watch
 from model.structs.catalog import (
     CheckServiceNode,
@@ -29,20 +30,27 @@ from model.structs.catalog import (
     ServiceConnect,
     ServiceRef,
 )
-from model.structs.config_entries import ServiceIntentionsConfigEntry
+from server.endpoints.mesh.intentions import intentions_to
 from server.endpoints.operator.feature_gates import is_enabled
 from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.state.store import Store
 
 
 def exported_service(
-    store: Store, name: str, peer: str, datacenter: str, trust_domain: str, watch: Watch, default_allow: bool = True
+    store: Store,
+    service: ServiceRef,
+    peer: str,
+    datacenter: str,
+    trust_domain: str,
+    watch: Watch,
+    default_allow: bool = True,
 ) -> dict[str, list[CheckServiceNode]]:
     """Return what `peer` (our name for it) may see of a service: its instances and, under a separate name, gateways.
 
     `default_allow` applies to callers that match no intention.
     """
-    catalog = store.catalog
+    name, namespace = service.name, service.namespace
+    catalog = store.catalog.within(namespace)
     instances, _ = catalog.service_instances(name, watch)
     rows = [
         _exported_instance(row)
@@ -51,46 +59,52 @@ def exported_service(
     proxies = catalog.with_checks(catalog.connect_instances(name, watch)[0])
     if proxies:
         status = min((_worst_status(row.checks or ()) for row in proxies), key=CHECK_STATUSES.index)
-        defaults = resolve_defaults(store.config_entries.lookup(watch), name, []).proxy_config
+        defaults = resolve_defaults(store.config_entries.lookup(watch), name, [], namespace=namespace).proxy_config
         settings = Settings(defaults, name, lambda problem: None)  # Its own proxies report problems.
-        service = ServiceIdentity(trust_domain, DEFAULT_NAMESPACE, datacenter, name)
+        identity = ServiceIdentity(trust_domain, spelled(namespace), datacenter, name)
         ports = _named_ports(proxies, settings) if is_enabled(store, PEERED_PORTS, watch) else []
-        decisions = _decide_callers(store, name, peer, default_allow, watch)
+        decisions, *namespace_decisions = _decide_callers(store, service, peer, default_allow, watch)
+        callers = allowed_callers(decisions)
         meta = PeeringServiceMeta(
-            callers=_allowed_callers(decisions),
+            callers=PeeredCallers(list(callers)) if callers is not None else None,
             decisions=decisions,
+            namespace_decisions=namespace_decisions or None,
             ports=ports or None,
             protocol=settings.string("protocol") or "tcp",
-            sni=[naming.peered_sni(name, peer, trust_domain)],
-            spiffe_id=[service.uri, GatewayIdentity(trust_domain, datacenter).uri],
+            sni=[naming.peered_sni(name, peer, trust_domain, namespace)],
+            spiffe_id=[identity.uri, GatewayIdentity(trust_domain, datacenter).uri],
         )
-        gateways, _ = catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
+        gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
         proxy_rows = [
-            _gateway_as_proxy(row, name, meta, max(status, _worst_status(row.checks or ()), key=CHECK_STATUSES.index))
+            _gateway_as_proxy(
+                row, service, meta, max(status, _worst_status(row.checks or ()), key=CHECK_STATUSES.index)
+            )
             for row in catalog.with_checks(gateways)
         ]
         return {name: rows, name + PROXY_SUFFIX: proxy_rows}
     return {name: rows, name + PROXY_SUFFIX: []}
 
 
-def _decide_callers(store: Store, name: str, peer: str, default_allow: bool, watch: Watch) -> PeeredDecisions:
-    """Return the intention decisions for a peer's services that call ours."""
-    entries = [store.config_entries.get(EntryKind.SERVICE_INTENTIONS, item, watch)[0] for item in (name, WILDCARD)]
-    intentions = intentions_of(item for item in entries if isinstance(item, ServiceIntentionsConfigEntry))
-    decisions = PeeredDecisions(allowed=[], by_request=[], denied=[])
-    for source in sorted({WILDCARD, *(item.source_name for item in intentions if item.source_peer == peer)}):
-        allowed, intention = decide(intentions, ServiceRef(source), ServiceRef(name), default_allow, peer)
-        by_request = intention is not None and bool(intention.permissions)
-        callers = decisions.by_request if by_request else decisions.allowed if allowed else decisions.denied
-        assert callers is not None
-        callers.append(source)
-    return decisions
-
-
-def _allowed_callers(decisions: PeeredDecisions) -> PeeredCallers | None:
-    """Return the services that may call ours, even if only for some requests; None if all may, unless denied."""
-    callers = [*(decisions.allowed or ()), *(decisions.by_request or ())]
-    return None if WILDCARD in callers else PeeredCallers(names=sorted(callers))
+def _decide_callers(
+    store: Store, service: ServiceRef, peer: str, default_allow: bool, watch: Watch
+) -> list[PeeredDecisions]:
+    """Return the intention decisions for a peer's services that call ours: in `default`, then in other namespaces."""
+    ordered = for_destination(intentions_to(store, service, watch)[0], service)
+    intentions = [intention for intention in ordered if intention.source_peer == peer]
+    names = {namespace: {WILDCARD} for namespace in (("", ANY_NAMESPACE) if store.namespaces.enabled else ("",))}
+    for source in map(source_side, intentions):
+        names.setdefault(source.namespace, {WILDCARD}).add(source.name)
+    by_namespace = []
+    for namespace in sorted(names):
+        decisions = PeeredDecisions(allowed=[], by_request=[], denied=[], source_namespace=namespace)
+        for name in sorted(names[namespace]):
+            allowed, intention = decide(intentions, ServiceRef(name, namespace), service, default_allow, peer)
+            by_request = intention is not None and bool(intention.permissions)
+            callers = decisions.by_request if by_request else decisions.allowed if allowed else decisions.denied
+            assert callers is not None
+            callers.append(name)
+        by_namespace.append(decisions)
+    return by_namespace
 
 
 def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> list[PeeredPort]:
@@ -122,6 +136,7 @@ def _exported_row(node: Node, service: NodeService, status: str) -> CheckService
         status=status,
         service_id=service.id,
         service_name=service.service,
+        namespace=service.namespace,
     )
     exported_node = Node(node=node.node, address=node.address, datacenter=node.datacenter)
     return CheckServiceNode(node=exported_node, service=service, checks=[check])
@@ -140,15 +155,18 @@ def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
         port=service.port,
         ports=service.ports,
         weights=service.weights,
+        namespace=service.namespace,
     )
     return _exported_row(row.node, exported, _worst_status(row.checks or ()))
 
 
-def _gateway_as_proxy(row: CheckServiceNode, name: str, meta: PeeringServiceMeta, status: str) -> CheckServiceNode:
+def _gateway_as_proxy(
+    row: CheckServiceNode, exported: ServiceRef, meta: PeeringServiceMeta, status: str
+) -> CheckServiceNode:
     """Return a mesh gateway as a proxy of the service, at its WAN address."""
     assert row.node is not None
     assert row.service is not None
-    gateway = row.service
+    gateway, name = row.service, exported.name
     wan = (gateway.tagged_addresses or {}).get("wan")
     address, port = (wan.address, wan.port) if wan is not None and wan.address else (gateway.address, gateway.port)
     service = NodeService(
@@ -160,5 +178,6 @@ def _gateway_as_proxy(row: CheckServiceNode, name: str, meta: PeeringServiceMeta
         weights=gateway.weights,
         proxy=ConnectProxyConfig(destination_service_name=name),
         connect=ServiceConnect(peer_meta=meta),
+        namespace=exported.namespace,
     )
     return _exported_row(row.node, service, status)

@@ -7,20 +7,26 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 
 import msgspec
 
+from mesh.exports import parse_stream_name
 from mesh.services.ports import MAX_PORTS, is_port_name
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY
 from model.names import ServiceName
-from model.store.row_keys import (
-    instance_key,
+from model.namespaces import ANY_NAMESPACE, stored
+from model.store.row_keys import instance_key
+from model.structs.catalog import (
+    VIRTUAL_TAG,
+    CheckServiceNode,
+    NodeService,
+    PeeringServiceMeta,
+    ServiceAddress,
+    ServiceRef,
 )
-from model.structs.catalog import VIRTUAL_TAG, CheckServiceNode, NodeService, PeeringServiceMeta, ServiceAddress
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from server.endpoints.discovery.registration import prepare_registration
 from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.state.catalog import Catalog
-from server.state.catalog_tables import CatalogTables
 
 MAX_INSTANCES = 10_000
 """Maximum instances of one service."""
@@ -37,27 +43,46 @@ class InvalidExport(Exception):
     """A peer's export is invalid; the message gives the reason."""
 
 
-def diff_service(catalog: Catalog, peer: str, name: str, rows: Sequence[CheckServiceNode]) -> Iterator[Change | None]:
-    """Yield the changes that make a peer's catalog match its export of one service, or of the proxies in front
-    of it.
+def identify_service(name: str, rows: Sequence[CheckServiceNode]) -> ServiceRef | None:
+    """Return the service whose instances a peer sent under a name; None if there are none. Raises InvalidExport."""
+    if not rows:
+        return None
+    first = rows[0].service or NodeService()
+    service = ServiceRef(first.service, stored(first.namespace))
+    if service not in parse_stream_name(name):
+        raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
+    return service
 
-    It yields None from time to time, so that other tasks can run even if nothing changes. Raises InvalidExport.
+
+def diff_service(
+    catalog: Catalog, peer: str, name: str, rows: Sequence[CheckServiceNode], has_namespaces: bool = False
+) -> Iterator[Change | None]:
+    """Yield the changes that make a peer's catalog match its export of one service, or of the proxies in front of it.
+
+    `name` is the one on the stream, and `has_namespaces` says whether both clusters have them. It yields None from time
+    to time, so that other tasks can run even if nothing changes. Raises InvalidExport.
     """
     if len(rows) > MAX_INSTANCES:
         raise InvalidExport(f"{name} has more than {MAX_INSTANCES} instances")
-    exported = set()
-    for number, row in enumerate(rows, 1):
-        if number % CHUNK_SIZE == 0:
-            yield None
-        request = _registration(peer, name, row)
-        assert request.service is not None
-        exported.add(instance_key(request.node, request.service.id))
-        if _is_changed(catalog, request):
-            yield CommandType.REGISTER, request
-    for instance in catalog.service_instances(name)[0]:
-        if instance_key(instance.node, instance.service.id) not in exported:
-            removal = DeregisterRequest(node=instance.node, service_id=instance.service.id, peer_name=peer)
-            yield CommandType.DEREGISTER, removal
+    identified = identify_service(name, rows)
+    for service in (identified,) if identified is not None else parse_stream_name(name):
+        exported = set()
+        for number, row in enumerate(rows, 1):
+            if number % CHUNK_SIZE == 0:
+                yield None
+            request = _registration(peer, service, row, has_namespaces)
+            assert request.service is not None
+            exported.add(instance_key(request.node, request.service.id))
+            if _is_changed(catalog, request):
+                yield CommandType.REGISTER, request
+        for instance in catalog.within(service.namespace).service_instances(service.name)[0]:
+            if instance_key(instance.node, instance.service.id) not in exported:
+                yield _removal(peer, instance.node, instance.service)
+
+
+def _removal(peer: str, node: str, service: NodeService) -> Change:
+    request = DeregisterRequest(node=node, service_id=service.id, peer_name=peer, namespace=service.namespace)
+    return CommandType.DEREGISTER, request
 
 
 def is_exported(name: str, services: Container[str]) -> bool:
@@ -65,26 +90,31 @@ def is_exported(name: str, services: Container[str]) -> bool:
     return name in services or name.removesuffix(PROXY_SUFFIX) in services
 
 
-def remove_all_but(catalog: CatalogTables, peer: str, services: Iterable[str]) -> Iterator[Change]:
-    """Yield the removals of all instances but those of these services."""
-    exported = {ServiceName(name) for service in services for name in (service, service + PROXY_SUFFIX)}
-    for instance in catalog.all_instances()[0]:
-        if ServiceName(instance.service.service) not in exported:
-            removal = DeregisterRequest(node=instance.node, service_id=instance.service.id, peer_name=peer)
-            yield CommandType.DEREGISTER, removal
+def remove_all_but(catalog: Catalog, peer: str, names: Iterable[str]) -> Iterator[Change]:
+    """Yield the removals of all instances but those of the services with these names on the stream."""
+    exported = {
+        (ServiceName(service.name + suffix), service.namespace)
+        for name in names
+        for service in parse_stream_name(name)
+        for suffix in ("", PROXY_SUFFIX)
+    }
+    for instance in catalog.within(ANY_NAMESPACE).all_instances()[0]:
+        if (ServiceName(instance.service.service), instance.service.namespace) not in exported:
+            yield _removal(peer, instance.node, instance.service)
 
 
-def remove_empty_nodes(catalog: CatalogTables, peer: str) -> Iterator[Change]:
+def remove_empty_nodes(catalog: Catalog, peer: str) -> Iterator[Change]:
     """Yield the removals of nodes without services."""
+    all_namespaces = catalog.within(ANY_NAMESPACE)
     for node in catalog.nodes.rows():
-        if not catalog.has_instances_on(node.node):
+        if not all_namespaces.has_instances_on(node.node):
             yield CommandType.DEREGISTER, DeregisterRequest(node=node.node, peer_name=peer)
 
 
-def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterRequest:
-    node, service = row.node, row.service
+def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_namespaces: bool) -> RegisterRequest:
+    node, service, name, namespace = row.node, row.service, exported.name, exported.namespace
     is_proxy = service is not None and service.kind == CONNECT_PROXY
-    if node is None or service is None or service.service != name:
+    if node is None or service is None or service.service != name or stored(service.namespace) != namespace:
         raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
     if service.kind not in ("", CONNECT_PROXY) or (
         is_proxy and service.proxy.destination_service_name != name.removesuffix(PROXY_SUFFIX)
@@ -106,11 +136,21 @@ def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterReques
     if weights is not None and not (0 <= weights.passing <= MAX_WEIGHT and 0 <= weights.warning <= MAX_WEIGHT):
         raise InvalidExport(f"the peer says that {name} has a weight that is not from 0 to {MAX_WEIGHT}")
     checks = [
-        msgspec.structs.replace(item, node=node.node, create_index=0, modify_index=0) for item in row.checks or ()
+        msgspec.structs.replace(item, node=node.node, namespace=namespace, create_index=0, modify_index=0)
+        for item in row.checks or ()
     ]
+    connect = service.connect
+    if has_namespaces and connect.peer_meta is not None:
+        connect = msgspec.structs.replace(connect, peer_meta=msgspec.structs.replace(meta, has_namespaces=True))
     # Socket paths would refer to our own hosts, and virtual addresses are assigned by us.
     service = msgspec.structs.replace(
-        service, socket_path="", tagged_addresses=_peer_tagged_addresses(service), create_index=0, modify_index=0
+        service,
+        connect=connect,
+        namespace=namespace,
+        socket_path="",
+        tagged_addresses=_peer_tagged_addresses(service),
+        create_index=0,
+        modify_index=0,
     )
     raw_request = RegisterRequest(node=node.node, address=node.address, service=service, checks=checks)
     try:
@@ -137,7 +177,8 @@ def _peer_tagged_addresses(service: NodeService) -> dict[str, ServiceAddress] | 
 def _is_changed(catalog: Catalog, request: RegisterRequest) -> bool:
     """Return whether a registration changes the catalog, or gives an instance the virtual address that it lacks."""
     assert request.service is not None
-    node, instance = catalog.node(request.node), catalog.instance(request.node, request.service.id)
+    tables = catalog.within(request.service.namespace)
+    node, instance = catalog.node(request.node), tables.instance(request.node, request.service.id)
     if (
         node is None
         or instance is None
@@ -148,5 +189,5 @@ def _is_changed(catalog: Catalog, request: RegisterRequest) -> bool:
     old = msgspec.structs.replace(
         instance.service, tagged_addresses=_peer_tagged_addresses(instance.service), create_index=0, modify_index=0
     )
-    checks = {check.check_id: check.status for check in catalog.instance_checks(node.node, old.id)}
+    checks = {check.check_id: check.status for check in tables.instance_checks(node.node, old.id)}
     return old != request.service or checks != {check.check_id: check.status for check in request.checks or ()}

@@ -2,6 +2,9 @@
 
 Each resource is acknowledged once it is in our catalog. Consul peers send everything without waiting for
 acknowledgements, so reading pauses while enough messages are queued, and neither side can fill the other's memory.
+
+Services outside `default` pass only between clusters that both have namespaces: Consul without them would register
+such instances under their bare names.
 """
 
 import asyncio
@@ -18,7 +21,7 @@ import msgspec
 from eventloop.fairness import checkpoint
 from eventloop.offload import Unanswered, run_or_offload
 from eventloop.task_group import StaggeredTaskGroup
-from mesh.exports import EXPORTS, list_exported_services
+from mesh.exports import exported_to, stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
 from model.codec.protobuf import ProtobufError
@@ -28,7 +31,7 @@ from model.errors import RpcError
 from model.go.time import GoTime
 from model.store.topics import Topic
 from model.store.watches import ChangesDuringRead, Watch
-from model.structs.catalog import CheckServiceNode
+from model.structs.catalog import CheckServiceNode, ServiceRef
 from model.structs.connect import CARoot
 from model.structs.peer_stream import (
     ADDRESSES,
@@ -50,7 +53,7 @@ from model.structs.peer_stream import (
 from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite, StreamStatus
 from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
-from server.endpoints.peering.exports import PROXY_SUFFIX
+from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
 from server.leader.exports import exported_service
 from server.leader.imports import (
@@ -58,6 +61,7 @@ from server.leader.imports import (
     Change,
     InvalidExport,
     diff_service,
+    identify_service,
     is_exported,
     remove_all_but,
     remove_empty_nodes,
@@ -132,6 +136,11 @@ class PeerStream:
         self._call = call
         self._received: asyncio.Queue[PeerMessage] = asyncio.Queue()
         self._is_paused = False
+        self._has_namespaces = context.fsm.store.namespaces.enabled
+        self._peer_has_namespaces = bool(peering.remote.partition)
+        """Only Consul Enterprise reports a partition; lictor says so when it subscribes."""
+        self._refused: set[str] = set()
+        """The services that are not imported, because they are in a namespace and this cluster has none."""
         self._exported: set[str] = set()
         """The services that the peer exports to us."""
         self._unlisted: dict[str, bytes] = {}
@@ -149,7 +158,11 @@ class PeerStream:
         self._export_tasks = StaggeredTaskGroup()
         self._exporting: dict[str, asyncio.Task[None]] = {}
         """The tasks that export services, by their names."""
-        self._update_status(imported_services=[], exported_services=[])
+        self._update_status(imported_services=[], exported_services=[], withheld_services=None, refused_services=None)
+
+    @property
+    def _shares_namespaces(self) -> bool:
+        return self._has_namespaces and self._peer_has_namespaces
 
     def _update_status(self, **changed: object) -> None:
         streams = self._context.peer_streams
@@ -199,6 +212,7 @@ class PeerStream:
                     resource_name,
                     request.error.message[:1000],
                 )
+        self._peer_has_namespaces |= request.has_namespaces
         if request.resource_url in self._subscribed:
             self._subscribed[request.resource_url].set()
 
@@ -206,10 +220,12 @@ class PeerStream:
         """Export and import until an error. Raises CallError, Terminated and the errors of lost leadership."""
         # The dialling side needs the other side's addresses.
         for url in (SERVICE, SERVICES, BUNDLE, *((ADDRESSES,) if self._peering.peer_id else ())):
-            self.send(PeerMessage(request=Request(peer_id=self._peering.peer_id, resource_url=url)))
+            request = Request(peer_id=self._peering.peer_id, resource_url=url, has_namespaces=self._has_namespaces)
+            self.send(PeerMessage(request=request))
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._keep_alive())
+                tasks.create_task(self._await_namespaces())
                 tasks.create_task(self._import())
                 tasks.create_task(self._export_roots())
                 tasks.create_task(self._export_addresses())
@@ -230,6 +246,15 @@ class PeerStream:
             if not self._is_paused and loop.time() - self._last_received > SILENCE_TIMEOUT:
                 raise CallError(Code.DEADLINE_EXCEEDED, "the peer is silent")
             self.send(PeerMessage(heartbeat=Nothing()))
+
+    async def _await_namespaces(self) -> None:
+        """End the stream when namespaces are enabled, so that both sides begin anew with all services."""
+        while True:
+            store, watch = self._context.fsm.store, Watch()
+            store.namespaces.get("", watch)
+            if store.namespaces.enabled != self._has_namespaces:
+                raise CallError(Code.ABORTED, "the stream starts again, because namespaces have been switched")
+            await watch.wait(store.watches, MAX_WATCH)
 
     # Exports
 
@@ -282,24 +307,42 @@ class PeerStream:
 
     async def _export_services(self) -> None:
         """Export the names of all exported services; a task of its own exports each."""
-        sent: list[str] | None = None
+        await self._subscribed[SERVICES].wait()  # From then on it is known whether the peer has namespaces.
+        sent: list[ServiceRef] | None = None
         while True:
             store, watch = self._context.fsm.store, Watch()
-            entry, _ = store.config_entries.get(*EXPORTS, watch)
-            names = list_exported_services(entry, self._peering.name, store.catalog.service_names(watch)[0])
-            if names == sent:
+            exported = exported_to(list_exports(store, watch)[0], self._peering.name)
+            if exported == sent:
                 await watch.wait(store.watches, MAX_WATCH)
+                await asyncio.sleep(DEBOUNCE)
                 continue
-            sent = names
-            self._update_status(exported_services=names)
+            sent = exported
+            services = self._select_exports(exported)
+            names = list(services)
             await self._send_resource(SERVICES, "exported-service-list", encode(ServiceNames(services=names)))
             await self._export_tasks.cancel([self._exporting.pop(name) for name in self._exporting.keys() - set(names)])
             await self._subscribed[SERVICE].wait()  # Once for all of them.
-            for name in names:
+            for name, service in services.items():
                 if name not in self._exporting:
-                    self._exporting[name] = await self._export_tasks.start(self._export_service(name))
+                    self._exporting[name] = await self._export_tasks.start(self._export_service(name, service))
 
-    async def _export_service(self, name: str) -> None:
+    def _select_exports(self, exported: list[ServiceRef]) -> dict[str, ServiceRef]:
+        """Return the services that the peer can tell apart, by their names on the stream; report the others."""
+        shares_namespaces = self._shares_namespaces
+        services = {
+            stream_name(item, shares_namespaces): item for item in exported if shares_namespaces or not item.namespace
+        }
+        withheld = [stream_name(item, True) for item in exported if item.namespace and not shares_namespaces]
+        if withheld:
+            log.warning(
+                "services outside the default namespace are not exported to a peer that has no namespaces: "
+                "peer=%s count=%d first=%s",
+                *(self._peering.name, len(withheld), withheld[0]),
+            )
+        self._update_status(exported_services=list(services), withheld_services=withheld or None)
+        return services
+
+    async def _export_service(self, name: str, service: ServiceRef) -> None:
         sent = {name + PROXY_SUFFIX: _digest(encode(Instances(nodes=[])))}
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
@@ -307,7 +350,7 @@ class PeerStream:
             concurrent_changes = ChangesDuringRead(store.watches)
             concurrent_changes.begin()
             try:
-                resources, topics = await run_or_offload(lambda: self._encode_service(name))
+                resources, topics = await run_or_offload(lambda: self._encode_service(name, service))
             except Unanswered as error:
                 log.warning(
                     "cannot export a service to a peer yet: peer=%s service=%s error=%s",
@@ -331,15 +374,15 @@ class PeerStream:
                     await self._send_resource(SERVICE, resource_name, value)
             sent = digests
 
-    def _encode_service(self, name: str) -> tuple[dict[str, bytes], frozenset[Topic]]:
+    def _encode_service(self, name: str, service: ServiceRef) -> tuple[dict[str, bytes], frozenset[Topic]]:
         """Return the encoded resources of a service that the peer may see, and the topics that they depend on."""
         context, watch = self._context, Watch()
         peer, datacenter, trust_domain = self._peering.name, context.datacenter, context.ca.trust_domain
         default_allow = context.acl.settings.allows_connections
-        exported = exported_service(context.fsm.store, name, peer, datacenter, trust_domain, watch, default_allow)
-        return {resource_name: encode(Instances(nodes=rows)) for resource_name, rows in exported.items()}, frozenset(
-            watch.topics
-        )
+        exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
+        prefix = name.removesuffix(service.name)
+        resources = {prefix + bare_name: encode(Instances(nodes=rows)) for bare_name, rows in exported.items()}
+        return resources, frozenset(watch.topics)
 
     # Imports
 
@@ -397,7 +440,8 @@ class PeerStream:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"more than {MAX_SERVICES} services are exported")
         peer = self._peering.name
         self._exported = set(names)
-        self._update_status(imported_services=sorted(names))
+        self._refused &= self._exported
+        self._report_imports()
         catalog = self._context.fsm.store.catalog.for_peer(peer)
         await apply_changes(self._context, remove_all_but(catalog, peer, names))
         await apply_changes(self._context, remove_empty_nodes(catalog, peer))
@@ -409,10 +453,19 @@ class PeerStream:
         for name, content in unlisted.items():
             await self._import_or_problem(SERVICE, name, content)
 
+    def _report_imports(self) -> None:
+        imported, refused = sorted(self._exported - self._refused), sorted(self._refused)
+        self._update_status(imported_services=imported, refused_services=refused or None)
+
     async def _import_service(self, name: str, rows: list[CheckServiceNode]) -> None:
         peer = self._peering.name
+        service = identify_service(name, rows)
+        if service is not None and service.namespace and not self._has_namespaces:
+            self._refused.add(name if name in self._exported else name.removesuffix(PROXY_SUFFIX))
+            self._report_imports()
+            raise InvalidExport(f"{name} is in a namespace, and the importing cluster has not enabled namespaces")
         catalog = self._context.fsm.store.catalog.for_peer(peer)
-        await apply_changes(self._context, diff_service(catalog, peer, name, rows))
+        await apply_changes(self._context, diff_service(catalog, peer, name, rows, self._shares_namespaces))
         await apply_changes(self._context, remove_empty_nodes(catalog, peer))
 
     async def _import_roots(self, bundle: PeeringTrustBundle) -> None:

@@ -35,7 +35,7 @@ def test_a_struct_that_holds_a_member_can_be_copied_through_its_builtin_form():
 
 
 def test_every_kind_that_can_be_stored_has_a_struct():
-    assert set(EntryKind) - set(CONFIG_ENTRY_KINDS) == {EntryKind.SAMENESS_GROUP}
+    assert set(EntryKind) == set(CONFIG_ENTRY_KINDS)
 
 
 def test_the_server_and_the_mesh_spell_no_kind_as_a_literal():

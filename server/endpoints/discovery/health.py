@@ -17,6 +17,7 @@ from model.structs.catalog_rpc import (
     ServiceSpecificRequest,
 )
 from server.endpoints.discovery.health_filter import filter_by_health
+from server.endpoints.discovery.sameness import find_in_group
 from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
 from server.query.authorizer import Authorizer
 from server.query.context import Context
@@ -100,8 +101,17 @@ def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch 
 
 
 @read("Health.ServiceNodes")
-def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
+def service_nodes(
+    context: Context, args: ServiceSpecificRequest, watch: Watch | None
+) -> Selection | Refusal | IndexedCheckServiceNodes:
     """Return the instances of a service (or its proxies) with all their checks."""
+    if not args.sameness_group:
+        return _select_instances(context, args, watch)
+    open_catalog(context, args, may_be_any=False)  # Rights first, and each namespace would need its own member.
+    return find_in_group(context.fsm.store, args, watch, lambda member: _select_instances(context, member, watch))
+
+
+def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     store = context.fsm.store
     catalog, authz = open_catalog(context, args, may_be_any=not (args.ingress or args.connect))
     if not args.service_name:

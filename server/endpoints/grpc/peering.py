@@ -24,13 +24,15 @@ R = TypeVar("R")
 
 
 class _Subject(NamedTuple):
-    """What a call asks about: a peer, or a service and its kind."""
+    """What a call asks about: a peer, or a service with its kind and namespace."""
 
     name: str = ""
     kind: str = ""
+    namespace: str = ""
 
 
 _SUBJECT = Message(_Subject, name=1, kind=4)
+_SERVICE = _SUBJECT.extend(namespace=2)  # In the calls about a peer, that number is the partition.
 # A reply with a single bundle or peering has the same bytes as a list of one.
 _BUNDLES = Message(IndexedTrustBundles, index=1, bundles=(2, BUNDLE))
 _PEERINGS = Message(IndexedPeerings, peerings=(1, PEERING), index=2)
@@ -41,7 +43,7 @@ async def _list_bundles(context: Context, service: _Subject, options: dict[str, 
     is_gateway = service.kind == ServiceKind.MESH_GATEWAY
     if not service.name and not is_gateway:
         raise CallError(Code.UNKNOWN, "missing service name")
-    args = PeeringQuery(name="" if is_gateway else service.name, **options)
+    args = PeeringQuery(name="" if is_gateway else service.name, namespace=service.namespace, **options)
     reply: IndexedTrustBundles = await context.call("Peering.TrustBundles", args)
     return reply
 
@@ -79,7 +81,7 @@ def peering_calls(context: Context) -> dict[str, Method]:
                     Code.UNKNOWN if isinstance(error, AccessDenied) else Code.UNAVAILABLE, error.text
                 ) from None
 
-        return unary(_SUBJECT, reply, answer)
+        return unary(_SERVICE if read is _list_bundles else _SUBJECT, reply, answer)
 
     return {
         f"{SERVICE}TrustBundleListByService": method(_BUNDLES, _list_bundles),

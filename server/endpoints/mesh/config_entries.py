@@ -9,6 +9,7 @@ import msgspec
 
 from mesh.entries.defaults import check_proxy_defaults_name
 from mesh.entries.graph import Conflict
+from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
@@ -21,7 +22,7 @@ from model.store.watches import Watch
 from model.structs.catalog import ServiceID
 from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import (
-    KINDS_TO_READ,
+    CONFIG_ENTRY_KINDS,
     ConfigEntryDeleteResponse,
     ConfigEntryListAllRequest,
     ConfigEntryQuery,
@@ -34,6 +35,7 @@ from model.structs.config_rpc import (
     kind_of,
 )
 from server.compat.newer_fields import require_known_fields
+from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
 from server.endpoints.mesh.entry_changes import write_entry
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_read, require_write
 from server.endpoints.operator.rate_limits import check_limit
@@ -53,6 +55,8 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
     store = context.fsm.store
     entry, authz = _place_entry(context, args)
     entry = authorize_entry(store, authz, normalize_entry(entry, store.namespaces.enabled))
+    if (reference := next(find_group_references(entry), None)) is not None and lacks_groups_and_namespaces(store):
+        raise RpcError(reference.field + reference.refusal)
     require_known_fields(context, entry)
     if isinstance(entry, GlobalRateLimitConfigEntry):
         check_limit(context, args.token, entry)
@@ -133,7 +137,7 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
 
 
 def _check_kind(kind: str) -> None:
-    if kind and kind not in KINDS_TO_READ:
+    if kind and kind not in CONFIG_ENTRY_KINDS:
         raise RpcError(f'invalid config entry kind: "{kind}"')
 
 

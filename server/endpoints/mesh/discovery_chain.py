@@ -3,7 +3,9 @@
 import msgspec
 
 from mesh.chains import Overrides, compile_chain
+from mesh.sameness import find_default_group
 from model.errors import ConnectDisabled, RpcError
+from model.kinds import EntryKind
 from model.store.watches import Watch
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
 from server.query.authorizer import scope
@@ -27,7 +29,8 @@ def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> D
     lookup = entries.lookup(watch, visited)
     overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)
     datacenter = args.evaluate_in_datacenter or context.datacenter
-    chain = compile_chain(args.name, lookup, datacenter, trust_domain, overrides, args.port, namespace)
+    group = find_default_group(entries.list_kind(EntryKind.SAMENESS_GROUP, watch)[0])
+    chain = compile_chain(args.name, lookup, datacenter, trust_domain, overrides, args.port, namespace, group)
     address = store.virtual_ips.address(args.name, watch, namespace=namespace)
     if address:
         by_hand = store.virtual_ips.manual_ips(args.name, namespace)

@@ -33,6 +33,7 @@ _MESH_ENTRIES = (
     config_entries.IngressGatewayConfigEntry,
     config_entries.TerminatingGatewayConfigEntry,
     config_entries.ExportedServicesConfigEntry,
+    config_entries.SamenessGroupConfigEntry,
     JWTProviderConfigEntry,
     APIGatewayConfigEntry,
     HTTPRouteConfigEntry,
@@ -44,6 +45,7 @@ _PUBLIC_KINDS = frozenset((EntryKind.PROXY_DEFAULTS, EntryKind.MESH))
 _MESH_READ_KINDS = frozenset(
     (
         EntryKind.EXPORTED_SERVICES,
+        EntryKind.SAMENESS_GROUP,
         EntryKind.HTTP_ROUTE,
         EntryKind.TCP_ROUTE,
         EntryKind.INLINE_CERTIFICATE,

@@ -7,6 +7,7 @@ import msgspec
 
 from mesh import intentions as logic
 from mesh.intention_changes import find
+from mesh.sameness import expand_intentions
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
@@ -14,6 +15,7 @@ from model.namespaces import ANY_NAMESPACE, spelled, stored
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     IndexedIntentionMatches,
     IndexedIntentions,
@@ -39,14 +41,20 @@ def all_intentions(
     store: Store, watch: Watch | None = None, namespace: str = ANY_NAMESPACE
 ) -> tuple[list[Intention], int]:
     """Return the intentions of all destinations, or of those in one namespace, in order, and the index to wait from."""
-    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch, namespace)
-    return logic.intentions_of(entries), index
+    entries, _ = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch, namespace)
+    return _expand(store, entries, watch), store.config_entries.index_in(namespace)
+
+
+def _expand(store: Store, entries: Iterable[ServiceIntentionsConfigEntry], watch: Watch | None) -> list[Intention]:
+    """Return the intentions of entries in order, with one for each member of a sameness group."""
+    lookup = store.config_entries.lookup(watch)
+    return logic.intentions_of(expand_intentions(entry, lookup) for entry in entries)
 
 
 def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
     """Return the intentions that can apply to calls to a service, in order, and the index to wait from."""
     entries = store.config_entries.intentions_to((destination.name,), watch, destination.namespace)
-    return logic.intentions_of(entries), store.config_entries.index_in(destination.namespace)
+    return _expand(store, entries, watch), store.config_entries.index_in(destination.namespace)
 
 
 def _scope_of(context: Context, args: IntentionQueryRequest | IntentionRequest, named: str) -> Scope:
@@ -68,10 +76,10 @@ def _resolve_sides(
 def list_intentions(context: Context, args: IntentionListRequest, watch: Watch | None) -> Selection:
     """Return the intentions whose destination is in a namespace, or all."""
     namespace, authz = scope(context, args, args.namespace, may_be_any=True)
-    intentions, index = all_intentions(context.fsm.store, watch, namespace)
+    entries, index = context.fsm.store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch, namespace)
     return Selection(
         authz,
-        intentions,
+        logic.intentions_of(entries),
         lambda intention: _can_read(authz, intention),
         lambda seen, hidden: IndexedIntentions(
             intentions=seen, index=index, data_origin="config", results_filtered_by_acls=hidden
@@ -84,7 +92,10 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
 
 def _can_read(authz: Authorizer, intention: Intention) -> bool:
     return _can_read_sides(
-        authz, logic.source_side(intention), logic.destination_side(intention), intention.source_peer
+        authz,
+        logic.source_side(intention),
+        logic.destination_side(intention),
+        intention.source_peer or intention.source_sameness_group,
     )
 
 
@@ -116,6 +127,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
             intention
             for intention in intentions
             if (logic.source_side(intention), logic.destination_side(intention), intention.source_peer) == wanted
+            and not intention.source_sameness_group
         ]
     else:
         _check_id(args.intention_id)
@@ -192,6 +204,8 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     """Create, update, upsert or delete an intention; the reply to a create or an update is its ID."""
     if args.intention is None:
         raise RpcError("missing intention")
+    if args.intention.source_sameness_group:
+        raise RpcError("SourceSamenessGroup field is not supported on this endpoint. Use config entries instead")
     store, authz = context.fsm.store, authorizer(context, args)
     source, destination = _resolve_sides(context, args, args.intention)
     intention = msgspec.structs.replace(

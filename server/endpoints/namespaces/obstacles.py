@@ -9,6 +9,7 @@ from eventloop.offload import run_or_offload
 from gossip.consul import SERVER_ROLE, find_without_namespaces
 from gossip.core import Status
 from mesh.entries.references import find_ignored_references
+from mesh.exports import EXPORTS
 from mesh.intentions import WILDCARD
 from mesh.services.central_defaults import upstreams_of
 from model.acl.namespace_rules import has_namespace_rules
@@ -17,6 +18,7 @@ from model.compat.log_formats import LogFormat
 from model.errors import NamespacesDisabled, RpcError
 from model.feature_gates import NAMESPACES
 from model.kinds import EntryKind, ServiceKind
+from model.namespaces import stored
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 from model.structs.namespace import NamespaceQuery
@@ -141,6 +143,11 @@ async def find_rule_changes(context: Context) -> list[Obstacle]:
             references,
             f"Remove their namespaces, or accept them with {_ACCEPT}.",
         ),
+        Obstacle(
+            "Exported services whose Namespace is ignored now, and would begin to apply",
+            _list_exports_with_namespaces(store),
+            f"Remove it from the exported-services entry, or accept it with {_ACCEPT}.",
+        ),
     ]
 
 
@@ -151,6 +158,12 @@ def _list_ignored_references(store: Store) -> list[str]:
     charge(4 * (len(entries) + len(proxies)))
     services = {item.service for item in proxies if any(upstream.namespace for upstream in upstreams_of(item))}
     return [*(str(entry_key(entry)) for entry in entries if find_ignored_references(entry)), *services]
+
+
+def _list_exports_with_namespaces(store: Store) -> list[str]:
+    entry, _ = store.config_entries.get(*EXPORTS)
+    services = (entry.services if entry is not None else None) or ()
+    return [f"{service.namespace}/{service.name}" for service in services if stored(service.namespace)]
 
 
 def _list_wildcard_restrictions(store: Store) -> list[str]:

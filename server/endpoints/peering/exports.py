@@ -1,9 +1,12 @@
 """Internal: the services that this cluster exports to peers, and those that it imports from them."""
 
-from collections.abc import Iterable
+import msgspec
 
-from mesh.exports import EXPORTS, NEVER_EXPORTED, WILDCARD, list_exported_services
+from mesh.exports import EXPORTS, Exports, exported_to, resolve_exports, without_namespaces
+from mesh.sameness import expand_exports
 from model.errors import RpcError
+from model.namespaces import ANY_NAMESPACE, stored
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import (
@@ -20,65 +23,120 @@ from model.structs.peering import (
     ResolvedExportedService,
     ServiceConsumers,
 )
-from server.query.authorizer import Authorizer, authorizer
+from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
 from server.query.selection import Selection
+from server.state.store import Store
 
 PROXY_SUFFIX = "-sidecar-proxy"
 """The suffix of the name under which a service's proxies, or the gateways in front of it, are exported."""
 
 
+def effective_exports(store: Store, watch: Watch | None) -> tuple[ExportedServicesConfigEntry | None, int]:
+    """Return the exported-services entry as it applies now, and the index to wait from.
+
+    It has peers in place of sameness groups, and nothing of namespaces that do not exist or are being deleted.
+    """
+    entries = store.config_entries
+    written, index = entries.get(*EXPORTS, watch)
+    entry = expand_exports(written, entries.lookup(watch))
+    if entry is not written:
+        index = entries.index_in()
+    if entry is None or not any(stored(service.namespace) for service in entry.services or ()):
+        return entry, index
+    namespaces, changed = store.namespaces.list_all(watch)
+    if not store.namespaces.enabled:
+        return without_namespaces(entry), index
+    existing = {ANY_NAMESPACE, *(stored(row.name) for row in namespaces if row.deleted_at is None)}
+    services = [service for service in entry.services or () if stored(service.namespace) in existing]
+    return msgspec.structs.replace(entry, services=services), max(index, changed)
+
+
+def list_exports(store: Store, watch: Watch | None) -> tuple[Exports, int]:
+    """Return the exported services of all namespaces with their consumers, and the index to wait from."""
+    entry, index = effective_exports(store, watch)
+    indexes = [index, store.catalog.service_names(watch)[1]]
+
+    def find_services(namespace: str) -> list[ServiceRef]:
+        services, changed = _list_services(store, "", namespace, watch)
+        indexes.append(changed)
+        return [service for service in services if not _is_being_deleted(store, service.namespace)]
+
+    exports = resolve_exports(entry, find_services)
+    return exports, max(indexes)
+
+
+def _is_being_deleted(store: Store, namespace: str) -> bool:
+    row = store.namespaces.rows.get(namespace)
+    return row is not None and row.deleted_at is not None
+
+
+def _list_services(store: Store, peer: str, namespace: str, watch: Watch | None) -> tuple[list[ServiceRef], int]:
+    """Return our own services, or those of a peer, in a namespace or in all, and the index to wait from."""
+    catalog = store.catalog.for_peer(peer)
+    if watch is not None:  # Not the catalog's own list across namespaces: every change of a check would wake it.
+        watch.track(*topics.tracked_in(namespace, topics.SERVICES))
+    services, index = list[ServiceRef](), 0
+    for within in ("", *catalog.others) if namespace == ANY_NAMESPACE else (namespace,):
+        names, changed = catalog.within(within).service_names()
+        services += [ServiceRef(name, within) for name in names]
+        index = max(index, changed)
+    return services, index
+
+
+def _can_list(authz: Authorizer, row: ResolvedExportedService | ImportedService) -> bool:
+    """Return whether a token that may read the mesh's settings sees a row: they do not extend to other namespaces."""
+    return not row.namespace or authz.within(row.namespace).service_read(row.service)
+
+
+def _may_hide(context: Context, authz: Authorizer) -> bool:
+    """Return whether `_can_list` may hide rows; the flag must not tell whether other namespaces have any."""
+    return context.fsm.store.namespaces.enabled and not authz.within(ANY_NAMESPACE).allowed_every("service", "read")
+
+
 @read("Internal.ExportedServices")
 def resolved_exports(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
-    """Return the exported services with their consumers, and with the services for which a wildcard stands."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    """Return the exported services of all namespaces with their consumers; wildcards and groups are resolved."""
+    authz = authorizer(context, args)
     _require_mesh_or_operator(authz)
-    entry, index = store.config_entries.get(*EXPORTS, watch)
-    services, changed = store.catalog.service_names(watch)
+    exports, index = list_exports(context.fsm.store, watch)
+    rows = []
+    for service, consumers in exports.items():
+        peers = sorted({consumer.peer for consumer in consumers} - {""})
+        partitions = sorted({consumer.partition for consumer in consumers} - {""})
+        names = ServiceConsumers(peers or None, partitions or None)
+        rows.append(ResolvedExportedService(service.name, names, service.namespace))
     return Selection(
         authz,
-        resolve_exports(entry, services),
-        lambda _: True,
-        lambda rows, _: IndexedExportedServices(services=rows, index=max(index, changed)),
+        rows,
+        lambda row: _can_list(authz, row),
+        lambda seen, _: IndexedExportedServices(
+            services=seen, index=index, results_filtered_by_acls=_may_hide(context, authz)
+        ),
         kind=ResolvedExportedService,
         expression=args.filter,
     )
 
 
-def resolve_exports(
-    entry: ExportedServicesConfigEntry | None, services: Iterable[str]
-) -> list[ResolvedExportedService]:
-    """Return the services that an entry exports, by name; `services` are those for which a wildcard stands."""
-    consumers: dict[str, tuple[set[str], set[str]]] = {}
-    wildcard_services = [name for name in services if name not in NEVER_EXPORTED]
-    for exported in (entry.services if entry is not None else None) or ():
-        for name in wildcard_services if exported.name == WILDCARD else (exported.name,):
-            peers, partitions = consumers.setdefault(name, (set(), set()))
-            peers.update(consumer.peer for consumer in exported.consumers or () if consumer.peer)
-            partitions.update(consumer.partition for consumer in exported.consumers or () if consumer.partition)
-    return [
-        ResolvedExportedService(name, ServiceConsumers(sorted(peers) or None, sorted(partitions) or None))
-        for name, (peers, partitions) in sorted(consumers.items())
-    ]
-
-
 @read("Internal.ImportedServices")
 def imported_services(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
-    """Return the services that peers export to this cluster, once their instances have arrived."""
+    """Return the services of all namespaces that peers export to this cluster, once their instances have arrived."""
     store, authz = context.fsm.store, authorizer(context, args)
     _require_mesh_or_operator(authz)
     peerings, index = store.peerings.list_all(watch)
-    rows = []
+    rows: set[tuple[str, str, str]] = set()
     for peering in peerings:
-        names, changed = store.catalog.for_peer(peering.name).service_names(watch)
+        services, changed = _list_services(store, peering.name, ANY_NAMESPACE, watch)
         index = max(index, changed)
-        rows += [(name, peering.name) for name in {name.removesuffix(PROXY_SUFFIX) for name in names}]
+        rows.update((service.namespace, service.name.removesuffix(PROXY_SUFFIX), peering.name) for service in services)
     return Selection(
         authz,
-        [ImportedService(*row) for row in sorted(rows)],
-        lambda _: True,
-        lambda rows, _: IndexedImportedServices(services=rows, index=index),
+        [ImportedService(name, peer, namespace) for namespace, name, peer in sorted(rows)],
+        lambda row: _can_list(authz, row),
+        lambda seen, _: IndexedImportedServices(
+            services=seen, index=index, results_filtered_by_acls=_may_hide(context, authz)
+        ),
         kind=ImportedService,
         expression=args.filter,
     )
@@ -89,37 +147,41 @@ def _require_mesh_or_operator(authz: Authorizer) -> None:
         authz.require("mesh", "read")
 
 
+def _select_readable(authz: Authorizer, namespace: str, services: list[ServiceRef]) -> tuple[list[ServiceRef], bool]:
+    """Return the services of a namespace, or of all, that a token may read, and whether there may be others."""
+    requested = [service for service in services if namespace in (service.namespace, ANY_NAMESPACE)]
+    seen = [service for service in requested if authz.within(service.namespace).service_read(service.name)]
+    if is_foreign(namespace, authz):
+        return seen, not authz.allowed_every("service", "read")
+    return seen, len(seen) < len(requested)
+
+
 @read("Internal.ExportedServicesForPeer")
 def exported_services(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> IndexedServiceList:
-    """Return the services that are exported to a peer."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    """Return the services of a namespace, or of all, that are exported to a peer."""
+    store = context.fsm.store
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
     if not args.peer_name:
         raise RpcError("must provide PeerName")
     if store.peerings.find_by_name(args.peer_name, watch) is None:
         return IndexedServiceList(services=[])
-    entry, index = store.config_entries.get(*EXPORTS, watch)
-    services, changed = store.catalog.service_names(watch)
-    names = list_exported_services(entry, args.peer_name, services)
-    seen = [ServiceRef(name=name) for name in names if authz.service_read(name)]
-    hidden = len(seen) < len(names)
-    return IndexedServiceList(services=seen, index=max(index, changed), results_filtered_by_acls=hidden)
+    exports, index = list_exports(store, watch)
+    seen, hidden = _select_readable(authz, namespace, exported_to(exports, args.peer_name))
+    return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=hidden)
 
 
 @read("Internal.ExportedPeeredServices")
 def exported_services_by_peer(
     context: Context, args: DCSpecificRequest, watch: Watch | None
 ) -> IndexedExportedServiceList:
-    """Return the exported services by peer; mesh gateways of Consul's client agents need them."""
-    store, authz = context.fsm.store, authorizer(context, args)
+    """Return the exported services of a namespace, or of all, by peer; mesh gateways need them."""
+    store = context.fsm.store
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
     peerings, index = store.peerings.list_all(watch)
-    entry, exports_index = store.config_entries.get(*EXPORTS, watch)
-    services, changed = store.catalog.service_names(watch)
-    exports = {peering.name: list_exported_services(entry, peering.name, services) for peering in peerings}
-    seen: dict[str, list[ServiceRef] | None] = {}
-    for peer, names in exports.items():
-        if readable := [ServiceRef(name=name) for name in names if authz.service_read(name)]:
-            seen[peer] = readable
-    hidden = sum(map(len, exports.values())) > sum(len(names or ()) for names in seen.values())
+    exports, changed = list_exports(store, watch)
+    by_peer = {row.name: _select_readable(authz, namespace, exported_to(exports, row.name)) for row in peerings}
     return IndexedExportedServiceList(
-        services=seen, index=max(index, exports_index, changed), results_filtered_by_acls=hidden
+        services={peer: seen for peer, (seen, _) in by_peer.items() if seen},
+        index=max(index, changed),
+        results_filtered_by_acls=any(hidden for _, hidden in by_peer.values()),
     )

@@ -10,7 +10,7 @@ import ssl
 import msgspec
 
 from mesh import naming
-from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
+from mesh.exports import consuming_peers, uses_mesh_gateways
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
 from mesh.services.metadata import pairs_problem
@@ -49,8 +49,9 @@ from model.structs.peering import (
 from rpc.contexts import trusting_context
 from rpc.grpc import client
 from rpc.grpc.status import CallError
+from server.endpoints.peering.exports import effective_exports
 from server.peering_port import EXCHANGE
-from server.query.authorizer import authorizer
+from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose, serialize_writes
@@ -144,15 +145,15 @@ def read_peering(context: Context, args: PeeringQuery, watch: Watch | None) -> I
 def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedTrustBundles:
     """Return the roots of the peers that may call a service, or of all peers."""
     store = context.fsm.store
-    authz = authorizer(context, args)
+    namespace, authz = scope(context, args, args.namespace, may_be_any=not args.name)
     if args.name:
         authz.require("service", "write", args.name)
     elif not authz.allowed_some("service", "write"):
         authz.require("peering", "read")
     bundles, index = store.peerings.all_bundles(watch)
     if args.name:
-        entry, exports_index = store.config_entries.get(*EXPORTS, watch)
-        consumers = consuming_peers(entry, args.name)
+        entry, exports_index = effective_exports(store, watch)
+        consumers = consuming_peers(entry, args.name, namespace)
         bundles = [bundle for bundle in bundles if bundle.peer_name in consumers]
         index = max(index, exports_index)
     return IndexedTrustBundles(bundles=bundles, index=index)

@@ -223,6 +223,25 @@ spec: {destination: {name: web}, sources: [{name: shop, peer: east, action: allo
     ]
 
 
+def test_a_document_keeps_manual_intentions_for_a_sameness_group() -> None:
+    cluster = Written()
+    cluster.put(Kind="sameness-group", Name="all", Members=[{"Peer": "east"}])
+    cluster.put(
+        Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "SamenessGroup": "all", "Action": "deny"}]
+    )
+    cluster.write("""
+apiVersion: consul.hashicorp.com/v1alpha1
+kind: ServiceIntentions
+metadata: {name: web}
+spec: {destination: {name: web}, sources: [{name: shop, action: allow}]}
+""")
+    sources = cluster.entries["service-intentions", "web", ""].sources
+    assert {(one.name, one.sameness_group, one.action) for one in sources} == {
+        ("shop", "", "allow"),
+        ("shop", "all", "deny"),
+    }
+
+
 def test_removing_an_intention_that_changes_nothing_denies_nothing() -> None:
     cluster = Written()
     cluster.write(deny(SHOP, "shop"))

@@ -8,13 +8,17 @@ import pytest
 
 from mesh.snapshot import sidecar
 from mesh.snapshot.parts import Endpoint
+from model.codec.wire import from_wire
 from model.commands import CommandType, encode_command
 from model.feature_gates import LOCALIZED_DNS
 from model.store.watches import Watch
+from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
+from model.structs.catalog_rpc import RegisterRequest
 from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite
 from server.leader.exports import exported_service
 from server.leader.imports import diff_service
 from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener
+from tests.support.namespaces import create_command
 
 THEIRS = "99999999-2222-3333-4444-555555555555.consul"
 PORTS = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "metrics", "Port": 9090}]
@@ -62,6 +66,42 @@ async def test_a_mesh_gateway_lets_peers_reach_exported_services() -> None:
     assert [one.name for one in snapshot.clusters if ".external." in one.name] == [SNI]
 
 
+async def _in_namespace(world: World, name: str, namespace: str, **proxy: Any) -> NodeService:
+    """Register a service with its sidecar in a namespace, which is created."""
+    await world.server.raft.propose(create_command(namespace))
+    config = from_wire(ConnectProxyConfig, {"DestinationServiceName": name, "LocalServicePort": 80, **proxy})
+    service = NodeService(id="p", service="p", kind="connect-proxy", port=21000, proxy=config, namespace=namespace)
+    for row in (NodeService(id=name, service=name, namespace=namespace), service):
+        request = RegisterRequest(node=namespace, address="10.0.0.8", service=row)
+        await world.server.raft.propose(encode_command(CommandType.REGISTER, request))
+    return service
+
+
+async def test_an_export_to_a_group_opens_the_gateway_and_the_trust_of_one_namespace() -> None:
+    world = World()
+    of_default, of_shop = await world.sidecar("web"), await _in_namespace(world, "web", "shop")
+    gateway = await world.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
+    await _with_peer(world)
+    await world.write(Kind="sameness-group", Name="all", IncludeLocal=True, Members=[{"Peer": "east"}])
+    services = [{"Name": "web", "Namespace": "shop", "Consumers": [{"SamenessGroup": "all"}]}]
+    await world.write(Kind="exported-services", Name="default", Services=services)
+    exported = {name: rows for name, rows in (await world.compose(gateway)).endpoints.items() if ".external." in name}
+    assert exported == {f"web.shop.default.east.external.{TRUST}": (Endpoint("10.0.0.8", 21000),)}
+    assert [one.peer for one in (await world.compose(of_shop)).trust] == ["", "east"]
+    assert [one.peer for one in (await world.compose(of_default)).trust] == [""]
+
+
+@pytest.mark.parametrize("has_namespaces", [False, True])
+async def test_a_proxy_in_a_namespace_calls_only_peers_that_have_namespaces(has_namespaces: bool) -> None:
+    here = await _imported(has_namespaces=has_namespaces)
+    upstream = {"DestinationName": "web", "DestinationNamespace": "default", "DestinationPeer": "east"}
+    snapshot = await here.compose(
+        await _in_namespace(here, "client", "shop", Upstreams=[{**upstream, "LocalBindPort": 1}])
+    )
+    assert bool(snapshot.endpoints[f"web.default.east.external.{TRUST}"]) == has_namespaces
+    assert any("peer east has no namespaces" in problem for problem in snapshot.problems) != has_namespaces
+
+
 async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None:
     world = World()
     gateway = await world.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
@@ -75,7 +115,7 @@ async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None
     assert found == {name: (Endpoint("10.0.0.1", 8503),), theirs: (Endpoint("2001:db8::1", 443),)}
 
 
-async def _imported(trust_domain: str = THEIRS, **intentions: Any) -> World:
+async def _imported(trust_domain: str = THEIRS, has_namespaces: bool = False, **intentions: Any) -> World:
     """A cluster that has imported east's `web`, which claims to be in that trust domain."""
     there, here = World(), World()
     await there.sidecar("web", LocalServicePorts=PORTS)
@@ -83,10 +123,12 @@ async def _imported(trust_domain: str = THEIRS, **intentions: Any) -> World:
     await there.register("gw", "203.0.113.1", Service="gw", Kind="mesh-gateway", Port=8443)
     if intentions:
         await there.write(Kind="service-intentions", Name="web", **intentions)
-    said = exported_service(there.server.store, "web", "west", "dc9", trust_domain, Watch())
+    said = exported_service(there.server.store, ServiceRef("web"), "west", "dc9", trust_domain, Watch())
     await _with_peer(here)
     for name, rows in said.items():
-        for change in filter(None, diff_service(here.server.store.catalog.for_peer("east"), "east", name, rows)):
+        for change in filter(
+            None, diff_service(here.server.store.catalog.for_peer("east"), "east", name, rows, has_namespaces)
+        ):
             await here.server.raft.propose(encode_command(*change))
     return here
 
@@ -197,7 +239,9 @@ async def test_a_port_that_some_instance_lacks_is_not_exported() -> None:
     await there.register("gw", "203.0.113.1", Service="gw", Kind="mesh-gateway", Port=8443)
 
     def told() -> list[str]:
-        rows = exported_service(there.server.store, "web", "west", "dc9", THEIRS, Watch())["web-sidecar-proxy"]
+        rows = exported_service(there.server.store, ServiceRef("web"), "west", "dc9", THEIRS, Watch())[
+            "web-sidecar-proxy"
+        ]
         (meta,) = [row.service.connect.peer_meta for row in rows if row.service is not None]
         return [one.name for one in (meta.ports if meta is not None else None) or ()]
 

@@ -23,6 +23,7 @@ from model.structs.catalog import (
     PeeringServiceMeta,
     ServiceAddress,
     ServiceConnect,
+    ServiceRef,
     Weights,
 )
 from model.structs.catalog_rpc import RegisterRequest
@@ -78,7 +79,7 @@ Said = dict[str, list[CheckServiceNode]]
 
 
 def exported(server: FakeServer) -> Said:
-    return exported_service(server.store, "web", "west", "dc1", TRUST, Watch())
+    return exported_service(server.store, ServiceRef("web"), "west", "dc1", TRUST, Watch())
 
 
 async def hear(server: FakeServer, said: Said) -> None:
@@ -105,7 +106,7 @@ async def test_a_peer_learns_which_of_its_services_may_call() -> None:
 
     async def callers(*sources: dict[str, Any], to: str = "web", default_allow: bool = False) -> list[str] | None:
         await put(server, Kind="service-intentions", Name=to, Sources=list(sources))
-        said = exported_service(server.store, "web", "west", "dc1", TRUST, Watch(), default_allow)
+        said = exported_service(server.store, ServiceRef("web"), "west", "dc1", TRUST, Watch(), default_allow)
         (row,) = decode(Instances, encode(Instances(nodes=said["web-sidecar-proxy"]))).nodes or ()
         assert row.service is not None and row.service.connect.peer_meta is not None
         decisions.append(row.service.connect.peer_meta.decisions)

@@ -18,7 +18,6 @@ from tests.system.clients.go_build import API_SUITE, build
 
 _ENTERPRISE = "Consul Enterprise only"
 UNSUPPORTED_KINDS = {
-    "sameness-group": _ENTERPRISE,
     "control-plane-request-limit": f"{_ENTERPRISE}; `limits.request_limits` is for each agent",
 }
 _SDS = "certificates by SDS from somebody else's server are for ingress gateways only"

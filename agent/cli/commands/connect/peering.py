@@ -73,6 +73,14 @@ def _format_peer(peer: dict[str, Any]) -> list[str]:
         "",
         f"Imported Services: {imported}",
         f"Exported Services: {exported}",
+        *(
+            f"{label}: {', '.join(status[key])}"
+            for key, label in (
+                ("RefusedServices", "Not imported, as this cluster has no namespaces"),
+                ("WithheldServices", "Not exported, as the peer has no namespaces"),
+            )
+            if status.get(key)
+        ),
         "",
         *(
             f"{f'Last {event}:':<19}{status.get(f'Last{event}') or '<nil>'}"

@@ -10,6 +10,7 @@ from agent.cli.flags import Flags, check_format, limit_arguments
 from agent.cli.output import fail, format_columns
 from http_client.api.blocking import ApiClient
 from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 
 
 def export(flags: Flags) -> int:
@@ -23,10 +24,14 @@ def export(flags: Flags) -> int:
         return fail("Missing the required -consumer-peers or -consumer-partitions flag")
     consumers = [{"Peer": peer} for peer in peers] + [{"Partition": partition} for partition in partitions]
     api = create_client(flags)
-    entry = _fetch_entry(api)
-    services = _add_consumers(entry.get("Services") or [], name, consumers)
+    shared = api.within(DEFAULT_NAMESPACE if api.namespace else "")  # The entry is in `default`, for all namespaces.
+    if stored(api.namespace) and api.namespace != ANY_NAMESPACE and not shared.find(f"/v1/namespace/{api.namespace}"):
+        return fail(f'Namespace "{api.namespace}" does not exist')
+    entry = _fetch_entry(shared)
+    service = {"Name": name, **({"Namespace": api.namespace} if stored(api.namespace) else {})}
+    services = _add_consumers(entry.get("Services") or [], service, consumers)
     body = {"Kind": EntryKind.EXPORTED_SERVICES, "Name": entry["Name"], "Meta": entry.get("Meta"), "Services": services}
-    if not api.put("/v1/config", body, cas=str(entry.get("ModifyIndex", 0))):
+    if not shared.put("/v1/config", body, cas=str(entry.get("ModifyIndex", 0))):
         return fail("The exported services were modified concurrently. Try again")
     to = [f'cluster peers "{",".join(peers)}"'] if peers else []
     to += [f'partitions "{",".join(partitions)}"'] if partitions else []
@@ -60,7 +65,11 @@ def _list_services(flags: Flags, kind: str, columns: list[str], row: Callable[[d
     elif not services:
         print(f"There are no {kind} services.")
     else:
-        print("\n".join(format_columns([columns, *sorted(map(row, services))])))
+        rows = list(map(row, services))
+        if "Namespace" in services[0]:
+            columns = ["Namespace", *columns]
+            rows = [[service["Namespace"], *cells] for service, cells in zip(services, rows, strict=True)]
+        print("\n".join(format_columns([columns, *sorted(rows)])))
     return 0
 
 
@@ -77,13 +86,19 @@ def _fetch_entry(api: ApiClient) -> dict[str, Any]:
     return api.find(f"/v1/config/{EntryKind.EXPORTED_SERVICES}/default") or {"Name": "default"}
 
 
-def _add_consumers(services: list[dict[str, Any]], name: str, consumers: list[dict[str, str]]) -> list[dict[str, Any]]:
+def _add_consumers(
+    services: list[dict[str, Any]], exported: dict[str, str], consumers: list[dict[str, str]]
+) -> list[dict[str, Any]]:
     """Return the exported services with additional consumers of one, without duplicates."""
-    if all(service["Name"] != name for service in services):
-        return [*services, {"Name": name, "Consumers": consumers}]
+
+    def key(service: dict[str, Any]) -> tuple[str, str]:
+        return service["Name"], stored(service.get("Namespace", ""))
+
+    if key(exported) not in map(key, services):
+        return [*services, {**exported, "Consumers": consumers}]
     updated = []
     for service in services:
         existing = service["Consumers"]
-        new = [consumer for consumer in consumers if consumer not in existing] if service["Name"] == name else []
+        new = [consumer for consumer in consumers if consumer not in existing] if key(service) == key(exported) else []
         updated.append({**service, "Consumers": existing + new})
     return updated

@@ -214,6 +214,7 @@ Removes the services in definition files from the agent, or one service by its I
 Allows peers (or partitions) to use a service, in addition to those that already may.
 
     $ lictor services export -name=web -consumer-peers=east,west
+    $ lictor services export -namespace=shop -name='*' -consumer-peers=east
 """,
         "",
         _IDENTITY,
@@ -225,7 +226,7 @@ Allows peers (or partitions) to use a service, in addition to those that already
         "Lists the services that peers may use",
         (Flag("filter", "Expression that the services must match."), FORMAT),
         """
-Lists the exported services with the peers that may use them. If all services are exported, it lists each of them.
+Lists the exported services of all namespaces with the peers that may use them, also by wildcards or sameness groups.
 
     $ lictor services exported-services
     $ lictor services exported-services -filter='"east" in Consumers.Peers'
@@ -240,7 +241,7 @@ Lists the exported services with the peers that may use them. If all services ar
         "Lists the services of peers",
         (Flag("filter", "Expression that the services must match."), FORMAT),
         """
-Lists the services that peers export to this cluster.
+Lists the services that peers export to this cluster, in all namespaces.
 
     $ lictor services imported-services
     $ lictor services imported-services -filter='SourcePeer == east'

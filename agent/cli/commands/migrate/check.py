@@ -36,7 +36,6 @@ from agent.cli.terminal import printable, printable_lines
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import go_text
-from model.kinds import EntryKind
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from server.raft.errors import RaftError, StorageFailed
 from server.raft.hashicorp.state_import import check_import
@@ -165,7 +164,7 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
     consul_info["Servers"] = sum((member.get("Tags") or {}).get("role") == "consul" for member in members)
     findings += check_members(members)
     check_path("/v1/connect/ca/configuration", check_ca, _UNSUPPORTED_STATUSES)
-    for kind in (*CONFIG_ENTRY_KINDS, EntryKind.SAMENESS_GROUP):
+    for kind in CONFIG_ENTRY_KINDS:
         check_path(f"/v1/config/{kind}", _for_each(check_entry), (400, *_UNSUPPORTED_STATUSES))
     check_path("/v1/acl/auth-methods", check_auth_methods, (401,))
     policy_rows: list[dict[str, Any]] = []

@@ -36,6 +36,10 @@ from model.structs.catalog_rpc import (
 TAG = Param("tag", "Tag that the instance must have.", many=True)
 SERVICE = (*ROWS, NODE_META, NEAR, TAG, CACHED, PEER, MERGE, PARTIAL)
 ONLY_PASSING = Param("passing", "Only instances whose checks all pass.", "flag")
+SAMENESS_GROUP = (
+    Param("sameness-group", "The instances of the first member of this sameness group that has a healthy one."),
+    Param("sg", "Short for `sameness-group`."),
+)
 
 
 def source(request: ApiRequest) -> QuerySource:
@@ -223,6 +227,11 @@ def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -
     if not request.rest:
         raise HttpError(400, "Missing service name")
     args = _service_request(request, connect, ingress)
+    if not ingress and (group := request.param("sameness-group") or request.param("sg")):
+        if args.peer_name:
+            raise HttpError(400, "Cannot specify both a peer and a sameness group")
+        only_passing = request.has("passing") and request.param("passing").lower() not in FALSE
+        args = msgspec.structs.replace(args, sameness_group=group, only_passing=only_passing)
     streaming = bool(args.min_query_index) or request.wants_cached
     streaming = streaming and not request.has("near") and not ingress
     streaming = streaming and request.agent.config.use_streaming_backend
@@ -250,7 +259,7 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
 
 @read_route(
     "/v1/health/service/",
-    Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
+    Operation("{service}", (*SERVICE, ONLY_PASSING, *SAMENESS_GROUP), answer=list[CheckServiceNode]),
     prefix=True,
 )
 def health_service(request: ApiRequest) -> ReadPlan:
@@ -260,7 +269,7 @@ def health_service(request: ApiRequest) -> ReadPlan:
 
 @read_route(
     "/v1/health/connect/",
-    Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
+    Operation("{service}", (*SERVICE, ONLY_PASSING, *SAMENESS_GROUP), answer=list[CheckServiceNode]),
     prefix=True,
 )
 def health_connect(request: ApiRequest) -> ReadPlan:

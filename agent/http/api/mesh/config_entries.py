@@ -13,7 +13,6 @@ from model.go.weak_decode import WeakError
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_rpc import (
     CONFIG_ENTRY_KINDS,
-    KINDS_TO_READ,
     ConfigEntry,
     ConfigEntryListAllRequest,
     ConfigEntryQuery,
@@ -74,7 +73,7 @@ async def read(request: ApiRequest) -> ApiResponse:
             ConfigEntryListAllRequest(**request.query_options()),
             lambda reply: request.json(_shown_list(reply.entries or []), reply),
         )
-    if kind not in KINDS_TO_READ:
+    if kind not in CONFIG_ENTRY_KINDS:
         raise HttpError(500, f"invalid config entry kind: {kind}")
     options = request.query_options()
     if name is None:

@@ -4,11 +4,14 @@ import pytest
 
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.structs.catalog import NodeService
+from model.structs.catalog import NodeService, ServiceRef
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_entries import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
+from model.structs.peering import Peering, PeeringWrite
 from server.endpoints.peering.exports import PROXY_SUFFIX
 from tests.server.certificate_authority.mesh_server import MeshServer
+from tests.server.endpoints.acl_server import ROOT, acl_server
+from tests.support.namespaces import create_command
 
 
 def export(name: str, *consumers: ServiceConsumer) -> ExportedService:
@@ -79,3 +82,31 @@ async def test_a_blocking_query_returns_when_a_service_is_imported() -> None:
     await register(server, "web", peer="east")
     reply = await server.call("Internal.ImportedServices", min_query_index=index, max_query_time=60 * 10**9)
     assert reply.index > index and [row.service for row in reply.services] == ["web"]
+
+
+async def test_rows_of_a_namespace_need_permission_there() -> None:
+    server = await acl_server()
+    await server.raft.propose(encode_command(CommandType.PEERING, PeeringWrite(peering=Peering(id="1", name="east"))))
+    for namespace in ("shop", "billing"):
+        await server.raft.propose(create_command(namespace))
+        for peer in ("", "east"):
+            service = NodeService(service="web", id="web", namespace=namespace)
+            request = RegisterRequest(node="n", address="10.0.0.1", service=service, peer_name=peer)
+            await server.raft.propose(encode_command(CommandType.REGISTER, request))
+    everything = ExportedService([ServiceConsumer(peer="east")], "*", "*")
+    await server.call("ConfigEntry.Apply", entry=ExportedServicesConfigEntry(services=[everything]), token=ROOT)
+    await server.policy("shop", 'mesh = "read"\nnamespace "shop" { service_prefix "" { policy = "read" } }')
+    token = (await server.token("shop")).secret_id
+    for method, fields in (
+        ("Internal.ExportedServices", {}),
+        ("Internal.ImportedServices", {}),
+        ("Internal.ExportedServicesForPeer", {"peer_name": "east", "namespace": "*"}),
+    ):
+        for secret, expected in ((token, ["shop"]), (ROOT, ["billing", "shop"])):
+            reply = await server.call(method, token=secret, **fields)
+            assert [row.namespace for row in reply.services] == expected
+            assert reply.results_filtered_by_acls == (secret == token)
+    for namespace, expected in (("", {}), ("billing", {}), ("*", {"east": [ServiceRef("web", "shop")]})):
+        assert (
+            await server.call("Internal.ExportedPeeredServices", token=token, namespace=namespace)
+        ).services == expected

@@ -59,8 +59,8 @@ def test_entries_that_lictor_would_refuse_are_named_with_the_reason() -> None:
             {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "CreateIndex": 7}
         )
     )
-    [refused] = migration_findings.check_entry({"Kind": "sameness-group", "Name": "all", "Members": []})
-    assert refused.subject == "sameness-group/all"
+    [refused] = migration_findings.check_entry({"Kind": "control-plane-request-limit", "Name": "all"})
+    assert refused.subject == "control-plane-request-limit/all"
     assert "invalid config entry kind" in refused.text
 
 
