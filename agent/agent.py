@@ -53,6 +53,7 @@ from gossip.core import EventKind, MemberEvent, QueryReceived, UserEvent
 from gossip.driver import Event as GossipEvent
 from mesh.explain.facts import PROXY_QUERY
 from mesh.pod_proxies import METHOD as POD_PROXIES_METHOD
+from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from mesh.snapshot.parts import Endpoint
 from model.load import LOAD
 from model.metrics import Metrics
@@ -307,6 +308,8 @@ class Agent:
         elif isinstance(event, QueryReceived):
             if event.name == PROXY_QUERY:
                 self.tasks.run("a query about proxies", self.proxy_inspector.respond(event))
+            elif event.name == OLDER_PROXIES_QUERY:
+                self.delegate.gossip.respond(event, self.proxy_inspector.older_proxies.encode())
         elif isinstance(event, MemberEvent) and parse_server(event.member):
             if event.kind is EventKind.JOIN:
                 # A returning server may lack this node's rows. The delay spreads the load of all agents' syncs.

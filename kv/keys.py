@@ -4,7 +4,7 @@ Deleted keys leave tombstones, so that the index of a prefix never goes backward
 the leader reaps them after a while.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from operator import attrgetter
 
@@ -24,7 +24,7 @@ KEYS = "kvs"
 _PRUNE_DELAYS_AT = 1024
 _MAX_SINGLE_WAKEUPS = 1000
 """Up to this many deleted keys, only the watches on those keys are woken."""
-_key_of, _value_of = attrgetter("key"), attrgetter("value")
+_key_of = attrgetter("key")
 
 
 class KvTable:
@@ -55,8 +55,8 @@ class KvTable:
         )
         self._expiries: Table[int, int] = Table(journal, lambda second: second)
         """The Unix seconds at which keys expire, in order; may include those of keys deleted with their tree."""
-        self.stored_bytes = 0
-        """The size of all keys and their values."""
+        self._counted_bytes: int | None = None
+        """`stored_bytes`, once a quota needs it at every write."""
         self.history = history
         self.tombstones: Table[str, DirEntry] = Table(journal, _key_of)
         self.lock_delays: dict[str, float] = {}
@@ -66,7 +66,6 @@ class KvTable:
 
     def load_entry(self, row: DirEntry) -> None:
         """Add an entry of a snapshot."""
-        self._add_bytes(_size_of(row) - _size_of(self.entries.get(row.key)))
         self.entries.put(row)
         self._update_expiries(row)
         self.indexes.raise_to(row.modify_index, KEYS)
@@ -99,6 +98,15 @@ class KvTable:
                     self._expiries.delete(second)
 
     # Reads
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of all keys and their values. It takes a pass over them until `start_counting` is called."""
+        return _total_size(self.entries) if self._counted_bytes is None else self._counted_bytes
+
+    def start_counting(self) -> None:
+        """Keep `stored_bytes` up to date from now on. Call it only between commands."""
+        self._counted_bytes = self.stored_bytes
 
     @property
     def first_expiry(self) -> int | None:
@@ -157,8 +165,8 @@ class KvTable:
         if old is not None and old.value == new.value and _is_unchanged(old, new):
             return old
         self.entries.put(new)
-        if growth := _size_of(new) if old is None else len(new.value or b"") - len(old.value or b""):
-            self._add_bytes(growth)
+        if self._counted_bytes is not None:
+            self._count_change([old] if old else (), (new,))
         if self._expiries or new.expiration_time is not None:
             self._update_expiries(old, new)
         if self.history.max_bytes:
@@ -180,7 +188,7 @@ class KvTable:
     def delete(self, index: int, key: str) -> None:
         """Delete a key, if it exists."""
         if (old := self.entries.delete(key)) is not None:
-            self._add_bytes(-_size_of(old))
+            self._count_change((old,))
             self._update_expiries(old)
             if self.history.max_bytes:
                 self.history.add(index, [old])
@@ -200,7 +208,7 @@ class KvTable:
     def delete_tree(self, index: int, prefix: str) -> None:
         """Delete all keys that begin with `prefix`."""
         deleted = self.entries.delete_prefix(prefix)
-        self._add_bytes(-_total_size(deleted) if self.entries else -self.stored_bytes)
+        self._count_change(deleted)
         if len(deleted) > _MAX_SINGLE_WAKEUPS:
             self._touch(topics.tree(prefix))
         else:
@@ -213,19 +221,19 @@ class KvTable:
     def delete_some(self, index: int, limit: int) -> int:
         """Delete at most `limit` keys, or else tombstones, without a trace; return how many."""
         table = self.entries or self.tombstones
-        rows = list(islice(table.iter_range(""), limit))
-        if table is self.entries:
-            self._add_bytes(-_total_size(rows))
-        for row in rows:
-            self._update_expiries(table.delete(row.key))
-        if rows:
+        keys = [row.key for row in islice(table.iter_range(""), limit)]
+        self._counted_bytes = None
+        for key in keys:
+            self._update_expiries(table.delete(key))
+        if keys:
             self.indexes.set(index, KEYS)
             self._touch(topics.tree(""))
-        return len(rows)
+        return len(keys)
 
-    def _add_bytes(self, count: int) -> None:
-        self._journal.undo.append((setattr, self, "stored_bytes", self.stored_bytes))
-        self.stored_bytes += count
+    def _count_change(self, removed: Iterable[DirEntry], added: Iterable[DirEntry] = ()) -> None:
+        if self._counted_bytes is not None:
+            self._journal.undo.append((setattr, self, "_counted_bytes", self._counted_bytes))
+            self._counted_bytes += _total_size(added) - _total_size(removed)
 
     def _touch(self, *touched: Topic) -> None:
         self._journal.touch(*topics.touched_in(self.namespace, *touched))
@@ -315,14 +323,8 @@ class KvTable:
                 self.tombstones.delete(row.key)
 
 
-def _size_of(entry: DirEntry | None) -> int:
-    return 0 if entry is None else len(entry.key.encode("utf-8", "replace")) + len(entry.value or b"")
-
-
-def _total_size(entries: list[DirEntry]) -> int:
-    """Return the sum of `_size_of`, several times as fast."""
-    names = "".join(map(_key_of, entries)).encode("utf-8", "replace")
-    return len(names) + sum(map(len, filter(None, map(_value_of, entries))))
+def _total_size(entries: Iterable[DirEntry]) -> int:
+    return sum(len(entry.key.encode("utf-8", "replace")) + len(entry.value or b"") for entry in entries)
 
 
 def _is_unchanged(old: DirEntry, new: DirEntry) -> bool:

@@ -132,7 +132,14 @@ from model.structs.kv import (
     KeyRequest,
     KVSRequest,
 )
-from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest, NamespaceStatus
+from model.structs.namespace import (
+    IndexedNamespaces,
+    Namespace,
+    NamespaceQuery,
+    NamespaceRequest,
+    NamespaceStatus,
+    OlderClients,
+)
 from model.structs.operator import (
     AppliedIndex,
     AssignVirtualIPsRequest,
@@ -316,7 +323,7 @@ METHODS: dict[str, Method] = {
         Method("KVS.ListKeys", KeyListRequest, IndexedKeyList),
         Method("Namespace.Delete", NamespaceRequest, bool),
         Method("Namespace.List", NamespaceQuery, IndexedNamespaces),
-        Method("Namespace.OlderClients", NamespaceQuery, list[str]),
+        Method("Namespace.OlderClients", NamespaceQuery, OlderClients),
         Method("Namespace.Read", NamespaceQuery, IndexedNamespaces),
         Method("Namespace.Write", NamespaceRequest, Namespace),
         Method("Namespace.Status", NamespaceQuery, NamespaceStatus),

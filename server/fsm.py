@@ -361,6 +361,7 @@ def load_records(store: Store, source: BinaryIO) -> dict[str, Any]:
             store.unknown_records.append((kind, value))
         store.journal.commit()
     store.gateways.rebuild()
+    quotas.start_counting(store, (table.namespace for table in store.kv.tables()))
     for entry in indexes:
         store.indexes.set(entry.value, entry.key)
     if store.indexes.highest() >= MAX_INDEX:

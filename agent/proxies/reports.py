@@ -12,6 +12,7 @@ import msgspec
 
 from agent.checks.dial import DialError, dial
 from agent.cluster.delegate import Delegate
+from agent.proxies.older_proxies import OlderProxies
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.udp_sockets import is_udp_port_open
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
@@ -67,6 +68,7 @@ class ProxyInspector:
         self._registry = registry
         self._xds_server = xds_server
         self._responding = 0
+        self.older_proxies = OlderProxies()
 
     async def collect(self, query: facts.ProxyQuery, nodes: Collection[str]) -> list[facts.ProxyReport]:
         """Return the reports on a service's proxies on the given nodes; unresponsive agents are omitted.

@@ -30,6 +30,8 @@ from model.kinds import CONNECT_PROXY
 
 CHECKS_NAMESPACES = "checks-namespaces"
 """The query parameter by which a proxy states that it checks the namespaces of its callers."""
+OLDER_PROXIES_QUERY = "lictor:older-proxies"
+"""The gossip query to which an agent responds with the IDs of its proxies that do not, one a line."""
 
 
 class PublicListener(Part, frozen=True, omit_defaults=False):

@@ -48,6 +48,8 @@ class Namespace(Wire, frozen=True):
     modify_index: int = 0
     id: Annotated[str, HIDDEN] = ""
     """Tells a namespace from an earlier one with the same name; equal in all datacenters."""
+    is_copy: Annotated[bool, HIDDEN] = False
+    """Whether replication has written it here; only then may replication delete it."""
 
 
 class NamespaceRequest(Wire, frozen=True):
@@ -76,6 +78,13 @@ class IndexedNamespaces(Meta, frozen=True):
     """Reply of `Namespace.List`, and of `Namespace.Read` with at most one."""
 
     namespaces: list[Namespace] | None = None
+
+
+class OlderClients(Wire, frozen=True):
+    """Reply of `Namespace.OlderClients`: the client agents and the built-in proxies that lack namespaces."""
+
+    agents: list[str] | None = None
+    proxies: list[str] | None = None
 
 
 class NamespaceStatus(Meta, frozen=True):

@@ -10,6 +10,11 @@ While any server is older than the format that a write needs:
     `model.compat.newer_fields`     lists those fields by format; agents also check the server that they send a write to
     `model.compat.namespace_fields`   finds the namespaces in a call, which `rpc.pool` then sends to no older server
 
+Before namespaces are enabled:
+
+    `server.endpoints.namespaces.obstacles`   finds the agents and the built-in proxies that lack them
+    `agent.proxies.older_proxies`   remembers those proxies at their agents
+
 For logs and snapshots of the format RELEASE_0_1, which may be replayed at any time:
 
     `server.compat.releases`        whose rules apply to the log, for example to assign virtual addresses

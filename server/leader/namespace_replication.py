@@ -40,17 +40,19 @@ def diff_namespaces(local: Iterable[Namespace], remote: Iterable[Namespace]) -> 
     """Return the changes that make the local namespaces equal to the remote ones. Pure.
 
     A namespace that was deleted and created again has another ID, and must not inherit the contents of the old one.
+    Those from before this datacenter was a secondary one keep their contents.
     """
     local_by_name = {row.name: row for row in local}
-    remote_by_name = {row.name: row for row in remote if row.deleted_at is None}
+    remote_by_name = {row.name: msgspec.structs.replace(row, is_copy=True) for row in remote if row.deleted_at is None}
     changes = NamespaceChanges([], [], [])
     for name, row in local_by_name.items():
         wanted = remote_by_name.get(name)
-        if name != DEFAULT_NAMESPACE and (wanted is None or wanted.id != row.id or row.deleted_at is not None):
-            if row.deleted_at is None:
-                changes.deleted.append(name)
-            if remote_by_name.pop(name, None) is not None:
-                changes.postponed.append(name)
+        is_obsolete = row.is_copy and name != DEFAULT_NAMESPACE and (wanted is None or wanted.id != row.id)
+        if is_obsolete and row.deleted_at is None:
+            changes.deleted.append(name)
+        if wanted is not None and (is_obsolete or row.deleted_at is not None):
+            changes.postponed.append(name)
+            del remote_by_name[name]
     for name, row in remote_by_name.items():
         if name not in local_by_name or _without_indexes(local_by_name[name]) != _without_indexes(row):
             changes.written.append(row)

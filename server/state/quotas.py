@@ -4,49 +4,71 @@ A command is refused by its net effect, if it leaves a namespace above a quota a
 is above a lowered quota can still shrink, and a transaction may add first and delete afterwards.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
+from model.codec.wire import wire_name
 from model.commands import Command
 from model.errors import QuotaExceeded
 from model.names import SERVERS_SERVICE
 from model.namespaces import spelled
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.kv import KVSRequest
-from model.structs.namespace import NamespaceUsage
+from model.structs.namespace import NamespaceQuotas, NamespaceUsage
 from model.structs.session import SessionRequest
 from model.structs.txn import TxnRequest
 from server.state.store import Store
 
-_QUOTAS = (("key_bytes", "KeyBytes"), ("instances", "Instances"), ("sessions", "Sessions"))
+_UNLIMITED = NamespaceQuotas()
+
+
+def _count_instances(store: Store, namespace: str) -> int:
+    """Return the number of instances, without those of the servers' own service."""
+    catalog = store.catalog.within(namespace)
+    return len(catalog.instances) - (0 if namespace else len(catalog.named_instances("", SERVERS_SERVICE)))
+
+
+_COUNTERS: dict[str, Callable[[Store, str], int]] = {
+    "key_bytes": lambda store, namespace: store.kv.within(namespace).stored_bytes,
+    "instances": _count_instances,
+    "sessions": lambda store, namespace: len(store.sessions.by_namespace.keys.get(namespace, ())),
+}
+"""By the attribute of a quota, the function that returns how much of it a namespace uses."""
 
 
 def measure(store: Store, namespace: str) -> NamespaceUsage:
-    """Return what a namespace, given in stored form, uses in this datacenter. The servers' own service is free."""
-    catalog = store.catalog.within(namespace)
-    servers = 0 if namespace else len(catalog.named_instances("", SERVERS_SERVICE))
-    return NamespaceUsage(
-        key_bytes=store.kv.within(namespace).stored_bytes,
-        instances=len(catalog.instances) - servers,
-        sessions=len(store.sessions.by_namespace.keys.get(namespace, ())),
-    )
+    """Return what a namespace, given in stored form, uses in this datacenter."""
+    return NamespaceUsage(**{quota: count(store, namespace) for quota, count in _COUNTERS.items()})
+
+
+def start_counting(store: Store, namespaces: Iterable[str]) -> None:
+    """Count the bytes of keys in those of these namespaces that limit them; the first time takes a pass over them."""
+    for namespace in namespaces:
+        if _find_quotas(store, namespace).key_bytes:
+            store.kv.within(namespace).start_counting()
 
 
 def apply_within_quotas(store: Store, command: Command, index: int, request: Any) -> Any:
     """Apply a command and return its result. Raises QuotaExceeded, after which the caller rolls it back."""
-    limited = [
-        (namespace, row.quotas, measure(store, namespace))
-        for namespace in dict.fromkeys(_written_namespaces(request))
-        if (row := store.namespaces.rows.get(spelled(namespace))) is not None and row.quotas is not None
+    namespaces = dict.fromkeys(_written_namespaces(request))
+    start_counting(store, namespaces)
+    limits = [
+        (namespace, quota, limit, count(store, namespace))
+        for namespace in namespaces
+        for quota, count in _COUNTERS.items()
+        if (limit := getattr(_find_quotas(store, namespace), quota))
     ]
     result = command.apply(index, request)
-    for namespace, quotas, before in limited:
-        after = measure(store, namespace)
-        for attribute, name in _QUOTAS:
-            limit, used = getattr(quotas, attribute), getattr(after, attribute)
-            if limit and used > limit and used > getattr(before, attribute):
-                raise QuotaExceeded(f'{name} of the namespace "{spelled(namespace)}" is {limit}, and {used} are needed')
+    for namespace, quota, limit, before in limits:
+        if (used := _COUNTERS[quota](store, namespace)) > max(limit, before):
+            name = wire_name(quota)
+            raise QuotaExceeded(f'{name} of the namespace "{spelled(namespace)}" is {limit}, and {used} are needed')
     return result
+
+
+def _find_quotas(store: Store, namespace: str) -> NamespaceQuotas:
+    row = store.namespaces.rows.get(spelled(namespace))
+    return (row and row.quotas) or _UNLIMITED
 
 
 def _written_namespaces(request: Any) -> Iterable[str]:

@@ -12,6 +12,7 @@ from mesh.entries.references import find_ignored_references
 from mesh.exports import EXPORTS
 from mesh.intentions import WILDCARD
 from mesh.services.central_defaults import upstreams_of
+from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from model.acl.namespace_rules import has_namespace_rules
 from model.budget import charge
 from model.compat.log_formats import LogFormat
@@ -21,7 +22,7 @@ from model.kinds import EntryKind, ServiceKind
 from model.namespaces import stored
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
-from model.structs.namespace import NamespaceQuery
+from model.structs.namespace import NamespaceQuery, OlderClients
 from server.compat.older_servers import find_older_servers
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -29,7 +30,7 @@ from server.query.registry import local
 from server.state.config_entries import entry_key
 from server.state.store import Store
 
-CALL_TIMEOUT = 5.0
+CALL_TIMEOUT = 20.0
 """Seconds for another datacenter to name its older clients."""
 MAX_NAMES = 20
 _UPGRADE = "Upgrade them to lictor 0.7 or later; remove those that are gone with `lictor force-leave{}`."
@@ -61,23 +62,30 @@ def join_names(names: Sequence[str], separator: str = ", ") -> str:
 
 
 async def find_older_agents(context: Context, token: str) -> list[Obstacle]:
-    """Return the obstacles that no operator can accept: agents that would take any namespace for `default`."""
+    """Return the obstacles that no operator can accept: programs that would take any namespace for `default`."""
     remote = [member for member in context.wan_members() if member.tags.get("dc") != context.datacenter]
     older_remote = find_without_namespaces(remote)
     present = {member.tags.get("dc", "") for member in remote if member.status is not Status.LEFT}
     datacenters = sorted(present - {member.tags.get("dc") for member in older_remote})
-    replies = await asyncio.gather(*(_ask_for_older_clients(context, name, token) for name in datacenters))
-    clients = await _list_older_clients(context)
-    failures = []
+    here, replies = await asyncio.gather(
+        _find_older_clients(context), asyncio.gather(*(_ask_datacenter(context, name, token) for name in datacenters))
+    )
+    clients, proxies, failures = list(here.agents or ()), list(here.proxies or ()), []
     for datacenter, reply in zip(datacenters, replies, strict=True):
         if isinstance(reply, str):
             failures.append(f"{datacenter} ({reply})")
         else:
-            clients += [f"{name}.{datacenter}" for name in reply]
+            clients += [f"{name}.{datacenter}" for name in reply.agents or ()]
+            proxies += [f"{name}.{datacenter}" for name in reply.proxies or ()]
     return [
         Obstacle("Older servers", find_older_servers(context, LogFormat.RELEASE_0_7), _UPGRADE.format("")),
         Obstacle("Older servers of other datacenters", [row.name for row in older_remote], _UPGRADE.format(" -wan")),
         Obstacle("Client agents of Consul or of an older lictor", clients, _UPGRADE.format("")),
+        Obstacle(
+            "Built-in proxies of an older lictor, which would deny all callers",
+            proxies,
+            "Restart them with lictor 0.7 or later; one that was only stopped is forgotten after about a minute.",
+        ),
         Obstacle(
             "Datacenters whose client agents cannot be checked",
             failures,
@@ -86,31 +94,40 @@ async def find_older_agents(context: Context, token: str) -> list[Obstacle]:
     ]
 
 
-async def _list_older_clients(context: Context) -> list[str]:
+async def _find_older_clients(context: Context) -> OlderClients:
     older = find_without_namespaces(await context.lan_members())
-    return [member.name for member in older if member.tags.get("role") != SERVER_ROLE]
+    agents = [member.name for member in older if member.tags.get("role") != SERVER_ROLE]
+    # Older agents would not respond, and the query would last until its timeout.
+    responses = await context.query(OLDER_PROXIES_QUERY, b"") if context.connect_enabled and not older else {}
+    proxies = [
+        f"{proxy_id} on {node}"
+        for node, payload in responses.items()
+        for proxy_id in payload.decode("utf-8", "replace").splitlines()
+    ]
+    return OlderClients(agents, proxies)
 
 
-async def _ask_for_older_clients(context: Context, datacenter: str, token: str) -> list[str] | str:
+async def _ask_datacenter(context: Context, datacenter: str, token: str) -> OlderClients | str:
     """Return the older clients of another datacenter, or why they are unknown."""
     args, problem = NamespaceQuery(datacenter=datacenter, token=token), "no server responds"
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(CALL_TIMEOUT):
             for address in context.route(datacenter):
                 try:
-                    return list(await context.forward("Namespace.OlderClients", args, address) or ())
+                    reply: OlderClients = await context.forward("Namespace.OlderClients", args, address)
+                    return reply
                 except (RpcError, ConnectionError) as error:
                     problem = str(error)
     return problem
 
 
 @local("Namespace.OlderClients")
-async def older_clients(context: Context, args: NamespaceQuery) -> list[str]:
-    """Return the client agents that lack namespaces; none unless this datacenter replicates them from another."""
+async def older_clients(context: Context, args: NamespaceQuery) -> OlderClients:
+    """Return the agents and proxies that lack namespaces; none unless this datacenter replicates them from another."""
     if context.primary_datacenter == context.datacenter:
-        return []
+        return OlderClients()
     authorizer(context, args).require("operator", "read")
-    return await _list_older_clients(context)
+    return await _find_older_clients(context)
 
 
 # Rules

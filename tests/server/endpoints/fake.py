@@ -147,6 +147,7 @@ class FakeServer:
         self.members = [ServerMember("id-1", "node1", "127.0.0.1:8300", "alive")]
         self.lan: list[Member] = []
         self.wan: list[Member] = []
+        self.query_responses: dict[str, dict[str, bytes]] = {}
         self.forwarded: list[tuple[str, Wire, str]] = []
         self.forward_to: FakeServer | None = None
         self._random = random.Random(7)
@@ -188,6 +189,9 @@ class FakeServer:
 
     async def lan_members(self) -> list[Member]:
         return self.lan
+
+    async def query(self, name: str, payload: bytes, members: Any = None) -> dict[str, bytes]:
+        return self.query_responses.get(name, {})
 
     def wan_members(self) -> list[Member]:
         return self.wan

@@ -71,6 +71,18 @@ async def test_a_primary_datacenter_without_state_deletes_nothing() -> None:
     assert states(secondary) == states(primary)
 
 
+async def test_a_datacenter_that_becomes_a_secondary_one_keeps_the_contents_of_its_namespaces() -> None:
+    primary, joining = FakeServer(), FakeServer()
+    for name in ("own", "shop"):
+        await joining.call("Namespace.Write", row=Namespace(name=name))
+    await primary.call("Namespace.Write", row=Namespace(name="shop", description="shared"))
+    await replicate(primary, joining)
+    assert (states(joining)["own"], states(joining)["shop"]) == ("", "shared")
+    await primary.call("Namespace.Delete", row=Namespace(name="shop"))
+    await replicate(primary, joining)
+    assert states(joining)["shop"] == "deleted"
+
+
 async def test_replication_waits_for_older_servers() -> None:
     primary, secondary = federate()
     secondary.members.append(ServerMember("id-2", "old", "10.0.0.2:8300", "alive", log_format=5))

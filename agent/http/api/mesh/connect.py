@@ -257,6 +257,9 @@ async def _next_snapshot(
     loop = asyncio.get_running_loop()
     deadline = loop.time() + request.hold(60.0)
     body, digest, is_outdated = b"", "", False
+    if accepts_calls and request.has("wait"):  # Every proxy waits.
+        older_proxies = request.agent.proxy_inspector.older_proxies
+        older_proxies.record_poll(proxy_id, not request.has(CHECKS_NAMESPACES), request.hold(60.0))
     with request.agent.proxies.track(proxy_id, reads_http=False) as handle:
         while not digest or digest == request.param("hash"):
             version = handle.version

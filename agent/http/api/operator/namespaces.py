@@ -6,7 +6,7 @@ from agent.http.descriptions import READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.errors import NamespaceNotFound, NamespacesDisabled, UnknownMethod
 from model.go.text import go_quote
-from model.namespaces import DEFAULT_PARTITION
+from model.namespaces import DEFAULT_PARTITION, partition_problem
 from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
 
 _USAGE = Param("usage", "Add `Usage`: what counts against the quotas in this datacenter.", "flag")
@@ -81,6 +81,9 @@ async def refuse_partitions(request: ApiRequest) -> None:
 
 
 async def _write(request: ApiRequest, row: Namespace) -> Namespace:
+    # Until namespaces are enabled, nothing else checks the partition on these paths.
+    if problem := partition_problem(request.param("partition") or request.headers.get("X-Consul-Partition")):
+        raise HttpError(400, f"Invalid partition: {problem}")
     args = NamespaceRequest(datacenter=request.datacenter, row=row)
     try:
         return _with_partition(await request.call("Namespace.Write", args))

@@ -5,11 +5,14 @@ from typing import Any
 
 import pytest
 
+from agent.proxies.older_proxies import OlderProxies
 from gossip.consul import client_tags, list_older_addresses, server_tags
 from gossip.core import Member, Status
+from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from model.compat.log_formats import LogFormat
 from model.feature_gates import NAMESPACES
 from model.parsers.config_entry_input import parse_entry
+from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.kv import KeyRequest
@@ -71,6 +74,17 @@ async def test_the_clients_of_secondary_datacenters_are_checked() -> None:
     secondary.lan = [client("old", CURRENT)]
     await create(server)
     assert server.store.namespaces.enabled
+
+
+async def test_an_older_proxy_is_named_until_it_is_replaced_or_has_stopped_polling() -> None:
+    server, now = FakeServer(), 0.0
+    proxies = OlderProxies(lambda: now)
+    for name, seconds in (("web", 60.0), ("db", 60.0), ("stopped", 1.0)):
+        proxies.record_poll(ScopedID(name), True, seconds)
+    proxies.record_poll(ScopedID("db"), False, 60.0)
+    now = 65.0
+    server.query_responses[OLDER_PROXIES_QUERY] = {"n1": proxies.encode(), "n2": OlderProxies().encode()}
+    assert "deny all callers: web on n1. " in await refusal(open_gate(server))
 
 
 async def test_policies_with_namespace_blocks_need_the_gate() -> None:
