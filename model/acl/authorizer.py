@@ -59,6 +59,9 @@ class Authorizer(Protocol):
     def allowed_some(self, resource: Resource, access: Access) -> bool:
         """Return whether `access` to any resource of a kind is allowed."""
 
+    def allowed_some_anywhere(self, resource: Resource, access: Access) -> bool:
+        """Return whether `access` to any resource of a kind is allowed in any namespace."""
+
     def key_read(self, key: str) -> bool:
         """Return whether a key may be read."""
 
@@ -99,7 +102,7 @@ class AllowAll:
         """Do nothing."""
 
     allowed_every = allowed_some = key_read = key_read_below = node_read = service_read = session_read = allowed
-    allowed_anywhere = allowed
+    allowed_anywhere = allowed_some_anywhere = allowed
     require_every = require
 
 

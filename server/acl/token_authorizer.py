@@ -201,6 +201,10 @@ class TokenAuthorizer:
                 return decided
         return self._allow
 
+    def allowed_some_anywhere(self, resource: Resource, access: Access) -> bool:
+        """Return whether access to any resource of a kind is allowed in any namespace."""
+        return any(bound.allowed_some(resource, access) for bound in self._in_each_namespace())
+
     def key_read(self, key: str) -> bool:
         """Return whether a key may be read."""
         return self.allowed("key", "read", key)

@@ -122,9 +122,7 @@ def require_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -
     """Raise RpcError unless an entry may be read."""
     if kind not in CONFIG_ENTRY_KINDS or kind in _PUBLIC_KINDS:
         return
-    if kind == EntryKind.JWT_PROVIDER and any(
-        writer.allowed_some("service", "write") for writer in (authz, authz.within(authz.home))
-    ):
+    if kind == EntryKind.JWT_PROVIDER and authz.allowed_some_anywhere("service", "write"):
         return  # Their proxies verify JWTs.
     authz = authz.within(namespace)
     if kind in _MESH_READ_KINDS:

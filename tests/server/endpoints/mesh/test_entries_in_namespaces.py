@@ -280,3 +280,9 @@ async def test_an_archive_keeps_namesakes_of_a_kind_that_consul_lacks_apart(serv
     records = {record.kind: record for part in server.store.parts for record in part.records()}
     rows = archive_records(server.store, records)[CommandType.SYSTEM_METADATA].rows()
     assert len({row.key for row in rows if "file-system-certificate" in row.key}) == 2
+
+
+async def test_the_proxies_of_any_namespace_may_read_the_providers_of_tokens(server: AclServer) -> None:
+    await server.call("ConfigEntry.Get", kind="jwt-provider", name="p", token=await secret(server, SHOP))
+    with pytest.raises(PermissionDenied):
+        await server.call("ConfigEntry.Get", kind="jwt-provider", name="p", token=await secret(server, LAB_READ))
