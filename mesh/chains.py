@@ -206,6 +206,7 @@ class _Compiler:
         self.service = service
         self.port = port.lower()
         self.lookup = lookup
+        self.entries: dict[tuple[str, str, str], object] = {}
         self.datacenter = datacenter
         self.trust_domain = trust_domain
         self.overrides = overrides
@@ -254,7 +255,11 @@ class _Compiler:
         )
 
     def entry(self, kind: str, service: ServiceRef) -> object:
-        return self.lookup(kind, service.name, service.namespace)
+        """Return an entry of a service; each is needed several times."""
+        key = kind, service.name, service.namespace
+        if key not in self.entries:
+            self.entries[key] = self.lookup(*key)
+        return self.entries[key]
 
     def referred(self, source: ServiceRef, name: str, namespace: str) -> ServiceRef:
         """Return the service that an entry of `source` refers to; what the reference omits is as in `source`."""
