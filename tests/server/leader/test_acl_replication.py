@@ -10,10 +10,13 @@ from model.errors import RpcError
 from model.structs.acl import ACLLink, ACLRole, ACLToken, ACLTokenSetRequest
 from model.structs.kv import KeyRequest
 from server.acl.remote import CALL_GRACE, RemoteTokens
-from server.leader.acl_replication import POLICIES, TOKENS, diff_hashes
+from server.leader.acl_replication import POLICIES, TOKENS, AclReplication, diff_hashes
 from server.query.dispatch import dispatch
+from tests.server.endpoints.acl.teams import team_server
 from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.leader.acl_secondary import Secondary
+from tests.support.namespaces import create_command
+from tests.support.waiting import until_async
 
 
 def test_changed_rows_are_fetched_and_deleted_rows_removed() -> None:
@@ -149,3 +152,54 @@ async def test_a_blocking_read_rechecks_its_token() -> None:
                 await waiting
         else:
             assert (await waiting).known_leader
+
+
+async def test_a_row_can_be_replaced_by_another_of_the_same_name() -> None:
+    primary = await acl_server()
+    old = await primary.policy("p", "")
+    secondary = Secondary(primary)
+    await secondary.copy()
+    await primary.call("ACL.PolicyDelete", policy_id=old.id, token=ROOT)
+    new = await primary.policy("p", "")
+    await secondary.copy()
+    assert new.id in secondary.store.acl.policies and old.id not in secondary.store.acl.policies
+
+
+async def test_a_datacenter_gets_the_rows_of_namespaces_once_it_has_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("server.leader.acl_replication.MIN_PAUSE", 0.01)
+    monkeypatch.setattr("server.leader.acl_replication.NAMESPACE_LAG", 0.01)
+    primary = await team_server()
+    secondary = Secondary(primary)
+    acl, shop = secondary.store.acl, primary.acl.token(primary.admins["shop"])
+
+    def namespaces() -> set[str]:
+        return {row.namespace for row in acl.tokens}
+
+    running = asyncio.create_task(secondary.copying.run())
+    try:
+        await until_async(lambda: namespaces() == {""})
+        assert {row.namespace for row in acl.policies} == {""}
+        await secondary.raft.propose(create_command("shop"))
+        await until_async(lambda: namespaces() == {"", "shop"})
+        assert secondary.acl.authorizer(shop.secret_id).within("shop").allowed("key", "write", "k")
+        await until_async(lambda: '"bank" has not been replicated' in secondary.acl.replication.last_error_message)
+        await primary.call("ACL.TokenDelete", token_id=shop.accessor_id, namespace="shop", token=ROOT)
+        await until_async(lambda: namespaces() == {""})
+        await secondary.raft.propose(create_command("bank"))
+        await until_async(lambda: namespaces() == {"", "bank"})
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+
+
+async def test_a_replication_token_for_default_only_is_reported_and_deletes_nothing_there() -> None:
+    primary = await team_server()
+    await primary.policy("replication", 'acl = "write"')
+    secondary = Secondary(primary, (await primary.token("replication")).secret_id)
+    await secondary.raft.propose(create_command("shop"))
+    await secondary.copy()
+    before = secondary.store.acl.tokens.rows()
+    secondary.copying = AclReplication(secondary, "*")
+    await secondary.copy()
+    assert secondary.store.acl.tokens.rows() == before
+    assert "in some namespaces" in secondary.acl.replication.last_error_message

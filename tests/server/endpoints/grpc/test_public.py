@@ -60,8 +60,8 @@ def fake_context(**more: Any) -> Any:
     acl = SimpleNamespace(settings=SimpleNamespace(enabled=False), ready=True, prepare=prepare)
     raft = SimpleNamespace(is_leader=True, has_caught_up=True)
     limits = SimpleNamespace(hold_timeout=60.0)
-    tokens = SimpleNamespace(token_by_secret=lambda secret: object())
-    store = SimpleNamespace(watches=WatchRegistry(), acl=tokens)
+    tokens = SimpleNamespace(token_by_secret=lambda secret: object(), rights_topics=lambda secret: ())
+    store = SimpleNamespace(watches=WatchRegistry(), acl=tokens, namespaces=SimpleNamespace(enabled=False))
     fsm = SimpleNamespace(store=store)
     return SimpleNamespace(acl=acl, raft=raft, limits=limits, fsm=fsm, request_limits=RequestLimits(), **more)
 
@@ -147,3 +147,22 @@ async def test_overlong_credential_is_rejected() -> None:
     caller.ask(login, field(1, "pods") + field(2, "x" * (65 << 10)))
     await until_async(lambda: caller.status is not None)
     assert caller.status is Code.INVALID_ARGUMENT
+
+
+async def test_a_login_names_its_namespace_once_there_are_namespaces() -> None:
+    named = []
+
+    async def call(method: str, args: Any) -> ACLToken:
+        named.append(args.auth.namespace)
+        return ACLToken(accessor_id="a", secret_id="s")
+
+    context = fake_context(call=call)
+    login = login_calls(cast(Context, context))[f"{SERVICE}Login"]
+    statuses = []
+    for is_enabled, partition in ((False, "other"), (True, "default"), (True, "other")):
+        context.fsm.store.namespaces.enabled = is_enabled
+        caller = FakeCall()
+        caller.ask(login, field(4, "shop") + field(5, partition))
+        await until_async(lambda caller=caller: caller.status is not None)  # type: ignore[misc]
+        statuses.append(caller.status)
+    assert named == ["", "shop"] and statuses == [Code.OK, Code.OK, Code.INVALID_ARGUMENT]
