@@ -4,9 +4,10 @@ Keys order the rows in replies and snapshots, so the order of their parts must n
 KV key, or a type from `model.names`.
 """
 
-from model.names import NodeName, ServiceName
+from model.names import AclName, NodeName, ServiceName
 from model.structs.catalog import ServiceRef
 
+AclNameKey = tuple[str, AclName]
 InstanceKey = tuple[NodeName, str]
 CheckKey = tuple[NodeName, str]
 CoordinateKey = tuple[NodeName, str]
@@ -16,6 +17,11 @@ VirtualIpKey = tuple[str, ServiceName, str]
 FreeIpKey = tuple[bool, bytes]
 LinkKey = tuple[str, str, str, str, int]
 NameInNamespace = tuple[ServiceName, str]
+
+
+def acl_name_key(namespace: str, name: str) -> AclNameKey:
+    """Return the key of a policy, role or auth method by its name."""
+    return namespace, AclName(name)
 
 
 def instance_key(node: str, service_id: str) -> InstanceKey:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
     from server.state.store import Store
 
 _MAX_CACHED_TOKENS = 4096
-"""Maximum cached authorizers; the next change to the ACL tables discards them."""
+"""Maximum cached authorizers; the next change of a policy or role discards them."""
 _MAX_CACHED_POLICIES = 512
 """Maximum cached policies."""
 
@@ -91,7 +91,8 @@ class Resolver:
         self.remote_tokens = remote_tokens
         """Resolves tokens that are not in the state, in a secondary datacenter."""
         self._management = ConfiguredToken("server-management", MANAGEMENT).authorizer(settings.default_allow)
-        self._authorizers: dict[str, tuple[ACLToken, TokenAuthorizer]] = {}
+        self._authorizers: dict[str, tuple[ACLToken | None, TokenAuthorizer]] = {}
+        """By secret, with the stored row that each was made from; the anonymous token may have none yet."""
         self._authorizers_version: tuple[Acl | None, int] = (None, -1)
         self._long_rules_version: tuple[Acl | None, int] = (None, -1)
         self._has_long_rules = False
@@ -140,9 +141,10 @@ class Resolver:
         if self._authorizers_version != (acl, acl.version):
             self._authorizers.clear()
             self._authorizers_version = (acl, acl.version)
-        cached = self._authorizers.get(secret)
-        if cached is not None and not is_expired(cached[0], self._now()):
-            return cached[1]
+        if (cached := self._authorizers.get(secret)) is not None:
+            row, authorizer = cached
+            if acl.tokens.get(authorizer.accessor) is row and not (row and is_expired(row, self._now())):
+                return authorizer
         if self._is_remote(secret):
             assert self.remote_tokens is not None
             return self.remote_tokens.authorizer(secret)
@@ -150,7 +152,7 @@ class Resolver:
         authorizer = authorizer_of(self.expand(token), self._datacenter, self.settings.default_allow)
         if len(self._authorizers) >= _MAX_CACHED_TOKENS:
             self._authorizers.clear()
-        self._authorizers[secret] = (token, authorizer)
+        self._authorizers[secret] = (acl.tokens.get(token.accessor_id), authorizer)
         return authorizer
 
     def find_accessor(self, secret: str) -> str:

@@ -16,6 +16,7 @@ from model.go.text import go_quote
 from model.names import AclName
 from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
 from model.store import topics
+from model.store.row_keys import AclNameKey, acl_name_key
 from model.store.tables import Indexes, Journal, SecondaryIndex
 from model.store.topics import Topic
 from model.store.watches import Watch
@@ -52,13 +53,11 @@ BOOTSTRAP = "acl-token-bootstrap"
 WRONG_RESET_INDEX = "Invalid bootstrap reset index"
 
 Named = TypeVar("Named", ACLPolicy, ACLRole)
-NameKey = tuple[str, AclName]
-"""A namespace, and a name in it."""
 _NO_DEFAULTS = ACLToken()
 
 
 class Acl:
-    """The tables of the ACL system. `version` grows with every change, for caches derived from these rows.
+    """The tables of the ACL system. `version` grows with every change of a policy, a role or a namespace, for caches.
 
     IDs and secrets are unique in the cluster, names in their namespace. A read's `namespace` is in stored form, or "*".
     """
@@ -69,19 +68,19 @@ class Acl:
         self._namespaces = namespaces
         self.version = 0
         self.tokens: AclTable[str, ACLToken] = AclTable(
-            journal, indexes, lambda row: row.accessor_id, "acl-tokens", (topics.TOKENS, topics.POLICIES, topics.ROLES)
+            journal, indexes, lambda row: row.accessor_id, "acl-tokens", [topics.TOKENS, topics.POLICIES, topics.ROLES]
         )
         self.policies: AclTable[str, ACLPolicy] = AclTable(
-            journal, indexes, lambda row: row.id, "acl-policies", (topics.POLICIES,)
+            journal, indexes, lambda row: row.id, "acl-policies", [topics.POLICIES]
         )
         self.roles: AclTable[str, ACLRole] = AclTable(
-            journal, indexes, lambda row: row.id, "acl-roles", (topics.ROLES, topics.POLICIES)
+            journal, indexes, lambda row: row.id, "acl-roles", [topics.ROLES, topics.POLICIES]
         )
-        self.methods: AclTable[NameKey, ACLAuthMethod] = AclTable(
-            journal, indexes, _name_key, "acl-auth-methods", (topics.AUTH_METHODS,)
+        self.methods: AclTable[AclNameKey, ACLAuthMethod] = AclTable(
+            journal, indexes, _name_key, "acl-auth-methods", [topics.AUTH_METHODS]
         )
         self.rules: AclTable[str, ACLBindingRule] = AclTable(
-            journal, indexes, lambda row: row.id, "acl-binding-rules", (topics.BINDING_RULES,)
+            journal, indexes, lambda row: row.id, "acl-binding-rules", [topics.BINDING_RULES]
         )
         self.tokens_by_secret = self.tokens.add_index(lambda row: (row.secret_id,))
         self._tokens_by_method = self.tokens.add_index(lambda row: (method_key(row),) if row.auth_method else ())
@@ -146,11 +145,11 @@ class Acl:
 
     def _mark_changed(self, row: AclRow) -> None:
         """Touch the topics of all tokens whose permissions depend on a row."""
-        self.version += 1
         if isinstance(row, ACLToken):
             self._journal.touch(topics.token_rights(row.secret_id))
             self._journal.touch(*topics.touched_in(row.namespace, topics.token(row.accessor_id)))
         elif isinstance(row, ACLPolicy | ACLRole):
+            self.version += 1
             self._journal.touch(topics.rights_in(row.namespace))
             for linked_id in (row.id, *self._roles_by_policy.keys.get(row.id, ())):
                 names = self._namespaces_by_default.keys.get(linked_id, ())
@@ -297,7 +296,7 @@ class Acl:
         self, name: str, watch: Watch | None = None, namespace: str = ""
     ) -> tuple[ACLPolicy | None, int]:
         """Return a policy by its name, ignoring case, and the index to wait from."""
-        matches = self._policies_by_name.find((namespace, AclName(name)))
+        matches = self._policies_by_name.find(acl_name_key(namespace, name))
         return (matches[0] if matches else None), self.policies.track(namespace, watch)
 
     def all_policies(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLPolicy], int]:
@@ -327,7 +326,7 @@ class Acl:
 
     def role_by_name(self, name: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLRole | None, int]:
         """Return a role by its name, ignoring case, and the index to wait from."""
-        matches = self._roles_by_name.find((namespace, AclName(name)))
+        matches = self._roles_by_name.find(acl_name_key(namespace, name))
         return (self._resolve_role_links(matches[0]) if matches else None), self.roles.track(namespace, watch)
 
     def all_roles(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLRole], int]:
@@ -349,7 +348,7 @@ class Acl:
 
     def delete_methods(self, index: int, request: ACLAuthMethodBatchDeleteRequest) -> None:
         """Delete auth methods, and with each its binding rules and the tokens that it issued."""
-        for key in ((request.namespace, AclName(name)) for name in request.auth_method_names or ()):
+        for key in (acl_name_key(request.namespace, name) for name in request.auth_method_names or ()):
             if self._delete(index, self.methods, key) is not None:
                 for token in self._tokens_by_method.find(key):
                     self._delete(index, self.tokens, token.accessor_id)
@@ -358,7 +357,7 @@ class Acl:
 
     def method(self, name: str, watch: Watch | None = None, namespace: str = "") -> tuple[ACLAuthMethod | None, int]:
         """Return an auth method by its name, ignoring case, and the index to wait from."""
-        return self.methods.get((namespace, AclName(name))), self.methods.track(namespace, watch)
+        return self.methods.get(acl_name_key(namespace, name)), self.methods.track(namespace, watch)
 
     def all_methods(self, watch: Watch | None = None, namespace: str = "") -> tuple[list[ACLAuthMethod], int]:
         """Return all auth methods, sorted by name, and the index to wait from."""
@@ -388,21 +387,21 @@ class Acl:
     ) -> tuple[list[ACLBindingRule], int]:
         """Return the binding rules of an auth method, or all, sorted by ID, and the index to wait from."""
         if method and namespace != ANY_NAMESPACE:
-            rules = self._rules_by_method.find((namespace, AclName(method)))
+            rules = self._rules_by_method.find(acl_name_key(namespace, method))
         else:
             rules = self.rules.rows_in(namespace)
             rules = [rule for rule in rules if AclName(rule.auth_method) == AclName(method)] if method else rules
         return rules, self.rules.track(namespace, watch)
 
 
-def method_key(row: ACLToken | ACLBindingRule) -> NameKey:
+def method_key(row: ACLToken | ACLBindingRule) -> AclNameKey:
     """Return the key of the auth method that issued a token, or that a binding rule belongs to."""
     named = row.auth_method_namespace if isinstance(row, ACLToken) else ""
-    return resolve(named, row.namespace), AclName(row.auth_method)
+    return acl_name_key(resolve(named, row.namespace), row.auth_method)
 
 
-def _name_key(row: ACLPolicy | ACLRole | ACLAuthMethod) -> NameKey:
-    return row.namespace, AclName(row.name)
+def _name_key(row: ACLPolicy | ACLRole | ACLAuthMethod) -> AclNameKey:
+    return acl_name_key(row.namespace, row.name)
 
 
 def _default_ids(row: Namespace) -> set[str]:
@@ -457,6 +456,6 @@ def _current_links(links: list[ACLLink] | None, table: AclTable[str, Named], nam
     return current or None
 
 
-def _require_free_name(row: Named, by_name: SecondaryIndex[NameKey, Named], kind: str) -> None:
+def _require_free_name(row: Named, by_name: SecondaryIndex[AclNameKey, Named], kind: str) -> None:
     if any(other.id != row.id for other in by_name.find(_name_key(row))):
         raise RpcError(f"Invalid {kind.title()}: A {kind} with name {go_quote(row.name)} already exists")

@@ -27,7 +27,7 @@ class AclTable(Table[Key, Row]):
     """
 
     def __init__(
-        self, journal: Journal, indexes: Indexes, key_of: Callable[[Row], Key], part: str, tracks: tuple[Topic, ...]
+        self, journal: Journal, indexes: Indexes, key_of: Callable[[Row], Key], part: str, tracks: list[Topic]
     ) -> None:
         super().__init__(journal, key_of)
         self._last_changes = indexes

@@ -145,7 +145,12 @@ async def test_invalid_namespace_rules_are_refused(rule: ACLAuthMethodNamespaceR
     )
 
 
-async def test_kubernetes_namespaces_are_mapped_once_there_are_namespaces(tmp_path: Path) -> None:
+@pytest.fixture
+def authority(tmp_path: Path) -> str:
+    return Path(Authority(tmp_path).ca).read_text()
+
+
+async def test_kubernetes_namespaces_are_mapped_once_there_are_namespaces(authority: str) -> None:
     account = "hop"
 
     async def kubernetes(request: HttpRequest) -> HttpResponse:
@@ -154,7 +159,7 @@ async def test_kubernetes_namespaces_are_mapped_once_there_are_namespaces(tmp_pa
 
     config = {
         "Host": "127.0.0.1",
-        "CACert": Path(Authority(tmp_path).ca).read_text(),
+        "CACert": authority,
         "ServiceAccountJWT": sign(usual()),
         "MapNamespaces": True,
         "ConsulNamespacePrefix": "s",

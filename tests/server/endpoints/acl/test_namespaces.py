@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from model.acl.identities import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID
-from model.codec.wire import pack, unpack
 from model.commands import CommandType
 from model.errors import (
     ACLNotFound,
@@ -422,7 +421,17 @@ async def test_rows_and_their_indexes_are_restored_from_their_records() -> None:
     for old, new in ((server.store.namespaces, restored.namespaces), (server.store.acl, restored.acl)):
         for source, target in zip(old.records(), new.records(), strict=True):
             for row in source.rows():
-                target.load(unpack(pack(row), source.cls))
+                target.load_value(source.value(row))
     for name in ("", "shop", "bank", "*"):
         assert restored.acl.all_tokens(None, name) == server.store.acl.all_tokens(None, name)
         assert restored.acl.all_methods(None, name) == server.store.acl.all_methods(None, name)
+
+
+async def test_a_new_token_keeps_the_cached_permissions_of_others_and_a_changed_one_loses_its_own() -> None:
+    server = await team_server()
+    secret = server.admins["bank"]
+    authz = server.acl.authorizer(secret)
+    await server.token(namespace="shop")
+    assert server.acl.authorizer(secret) is authz and authz.within("bank") is authz.within("bank")
+    await server.as_team("bank", "ACL.TokenSet", acl_token=ACLToken(accessor_id=authz.accessor))
+    assert not server.acl.authorizer(secret).within("bank").key_read("k")
