@@ -94,13 +94,15 @@ def _has_tag(header: str, tag: str) -> bool:
     return any(item in ("*", f'"{tag}"') for item in listed)
 
 
-def serve_file(path: str, base: str, known_tags: str = "", directory: str = "", datacenter: str = "") -> StaticResponse:
+def serve_file(
+    path: str, base: str, known_tags: str = "", directory: str = "", datacenter: str = "", has_namespaces: bool = False
+) -> StaticResponse:
     """Return the file for a path below the UI's base, or the index page for an application route (no dot).
 
     Paths with directories also get the page, since our own files are not in directories, and node and service names may
-    contain dots. The page contains the agent's `datacenter`; `known_tags` is the browser's `If-None-Match` header. With
-    a `directory`, its files are the UI: they are served unchanged and without our content security policy, which is not
-    designed for them.
+    contain dots. The page contains the agent's `datacenter` and `has_namespaces`; `known_tags` is the browser's
+    `If-None-Match` header. With a `directory`, its files are the UI: they are served unchanged and without our content
+    security policy, which is not designed for them.
     """
     is_file = "." in path.rpartition("/")[2] and (bool(directory) or "/" not in path)
     name = path if is_file else "index.html"
@@ -121,6 +123,7 @@ def serve_file(path: str, base: str, known_tags: str = "", directory: str = "", 
         data = data.replace(b"{{datacenter}}", html.escape(datacenter).encode()).replace(
             b"{{version}}", _hash_modules()
         )
+        data = data.replace(b"{{namespaces}}", b"true" if has_namespaces else b"false")
         tag = hashlib.sha256(data).hexdigest()[:20]
     headers["ETag"] = f'"{tag}"'
     if _has_tag(known_tags, tag):

@@ -3,7 +3,7 @@
 import { headers } from "./credentials.js";
 import { link, loading } from "./dom.js";
 import { watch } from "./live.js";
-import { inDatacenter } from "./place.js";
+import { inDatacenter, inNamespace } from "./place.js";
 
 const SLOW_MS = 8000;
 const AWAY = "The agent is not responding. Check that it is running; this page resumes once it responds.";
@@ -23,7 +23,7 @@ export const deniesByDefault = () => denies;
 
 /** @param {string} method @param {string} path @param {{body?: any, signal?: AbortSignal}} [options] */
 async function ask(method, path, { body, signal } = {}) {
-  const response = await fetch(inDatacenter(path), { method, body, signal, headers: headers() }).catch((error) => {
+  const response = await fetch(inDatacenter(inNamespace(path)), { method, body, signal, headers: headers() }).catch((error) => {
     throw signal?.aborted ? error : new ApiError(0, AWAY);
   });
   denies = response.headers.get("X-Consul-Default-ACL-Policy") === "deny";
@@ -85,7 +85,7 @@ export function follow(path, signal, render, { fail = complain, into, what = "" 
   let failed = false;
   const loaded = into ? loading(into, what) : () => {};
   const late = setTimeout(() => { if (!signal.aborted && !document.hidden && !live.classList.contains("on")) miss(2); }, SLOW_MS);
-  watch(inDatacenter(path), signal, (answer) => {
+  watch(inDatacenter(inNamespace(path)), signal, (answer) => {
     if (!answer) { show("off", "disconnected"); return miss(1); }
     clearTimeout(late);
     hear();

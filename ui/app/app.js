@@ -5,7 +5,8 @@ import { el, empty, link, loading, plain, showCurrent } from "./dom.js";
 import { openLogin } from "./login.js";
 import { overview } from "./overview.js";
 import { openPalette } from "./palette.js";
-import { address, enc, place } from "./place.js";
+import { address, enc, namespacePart, place } from "./place.js";
+import { findHome, showScope, updateNamespaces } from "./scope.js";
 import { service } from "./service.js";
 import { services } from "./services.js";
 import { beginSession } from "./session.js";
@@ -20,6 +21,7 @@ const PAGES = new Map([
   ["gateways", async () => (await import("./gateways.js")).gateways], ["peers", async () => (await import("./peers.js")).peers],
   ["certificates", async () => (await import("./certificates.js")).certificates], ["queries", async () => (await import("./queries.js")).queries],
   ["events", async () => (await import("./events.js")).events], ["logs", async () => (await import("./logs.js")).logs],
+  ["namespaces", async () => (await import("./namespaces.js")).namespaces],
   ["load", async () => (await import("./load.js")).load], ["snapshots", async () => (await import("./snapshots.js")).snapshots], ["oidc", async () => (await import("./login.js")).returned],
 ]);
 
@@ -32,8 +34,12 @@ function decoded(part) {
 }
 
 // `services/web` and `dc1/services/web` both lead to a page: without a datacenter the agent's own is meant.
+// `~shop/dc1/services/web` is in a namespace, as in Consul's UI: without one the token's is meant, and put into the address.
 function route() {
-  const parts = location.pathname.slice(base.length).split("/").map(decoded);
+  const path = location.pathname.slice(base.length), parts = path.split("/").map(decoded);
+  const named = parts[0].startsWith("~") ? parts.shift().slice(1) : "";
+  place.ns = place.enabled ? named || place.home : named === "default" ? "" : named;
+  if (!named && namespacePart()) history.replaceState(history.state, "", base + namespacePart() + path + location.search);
   place.dc = parts[0] && !PAGES.has(parts[0]) ? parts.shift() : place.own;
   return parts;
 }
@@ -51,7 +57,8 @@ async function show(focus) {
   }
   showCurrent(document.querySelector(".bar nav"));
   /** @type {HTMLAnchorElement} */ (document.querySelector(".brand")).href = address("overview");
-  document.title = [...rest.filter(Boolean).map(plain), name, "lictor"].join(" · ");
+  showScope();
+  document.title = [...rest.filter(Boolean).map(plain), name, ...(namespacePart() ? [plain(place.ns)] : []), "lictor"].join(" · ");
   main.replaceChildren();
   if (focus) { main.focus({ preventScroll: true }); scrollTo(0, 0); }
   if (!load) return main.append(empty("Page not found. ", link("services", "Show all services")));
@@ -117,12 +124,23 @@ document.addEventListener("keydown", (event) => {
 
 function offerDatacenters(names) {
   if (names.length < 2) return;
-  const choice = el("select", { "aria-label": "Datacenter", onchange: () => { open(`${enc(choice.value)}/overview`); choice.value = place.dc; } },
+  const choice = el("select", { "aria-label": "Datacenter", onchange: () => { open(`${namespacePart()}${enc(choice.value)}/overview`); choice.value = place.dc; } },
     names.map((name) => el("option", { value: name, selected: name === place.dc }, name)));
   document.querySelector(".tools").prepend(choice);
 }
 
 place.own = /** @type {HTMLMetaElement} */ (document.querySelector("meta[name=datacenter]")).content;
+place.enabled = /** @type {HTMLMetaElement} */ (document.querySelector("meta[name=namespaces]")).content === "true";
 beginSession(() => show(false));
-show(false);
+// Another token starts in its own namespace, unless the reader had chosen one, or has text that belongs to this one.
+addEventListener("lictor-token", async () => {
+  const before = place.home;
+  await findHome();
+  if (place.home !== before && (place.ns || before) === before && !place.unsaved) {
+    history.replaceState(history.state, "", base + location.pathname.slice(base.length).replace(/^~[^/]*\/?/, "") + location.search);
+    show(false);
+  }
+  if (place.enabled) updateNamespaces();
+});
+if (place.enabled) findHome().then(() => { show(false); updateNamespaces(); }); else show(false);
 json("GET", "/v1/catalog/datacenters").then(offerDatacenters, () => {});

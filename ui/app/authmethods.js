@@ -2,7 +2,7 @@
 
 import { json } from "./api.js";
 import { el, empty, link, loading } from "./dom.js";
-import { enc } from "./place.js";
+import { DEFAULT, enc, place } from "./place.js";
 import { field, record } from "./record.js";
 
 const select = (values, chosen, more = {}) => el("select", more, Object.entries(values).map(([value, text]) => el("option", { value, selected: value === chosen }, text)));
@@ -25,12 +25,16 @@ export const authMethod = (main, id, signal) => record(main, {
     const ttl = el("input", { value: held.MaxTokenTTL && held.MaxTokenTTL !== "0s" ? held.MaxTokenTTL : "", placeholder: "such as 8h; empty: until logout" });
     const config = el("textarea", { spellcheck: false, class: "tall" });
     config.value = shown(id ? held.Config : EXAMPLES.oidc());
+    const rules = place.ns === DEFAULT ? el("textarea", { spellcheck: false, class: "short", placeholder: '[{ "Selector": "shop in list.groups", "BindNamespace": "shop" }]' }) : null;
+    if (rules && held.NamespaceRules?.length) rules.value = shown(held.NamespaceRules);
     type.addEventListener("change", () => { config.value = shown(EXAMPLES[type.value]()); });
-    return { nodes: [field("Name", name), field("Type", type), field("Display name", display), field("Description", description), field("Tokens expire after", ttl), field("Settings as JSON", config)],
+    return { nodes: [field("Name", name), field("Type", type), field("Display name", display), field("Description", description), field("Tokens expire after", ttl), field("Settings as JSON", config),
+      rules && field("Namespace rules as JSON (none: tokens are in default)", rules)],
       read: () => {
-        let parsed;
+        let parsed, bound;
         try { parsed = JSON.parse(config.value); } catch (error) { throw new Error(`The settings are not valid JSON: ${error.message}`); }
-        return { Name: name.value.trim(), Type: type.value, DisplayName: display.value, Description: description.value, MaxTokenTTL: ttl.value.trim() || "0s", Config: parsed };
+        try { bound = rules ? JSON.parse(rules.value.trim() || "[]") : undefined; } catch (error) { throw new Error(`The namespace rules are not valid JSON: ${error.message}`); }
+        return { Name: name.value.trim(), Type: type.value, DisplayName: display.value, Description: description.value, MaxTokenTTL: ttl.value.trim() || "0s", Config: parsed, NamespaceRules: bound };
       } };
   },
   beside(held) {

@@ -1,17 +1,14 @@
 // What `lictor check` finds on this agent, its host and its cluster, with the cure beside each problem.
 
 import { json } from "./api.js";
-import { el, loading, state } from "./dom.js";
+import { el, loading, state, withCode } from "./dom.js";
 import { place } from "./place.js";
 
 /** For each answer the agent probes other members, so a page that stays open asks only now and then. */
 const PAUSE_MS = 5 * 60_000;
 const LIMIT = 100;
 
-/** Text with its commands and settings between backticks. */
-const marked = (text) => text.split("`").map((part, at) => (at % 2 ? el("code", {}, part) : part));
-
-const told = ({ Subject: [first, ...rest], Text: text, Advice: advice }) => [el("span", { class: "name" }, `${first.toUpperCase()}${rest.join("")}: ${text}`), el("p", { class: "advice" }, marked(advice))];
+const told = ({ Subject: [first, ...rest], Text: text, Advice: advice }) => [el("span", { class: "name" }, `${first.toUpperCase()}${rest.join("")}: ${text}`), el("p", { class: "advice" }, withCode(advice))];
 
 /** A row for each subject: a hundred sidecars without a proxy are one problem. */
 const problem = ([first, ...more]) => el("li", {}, state(first.Result === "fault" ? "critical" : "warning"), told(first),

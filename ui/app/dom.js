@@ -1,6 +1,6 @@
 // Small helpers. Everything that comes from the cluster goes in as text, never as markup.
 
-import { address } from "./place.js";
+import { address, enc, unqualified } from "./place.js";
 
 // Marks that turn the direction of what follows them: shown by number, so that a name cannot pose as another.
 const TURNS = /[\u202a-\u202e\u2066-\u2069]/g;
@@ -28,13 +28,23 @@ export function el(name, attributes = {}, ...children) {
   return node;
 }
 
-export const link = (page, ...children) => el("a", { href: address(page), "data-link": true }, ...children);
+export const link = (page, ...children) => linkIn(undefined, page, ...children);
+/** A link to a page in a namespace. */
+export const linkIn = (ns, page, ...children) => el("a", { href: address(page, ns), "data-link": true }, ...children);
+/** A link to a service, given as `qualified` writes it, or to one of its tabs. */
+export function serviceLink(service, tab = "") {
+  const [name, ns] = unqualified(service);
+  return linkIn(ns, `services/${enc(name)}${tab && `/${tab}`}`, service);
+}
 export const state = (status, text) => el("span", { class: `state ${status}` }, text || status);
 /** The same in one character, for where there is no room for a word. */
 export const sign = (status) => el("span", { class: `sign ${status}`, role: "img", "aria-label": status });
 export const empty = (...text) => el("div", { class: "empty" }, ...text);
 /** Why something is not passing, beside the sign or word that says so. */
 export const reason = (text) => (text ? el("p", { class: "reason", title: plain(text) }, text) : null);
+
+/** Text with its commands and settings between backticks. */
+export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? el("code", {}, part) : part));
 
 /** Says in a box what is being read for it. Returns a function that takes this back, or says instead why nothing comes. */
 export function loading(box, what) {

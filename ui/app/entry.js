@@ -3,7 +3,7 @@
 import { call, follow, json, put } from "./api.js";
 import { command, el, link, notice, quoted } from "./dom.js";
 import { hcl } from "./hcl.js";
-import { edited, enc, goOn, place } from "./place.js";
+import { edited, enc, goOn, namespaceFlag, place } from "./place.js";
 
 /** Kinds of which there is only one entry, and what that is called. */
 export const ONLY_NAMES = { "proxy-defaults": "global", mesh: "mesh", "exported-services": "default" };
@@ -70,6 +70,7 @@ export function entry(main, kind, name, signal) {
     try {
       const wanted = await parsed(area.value, language);
       if (valueOf(wanted, "kind") !== kind || (valueOf(wanted, "name") || ONLY_NAMES[kind]) !== name) return say(`Kind and Name must stay ${kind} and ${name}.`, "bad");
+      if (place.ns && (valueOf(wanted, "namespace") || place.ns) !== place.ns) return say(`Namespace must stay ${place.ns}.`, "bad");
       // A number may have more digits than it would keep here, so JSON goes as it was typed.
       const done = await json("PUT", `/v1/config?cas=${held?.ModifyIndex || 0}`, { body: language === "JSON" ? area.value : asJson(wanted) });
       if (!done) return say("Not saved: someone else has changed this entry. Reload the page to see their version.", "bad");
@@ -88,6 +89,6 @@ export function entry(main, kind, name, signal) {
     goOn(signal, "config");
   });
   main.append(el("p", { class: "trail" }, link("config", "Configuration"), " / ", link(`config/${enc(kind)}`, kind), " /"), el("h1", {}, name), note,
-    el("form", { class: "stack", onsubmit: store }, choice, area, hint, el("div", { class: "actions" }, save, erase)), command(`lictor config read -kind ${kind} -name ${quoted(name)}`));
+    el("form", { class: "stack", onsubmit: store }, choice, area, hint, el("div", { class: "actions" }, save, erase)), command(`lictor config read${namespaceFlag()} -kind ${kind} -name ${quoted(name)}`));
   follow(url, signal, show, { into: note, what: "the entry" });
 }

@@ -1,8 +1,8 @@
 // Gateways, and the services behind each of them.
 
 import { follow, json } from "./api.js";
-import { count, el, link, reason, state } from "./dom.js";
-import { enc } from "./place.js";
+import { count, el, link, reason, serviceLink, state } from "./dom.js";
+import { enc, namespaceFlag, qualified } from "./place.js";
 import { health } from "./services.js";
 
 const KINDS = { "mesh-gateway": ["Mesh gateways", "connect to other datacenters and peers", "mesh"], "ingress-gateway": ["Ingress gateways", "accept calls from outside the mesh", "ingress"],
@@ -11,7 +11,7 @@ const KINDS = { "mesh-gateway": ["Mesh gateways", "connect to other datacenters 
 function behind(name, signal) {
   const box = el("div", { class: "line soft" });
   json("GET", `/v1/internal/ui/gateway-services-nodes/${enc(name)}`, { signal }).then((found) => box.append(found.length ? "Services: " : "No services.",
-    ...found.slice(0, 30).map((one) => el("span", {}, link(`services/${enc(one.Name)}`, one.Name), one.GatewayConfig?.Addresses?.length ? ` at ${one.GatewayConfig.Addresses.join(", ")}` : "")),
+    ...found.slice(0, 30).map((one) => el("span", {}, serviceLink(qualified(one.Name, one.Namespace)), one.GatewayConfig?.Addresses?.length ? ` at ${one.GatewayConfig.Addresses.join(", ")}` : "")),
     found.length > 30 ? `and ${found.length - 30} more` : ""), () => {});
   return box;
 }
@@ -30,6 +30,6 @@ export function gateways(main, parts, signal) {
     const used = Object.keys(KINDS).filter((kind) => rows.some((one) => one.Kind === kind)), unused = Object.keys(KINDS).filter((kind) => !used.includes(kind));
     body.replaceChildren(...used.map((kind) => el("section", {}, el("h2", {}, KINDS[kind][0]), el("ul", { class: "rows" }, rows.filter((one) => one.Kind === kind).map((one) => gateway(one, signal))))),
       unused.length ? el("section", {}, el("h2", {}, used.length ? "Not in use" : "No gateways yet"), el("ul", { class: "rows" }, unused.map((kind) => el("li", {}, el("span", { class: "name" }, KINDS[kind][0]),
-        el("span", { class: "soft" }, KINDS[kind][1]), el("code", {}, `lictor connect envoy -gateway=${KINDS[kind][2]} -register`))))) : "");
+        el("span", { class: "soft" }, KINDS[kind][1]), el("code", {}, `lictor connect envoy${namespaceFlag()} -gateway=${KINDS[kind][2]} -register`))))) : "");
   }, { into: body, what: "the gateways" });
 }

@@ -7,7 +7,7 @@ const LIMIT = 12, seen = new Map();
 
 /** Notes what a check says, and shows how it came there, once there is something to tell. */
 export function history(check) {
-  const key = `${place.dc}\n${check.Node}\n${check.CheckID}`, known = seen.get(key) || [];
+  const key = `${place.dc}\n${check.Namespace}\n${check.Node}\n${check.CheckID}`, known = seen.get(key) || [];
   if (known.at(-1)?.status !== check.Status) {
     known.push({ status: check.Status, time: new Date() });
     if (known.length > LIMIT) known.shift();

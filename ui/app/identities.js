@@ -2,7 +2,7 @@
 
 import { json } from "./api.js";
 import { chips } from "./chips.js";
-import { place } from "./place.js";
+import { DEFAULT, place } from "./place.js";
 
 const namesAt = (path, of) => json("GET", path).then((found) => of(found));
 const byName = (rows) => rows.map((row) => row.Name);
@@ -23,7 +23,7 @@ export function grants(held, withRoles) {
     { suggestions: namesAt("/v1/acl/templated-policies", Object.keys), placeholder: "builtin/dns, or builtin/service:web" });
   const linked = (box) => box.read().map((name) => ({ Name: name }));
   return {
-    nodes: [policies, roles, services, nodes, templates],
+    nodes: [policies, roles, services, !place.ns || place.ns === DEFAULT ? nodes : null, templates],
     read: () => ({
       Policies: linked(policies),
       ...(roles ? { Roles: linked(roles) } : {}),

@@ -2,9 +2,9 @@
 
 import { follow } from "./api.js";
 import { checks } from "./checks.js";
-import { el, empty, link, notice, pairs, ports, state, tags, worst } from "./dom.js";
+import { el, empty, link, notice, pairs, ports, serviceLink, state, tags, worst } from "./dom.js";
 import { maintenance } from "./maintenance.js";
-import { enc } from "./place.js";
+import { enc, qualified } from "./place.js";
 
 /** @param {HTMLElement} main @param {string} name @param {string[]} parts @param {AbortSignal} signal */
 export function instance(main, name, [node, id], signal) {
@@ -29,7 +29,7 @@ export function instance(main, name, [node, id], signal) {
     const { Upstreams: upstreams = [], Expose: expose = {}, Mode: mode } = one.Service.Proxy;
     proxy.replaceChildren(el("div", {}, el("h2", {}, "Proxy"), pairs({ ID: one.Service.ID, Port: one.Service.Port, Mode: mode }), checks(one.Checks),
       el("h2", {}, "Upstreams"), upstreams?.length ? el("ul", { class: "rows" }, upstreams.map((up) => el("li", {},
-        el("span", { class: "name" }, up.DestinationType === "prepared_query" ? up.DestinationName : link(`services/${enc(up.DestinationName)}`, up.DestinationName)),
+        el("span", { class: "name" }, up.DestinationType === "prepared_query" ? up.DestinationName : serviceLink(qualified(up.DestinationName, up.DestinationNamespace))),
         up.DestinationPort ? el("span", { class: "tag" }, `port ${up.DestinationPort}`) : null,
         up.Datacenter ? el("span", { class: "tag" }, up.Datacenter) : null,
         el("span", { class: "soft" }, up.LocalBindSocketPath || `at ${up.LocalBindAddress || "127.0.0.1"}:${up.LocalBindPort}`)))) : empty("No upstreams."),

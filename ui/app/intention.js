@@ -2,10 +2,13 @@
 
 import { call, follow } from "./api.js";
 import { el, link, notice } from "./dom.js";
-import { edited, enc, goOn, place } from "./place.js";
+import { DEFAULT, edited, enc, goOn, place, qualified, unqualified } from "./place.js";
 
-/** The page of an intention; its address is the one in Consul's UI. */
-export const pageOf = (source, destination) => `intentions/${["default", "default", source, "default", "default", destination].map(enc).join(":")}`;
+/** The page of an intention, whose ends are given as `qualified` writes them; its address is the one in Consul's UI. */
+export function pageOf(source, destination) {
+  const ends = [source, destination].map(unqualified).flatMap(([name, ns]) => [DEFAULT, ns || DEFAULT, name]);
+  return `intentions/${ends.map(enc).join(":")}`;
+}
 
 const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 const PATHS = { "": "any path", PathPrefix: "path begins with", PathExact: "path is", PathRegex: "path matches" };
@@ -56,7 +59,8 @@ function permissionCard(permission, changed) {
 }
 
 export function intention(main, id, signal) {
-  const parts = id.split(":"), destination = parts.at(-1), source = parts.length > 3 ? parts[2] : parts[0];
+  const parts = id.split(":"), isFull = parts.length > 3;
+  const source = isFull ? qualified(parts[2], parts[1]) : parts[0], destination = qualified(parts.at(-1), isFull ? parts.at(-2) : "");
   const url = `/v1/connect/intentions/exact?source=${enc(source)}&destination=${enc(destination)}`;
   const [note, say] = notice();
   const action = el("select", {}, options({ allow: "allow all", deny: "deny all", "": "use HTTP rules" }, "allow"));

@@ -3,7 +3,7 @@
 import { follow, json, put } from "./api.js";
 import { command, el, link, notice, quoted } from "./dom.js";
 import { erase } from "./keyfiles.js";
-import { edited, enc, encPath, goOn } from "./place.js";
+import { edited, enc, encPath, goOn, namespaceFlag } from "./place.js";
 import { offerUndo } from "./undo.js";
 
 const PAUSE_MS = 250, MAX_CHECKED = 60_000;
@@ -86,6 +86,6 @@ export function key(main, path, trail, signal) {
     return goOn(signal, folderPage(path.slice(0, path.lastIndexOf("/") + 1)));
   };
   main.append(trail, el("h1", {}, path.split("/").at(-1)), note, el("form", { class: "stack", onsubmit: store }, el("label", {}, "Value", area), hint, el("label", {}, "Flags", flags), lock,
-    el("div", { class: "actions" }, save, el("button", { type: "button", class: "danger", onclick: remove }, "Delete"))), command(`lictor kv get ${quoted(path)}`));
+    el("div", { class: "actions" }, save, el("button", { type: "button", class: "danger", onclick: remove }, "Delete"))), command(`lictor kv get${namespaceFlag()} ${quoted(path)}`));
   follow(url, signal, (found) => show(found ? found[0] : null), { into: note, what: "the value" });
 }

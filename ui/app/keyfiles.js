@@ -44,18 +44,19 @@ export async function erase(key, recurse) {
 
 /** Gives the reader a file with all keys below a prefix. */
 export async function exportAll(prefix) {
-  const rows = (await below(prefix)).map(({ Key, Flags, Value }) => ({ key: Key, flags: Flags, value: Value || "" }));
+  const rows = (await below(prefix)).map(({ Key, Flags, Value, Namespace, Partition }) => ({ key: Key, flags: Flags, value: Value || "", namespace: Namespace, partition: Partition }));
   const url = URL.createObjectURL(new Blob([JSON.stringify(rows, null, 2)], { type: "application/json" }));
   el("a", { href: url, download: `${prefix.replace(/\/$/, "").replaceAll("/", "-") || "keys"}.json` }).click();
   setTimeout(() => URL.revokeObjectURL(url), 60_000);
   return rows.length;
 }
 
-/** The rows of an exported file. Raises Error where it is none. */
+/** The rows of an exported file, each with the `Origin` that it was exported from. Raises Error where it is none. */
 export async function readFile(file) {
   let rows;
   try { rows = JSON.parse(await file.text()); } catch (error) { throw new Error(`${file.name} is not JSON: ${error.message}`); }
   const at = Array.isArray(rows) ? rows.findIndex((row) => typeof row?.key !== "string" || typeof (row.value ?? "") !== "string") : 0;
   if (at >= 0) throw new Error(`${file.name} is not an exported file: ${Array.isArray(rows) ? `entry ${at + 1} has no key or value` : "it is not a list"}`);
-  return rows.map(({ key, flags, value }) => ({ Key: key, Flags: flags, Value: value }));
+  if (new Set(rows.map((row) => row.namespace || "")).size > 1) throw new Error(`${file.name} has keys of several namespaces: import it with lictor kv import.`);
+  return rows.map(({ key, flags, value, namespace }) => ({ Key: key, Flags: flags, Value: value, Origin: namespace }));
 }

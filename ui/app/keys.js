@@ -4,7 +4,7 @@ import { count, el, link, notice } from "./dom.js";
 import { folderPage, key, keyPage } from "./key.js";
 import { below, erase, exportAll, present, readFile, writeAll } from "./keyfiles.js";
 import { listing } from "./listing.js";
-import { encPath, go } from "./place.js";
+import { DEFAULT, encPath, go, place } from "./place.js";
 import { offerUndo } from "./undo.js";
 
 export function keys(main, parts, signal) {
@@ -25,7 +25,8 @@ function wholeFolder(prefix, say) {
     const rows = await readFile(file.files[0]), there = new Map((await present(rows)).map((row) => [row.Key, row.Value || ""]));
     const changed = rows.filter((row) => there.has(row.Key) && there.get(row.Key) !== row.Value).length;
     file.value = "";
-    if (!confirm(`Write ${count(rows.length, "key")}? ${changed ? `This overwrites the values of ${count(changed, "existing key")}.` : "No existing value changes."}`)) return;
+    const origin = rows[0]?.Origin, here = place.ns || DEFAULT, moved = origin && origin !== here ? ` of the namespace ${origin} to ${here}` : "";
+    if (!confirm(`Write ${count(rows.length, "key")}${moved}? ${changed ? `This overwrites the values of ${count(changed, "existing key")}.` : "No existing value changes."}`)) return;
     await writeAll(rows);
     say(`Imported ${count(rows.length, "key")}.`, "good");
   }));

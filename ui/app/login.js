@@ -3,6 +3,7 @@
 import { call, json, put } from "./api.js";
 import { logoutUrl, setToken, token } from "./credentials.js";
 import { el, notice } from "./dom.js";
+import { enc, namespacePart, place } from "./place.js";
 
 const PENDING = "lictor-login", SECRET_BYTES = 24;
 const callback = () => new URL("oidc/callback", document.baseURI).href;
@@ -17,7 +18,7 @@ async function atProvider(method, say) {
   const nonce = secret();
   try {
     const { AuthURL: url } = await put("/v1/acl/oidc/auth-url", { AuthMethod: method, RedirectURI: callback(), ClientNonce: nonce }, "POST");
-    localStorage.setItem(PENDING, JSON.stringify({ method, nonce, back: location.href }));
+    localStorage.setItem(PENDING, JSON.stringify({ method, nonce, ns: place.ns, back: location.href }));
     if (opened) opened.location.href = url; else location.href = url;
     say("Log in at the provider. This page then continues automatically.", "");
   } catch (error) {
@@ -36,7 +37,7 @@ export async function returned(main) {
   if (given.get("error")) return say(`The provider refused the login: ${given.get("error_description") || given.get("error")}`, "bad");
   if (!begun) return say("This browser has not started a login. Start one with “Log in”.", "bad");
   try {
-    const made = await put("/v1/acl/oidc/callback", { AuthMethod: begun.method, State: given.get("state") || "", Code: given.get("code") || "", ClientNonce: begun.nonce }, "POST");
+    const made = await put(`/v1/acl/oidc/callback${begun.ns ? `?ns=${enc(begun.ns)}` : ""}`, { AuthMethod: begun.method, State: given.get("state") || "", Code: given.get("code") || "", ClientNonce: begun.nonce }, "POST");
     history.replaceState(history.state, "", begun.back);  // The token has this page drawn: not every window may be closed.
     setToken(made.SecretID, made.IDPLogoutURL);
   } catch (error) { return say(error.message, "bad"); }
@@ -48,7 +49,7 @@ function whoami(box) {
   if (!token()) return;
   json("GET", "/v1/acl/token/self").then((own) => {
     const until = own.ExpirationTime ? `, until ${new Date(own.ExpirationTime).toLocaleString()}` : "";
-    box.replaceChildren(el("p", {}, "Logged in as ", el("strong", {}, own.Description || own.AccessorID), until, "."));
+    box.replaceChildren(el("p", {}, "Logged in as ", el("strong", {}, own.Description || own.AccessorID), own.Namespace ? ` in ${own.Namespace}` : "", until, "."));
   }, (error) => box.replaceChildren(el("p", { class: "note bad" }, error.message)));
 }
 
@@ -77,7 +78,8 @@ export function openLogin() {
     await call("POST", "/v1/acl/logout").catch(() => {});
     done("");
   };
-  const dialog = el("dialog", { class: "login", "aria-labelledby": "login-title" }, el("h2", { id: "login-title" }, "Log in"), own, note, providers,
+  const dialog = el("dialog", { class: "login", "aria-labelledby": "login-title" }, el("h2", { id: "login-title" }, "Log in"), own, note,
+    namespacePart() ? el("p", { class: "soft" }, "Auth methods are those of the namespace ", el("strong", {}, place.ns), ".") : null, providers,
     el("form", { class: "stack plain", onsubmit: byToken }, el("label", {}, "Token", field), el("div", { class: "actions" }, el("button", { class: "main" }, "Use token"),
       token() ? el("button", { type: "button", onclick: logOut }, "Log out") : null, el("button", { type: "button", onclick: () => dialog.close() }, "Cancel"))),
     el("details", {}, el("summary", {}, "With a JWT"), el("form", { class: "stack plain", onsubmit: byJwt }, el("label", {}, "Auth method", method), el("label", {}, "JWT", jwt),

@@ -3,7 +3,7 @@
 
 import { call, json, put } from "./api.js";
 import { command, el, quoted } from "./dom.js";
-import { enc, place } from "./place.js";
+import { DEFAULT, enc, namespaceFlag, place } from "./place.js";
 import { needs } from "./rights.js";
 
 let own;
@@ -12,16 +12,17 @@ const ownNode = () => (own ??= json("GET", "/v1/agent/self").then((found) => fou
 
 /** Puts the check that means maintenance into the catalog, or takes it out. */
 function inCatalog({ node, service }, id, begin, reason) {
-  if (!begin) return put("/v1/catalog/deregister", { Node: node, CheckID: id });
+  const scope = place.ns && !service ? `?ns=${DEFAULT}` : "";  // A node's own checks are there.
+  if (!begin) return put(`/v1/catalog/deregister${scope}`, { Node: node, CheckID: id });
   const check = { Node: node, CheckID: id, ServiceID: service, Name: `${service ? "Service" : "Node"} Maintenance Mode`, Status: "critical", Notes: reason || "Maintenance mode is enabled." };
-  return put("/v1/catalog/register", { Node: node, SkipNodeUpdate: true, Check: check });
+  return put(`/v1/catalog/register${scope}`, { Node: node, SkipNodeUpdate: true, Check: check });
 }
 
 /** A button for a node, or for the instance with the ID `service` of `name` on it, and the command that does the same; `checks` are all that it has. */
 export function maintenance({ node, address, service = "", name = "" }, checks, say) {
   const id = service ? `_service_maintenance:${service}` : "_node_maintenance", begin = !(checks || []).some((check) => check.CheckID === id);
   const box = el("span", { class: "actions" }), path = service ? `/v1/agent/service/maintenance/${enc(service)}` : "/v1/agent/maintenance";
-  const words = `lictor maint ${begin ? "-enable" : "-disable"}${service ? ` -service=${quoted(service)}` : ""}`;
+  const words = `lictor maint ${begin ? "-enable" : "-disable"}${service ? `${namespaceFlag()} -service=${quoted(service)}` : ""}`;
   const button = (act) => {
     const made = el("button", { type: "button", onclick: async () => {
       const reason = begin ? prompt(`Put ${service || node} into maintenance mode. Reason:`, "") : "";

@@ -2,17 +2,20 @@
 // that one can read: services whose names begin alike are one box until somebody opens it. The same as a table.
 
 import { follow } from "./api.js";
-import { count, el, empty, fill, link, reason, redrawn, sign, state } from "./dom.js";
+import { count, el, empty, fill, reason, redrawn, serviceLink, sign, state } from "./dom.js";
 import { graph, passage } from "./graph.js";
 import { layers } from "./layers.js";
 import { healthFilter } from "./listing.js";
 import { edgeKey, followRates } from "./metrics.js";
-import { enc } from "./place.js";
+import { enc, place, qualified, unqualified } from "./place.js";
 import { health, isShown } from "./services.js";
 
 const LIMIT = 40, MAX_TEXTS = 30;
 const RANK = { critical: 0, warning: 1, passing: 2 };
 const WORDS = { allowed: ["passing", "allowed"], denied: ["critical", "denied"], partly: ["warning", "HTTP rules"] };
+
+const nameOf = (service) => qualified(service.Name, service.Namespace);
+const endsOf = (call) => [qualified(call.Source, call.SourceNS), qualified(call.Destination, call.DestinationNS)];
 
 /** Services in boxes: each alone, or with those whose names begin alike until that group is opened. */
 export function grouped(names, opened) {
@@ -29,7 +32,7 @@ export function map(main, parts, signal) {
   if (matchMedia("(max-width: 900px)").matches) view.value = "table";
   const total = el("p", { class: "soft", role: "status" }), holder = el("div"), opened = new Set();
   main.append(el("h1", {}, "Map"), el("div", { class: "filters" }, search, status.control, view), total, holder);
-  let services = null, registered = null, calls = [], verdicts = new Map(), rates = new Map(), picture = null;
+  let own = null, foreign = null, services = new Map(), registered = null, calls = [], verdicts = new Map(), rates = new Map(), picture = null;
 
   const chosen = () => {
     const text = search.value.trim().toLowerCase(), wanted = (name) => name.toLowerCase().includes(text) && status.fits(health(services.get(name)));
@@ -40,7 +43,7 @@ export function map(main, parts, signal) {
   const table = (shown) => {
     const body = el("tbody");
     fill(body, shown.map(([a, b]) => [a, b, verdictOf(a, b), rateOf(a, b), health(services.get(a)), health(services.get(b)), services.get(a).Reason, services.get(b).Reason]), ([a, b, kind, rate, first, second, why, whyNot]) => el("tr", {},
-      el("td", {}, sign(first), " ", link(`services/${enc(a)}/topology`, a), reason(why)), el("td", { class: "called" }, sign(second), " ", link(`services/${enc(b)}/topology`, b), reason(whyNot)), el("td", {}, state(...WORDS[kind])), el("td", { class: "number" }, rate)));
+      el("td", {}, sign(first), " ", serviceLink(a, "topology"), reason(why)), el("td", { class: "called" }, sign(second), " ", serviceLink(b, "topology"), reason(whyNot)), el("td", {}, state(...WORDS[kind])), el("td", { class: "number" }, rate)));
     return el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Connections" }, el("table", {}, el("thead", {}, el("tr", {}, ["Caller", "Upstream", "Intentions", "Traffic"].map((one) => el("th", { scope: "col" }, one)))), body));
   };
 
@@ -75,25 +78,31 @@ export function map(main, parts, signal) {
       el("ul", { class: "legend soft", "aria-label": "Lines" }, Object.entries(WORDS).map(([kind, [, word]]) => el("li", { class: kind }, word)))];
   };
   const box = (id, names, worst) => (id.endsWith("\n")
-    ? el("div", { class: `box group ${worst}` }, el("button", { type: "button", class: "quiet", onclick: () => { opened.add(id.trim()); draw(); holder.querySelector(`a[href$="/${CSS.escape(enc(names[0]))}/topology"]`)?.focus(); } },
+    ? el("div", { class: `box group ${worst}` }, el("button", { type: "button", class: "quiet", onclick: () => { opened.add(id.trim()); draw(); holder.querySelector(`a[href$="/${CSS.escape(enc(unqualified(names[0])[0]))}/topology"]`)?.focus(); } },
       sign(worst), ` ${id.trim()}…`), el("div", { class: "soft" }, count(names.length, "service")), reason(worst === "passing" ? "" : `${worst}: ${names.filter((name) => health(services.get(name)) === worst).join(", ")}`))
-    : el("div", { class: `box ${worst}` }, sign(worst), " ", link(`services/${enc(id)}/topology`, id), el("div", { class: "soft" }, count(services.get(id).InstanceCount, "instance")), reason(services.get(id).Reason)));
+    : el("div", { class: `box ${worst}` }, sign(worst), " ", serviceLink(id, "topology"), el("div", { class: "soft" }, count(services.get(id).InstanceCount, "instance")), reason(services.get(id).Reason)));
 
   const draw = () => {
-    if (!services || !registered) return undefined;
+    if (!own || !registered) return undefined;
+    services = new Map([...(foreign || []), ...own].map((one) => [nameOf(one), one]));
     calls = registered.filter(([a, b]) => services.has(a) && services.has(b));
     const shown = chosen(), named = new Set(shown.flat());
-    const alone = services.size - new Set(calls.flat()).size;
+    const connected = new Set(calls.flat()), alone = own.filter((one) => !connected.has(nameOf(one))).length;
     total.textContent = [calls.length && `${count(named.size, "service")}, ${count(shown.length, "connection")}.`, alone > 0 && `${count(alone, "service")} without connections.`].filter(Boolean).join(" ");
     if (!shown.length) return holder.replaceChildren(empty(calls.length ? "No matches." : "No connections yet. This map shows services whose sidecars have upstreams."));
     picture = null;
     return redrawn(holder, () => holder.replaceChildren(...(view.value === "table" ? [table(shown)] : drawn(shown))));
   };
   for (const control of [search, status.control, view]) control.addEventListener("input", draw);
-  follow("/v1/internal/ui/services?reasons", signal, (found) => { services = new Map((found || []).filter(isShown).map((one) => [one.Name, one])); draw(); }, { into: holder, what: "the services" });
+  follow("/v1/internal/ui/services?reasons", signal, (found) => { own = (found || []).filter(isShown); draw(); }, { into: holder, what: "the services" });
   follow("/v1/internal/ui/mesh", signal, (found) => {
-    verdicts = new Map((found || []).map((one) => [edgeKey(one.Source, one.Destination), one.HasPermissions ? "partly" : one.Allowed ? "allowed" : "denied"]));
-    registered = (found || []).map((one) => [one.Source, one.Destination]);
+    verdicts = new Map((found || []).map((one) => [edgeKey(...endsOf(one)), one.HasPermissions ? "partly" : one.Allowed ? "allowed" : "denied"]));
+    registered = (found || []).map(endsOf);
+    // The services of other namespaces are only read once a call leads there.
+    if (!foreign && place.ns && (found || []).some((one) => one.SourceNS !== one.DestinationNS)) {
+      foreign = [];
+      follow("/v1/internal/ui/services?reasons&ns=*", signal, (all) => { foreign = (all || []).filter((one) => isShown(one) && one.Namespace !== place.ns); draw(); });
+    }
     draw();
   }, { into: holder, what: "the connections between them" });
   followRates("", signal, (found) => { rates = found; if (picture) picture.redraw(); else draw(); });

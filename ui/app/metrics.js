@@ -2,19 +2,20 @@
 // `ui_config` has a `metrics_provider` and a `metrics_proxy` that lead there.
 
 import { follow, json } from "./api.js";
-import { enc } from "./place.js";
+import { DEFAULT, enc, place, qualified } from "./place.js";
 
 const PROXY = "/v1/internal/ui/metrics-proxy/api/v1/query?query=";
-const ENDS = "consul_source_service, consul_destination_service";
+const ends = () => `consul_source_service, consul_destination_service${place.ns && ", consul_source_namespace, consul_destination_namespace"}`;
 
-/** Over a minute, for all calls to and from a service; for those of the whole mesh without one. */
+/** Over a minute, for all calls to and from a service; without one, for those of the namespace or the whole mesh. */
 function rates(metric, name) {
-  if (!name) return `rate(${metric}{consul_source_service!="", consul_destination_service!=""}[1m])`;
-  const quoted = JSON.stringify(name);
-  return `rate(${metric}{consul_source_service=${quoted}, consul_destination_service!=""}[1m]) or rate(${metric}{consul_destination_service=${quoted}}[1m])`;
+  if (!name && !place.ns) return `rate(${metric}{consul_source_service!="", consul_destination_service!=""}[1m])`;
+  const end = (side) => `consul_${side}_service${name ? "=" : "!="}${JSON.stringify(name)}${place.ns && `, consul_${side}_namespace=${JSON.stringify(place.ns)}`}`;
+  return `rate(${metric}{${end("source")}, consul_destination_service!=""}[1m]) or rate(${metric}{${end("destination")}}[1m])`;
 }
 
-const keyOf = ({ metric }) => edgeKey(metric.consul_source_service, metric.consul_destination_service);
+const serviceOf = (metric, side) => qualified(metric[`consul_${side}_service`] || "", metric[`consul_${side}_namespace`] || DEFAULT);
+const keyOf = ({ metric }) => edgeKey(serviceOf(metric, "source"), serviceOf(metric, "destination"));
 export const edgeKey = (source, destination) => JSON.stringify([source, destination]);
 
 /** Calls `render` with a map from `edgeKey` to a text, now and every few seconds; never when nothing is configured. */
@@ -29,7 +30,7 @@ export async function followRates(name, signal, render) {
     return [key, words.join(" · ")];
   })));
   const ask = (query, take) => follow(PROXY + enc(query), signal, (answer) => { take(answer?.data?.result || []); draw(); }, { fail: () => {} });
-  ask(`sum by (${ENDS}, envoy_response_code_class) (${rates("envoy_cluster_upstream_rq_xx", name)})`, (rows) => {
+  ask(`sum by (${ends()}, envoy_response_code_class) (${rates("envoy_cluster_upstream_rq_xx", name)})`, (rows) => {
     requests.clear();
     for (const row of rows) {
       const sum = requests.get(keyOf(row)) || { all: 0, failed: 0 }, value = Number(row.value[1]);
@@ -38,7 +39,7 @@ export async function followRates(name, signal, render) {
       requests.set(keyOf(row), sum);
     }
   });
-  ask(`histogram_quantile(0.95, sum by (${ENDS}, le) (${rates("envoy_cluster_upstream_rq_time_bucket", name)}))`, (rows) => {
+  ask(`histogram_quantile(0.95, sum by (${ends()}, le) (${rates("envoy_cluster_upstream_rq_time_bucket", name)}))`, (rows) => {
     latencies.clear();
     for (const row of rows) latencies.set(keyOf(row), Number(row.value[1]));
   });

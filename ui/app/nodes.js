@@ -5,7 +5,7 @@ import { checks, explainHealth } from "./checks.js";
 import { count, el, empty, link, notice, pairs, reason, state, tags, worst } from "./dom.js";
 import { healthFilter, listing } from "./listing.js";
 import { maintenance } from "./maintenance.js";
-import { enc, go } from "./place.js";
+import { DEFAULT, enc, go, place } from "./place.js";
 
 export function nodes(main, [name], signal) {
   if (name) return node(main, name, signal);
@@ -37,8 +37,8 @@ function node(main, name, signal) {
   const body = el("div"), [note, say] = notice(), facts = el("div"), sessions = el("div");
   main.append(el("p", { class: "trail" }, link("nodes", "Nodes"), " /"), el("h1", {}, name), note, body, sessions);
   const forget = async () => {
-    if (!confirm(`Deregister ${name} with all its services and checks?`)) return;
-    try { await call("PUT", "/v1/catalog/deregister", { body: JSON.stringify({ Node: name }) }); } catch (error) { return say(error.message, "bad"); }
+    if (!confirm(`Deregister ${name} with all its services and checks${place.ns ? ", in all namespaces" : ""}?`)) return;
+    try { await call("PUT", `/v1/catalog/deregister${place.ns && `?ns=${DEFAULT}`}`, { body: JSON.stringify({ Node: name }) }); } catch (error) { return say(error.message, "bad"); }
     go("nodes");
   };
   follow(`/v1/internal/ui/node/${enc(name)}`, signal, (found) => {

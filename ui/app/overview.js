@@ -64,7 +64,7 @@ function servers(box, found, releases) {
 const changes = [];
 function noteChanges(before, now) {
   const old = new Map(before.map((row) => [row.Name, row])), time = new Date();
-  const say = (row, status, text) => changes.unshift({ dc: place.dc, name: row.Name, status, text, time });
+  const say = (row, status, text) => changes.unshift({ dc: place.dc, ns: place.ns, name: row.Name, status, text, time });
   for (const row of now) {
     const was = old.get(row.Name);
     old.delete(row.Name);
@@ -96,7 +96,7 @@ export function overview(main, parts, signal) {
   };
   follow(`/v1/health/state/any?filter=${filter}`, signal, (found) => { shown = found || []; judge(); }, { into: failing, what: "the checks" });
   let before = null;
-  const here = () => changes.filter((one) => one.dc === place.dc);
+  const here = () => changes.filter((one) => one.dc === place.dc && one.ns === place.ns);
   const drawChanges = () => recent.replaceChildren(here().length ? el("ul", { class: "rows" }, here().map((one) => el("li", {},
     state(one.status), el("span", { class: "name" }, one.name), el("span", { class: "soft" }, one.text),
     el("time", { class: "soft", datetime: one.time.toISOString(), title: one.time.toISOString() }, one.time.toLocaleTimeString()))))

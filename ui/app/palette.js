@@ -2,7 +2,7 @@
 
 import { json } from "./api.js";
 import { el, fill } from "./dom.js";
-import { enc, go } from "./place.js";
+import { enc, go, place } from "./place.js";
 
 /** The pages of the navigation, and what lies below them. */
 const pages = () => [...[.../** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll("nav a[data-page]"))].map((item) => [item.textContent, item.dataset.page]),
@@ -16,15 +16,13 @@ function matching(items, text) {
   return found.sort(([a], [b]) => Math.min(a, 1) - Math.min(b, 1)).slice(0, LIMIT).map(([, item]) => item);
 }
 
-/** Opens the palette; `acts` are pairs of a name and what to do. */
-export function openPalette(acts) {
-  if (document.querySelector("dialog.palette")) return;
-  const items = [...pages().map(([name, page]) => ({ name, kind: "page", run: () => go(page) })),
-    ...acts.map(([name, run]) => ({ name, kind: "action", run }))];
+/** Opens a dialog that searches items of `{ name, kind, run }`, and returns a function that replaces them. */
+export function openChooser(label, placeholder, items) {
+  if (document.querySelector("dialog.palette")) return () => {};
   const list = el("ul", { role: "listbox", id: "palette-list", "aria-label": "Results" });
   const input = el("input", { role: "combobox", "aria-expanded": "true", "aria-controls": "palette-list", autocomplete: "off",
-    "aria-label": "Go to", placeholder: "A page, service, node or action", spellcheck: false });
-  const dialog = el("dialog", { class: "palette", "aria-label": "Go to" }, input, list);
+    "aria-label": label, placeholder, spellcheck: false });
+  const dialog = el("dialog", { class: "palette", "aria-label": label }, input, list);
   let shown = [], at = 0;
   const mark = () => [...list.children].forEach((row, number) => {
     row.setAttribute("aria-selected", String(number === at));
@@ -57,10 +55,24 @@ export function openPalette(acts) {
   document.body.append(dialog);
   dialog.showModal();
   draw();
-  const add = (kind, page) => (names) => {
-    items.push(...names.map((name) => ({ name, kind, run: () => go(`${page}/${enc(name)}`) })));
-    if (dialog.open) draw();
+  return (others) => {
+    if (!dialog.open || JSON.stringify(others) === JSON.stringify(items)) return;
+    items = others;
+    draw();
   };
-  json("GET", "/v1/catalog/services").then(Object.keys).then(add("service", "services")).catch(() => {});
-  json("GET", "/v1/catalog/nodes").then((rows) => rows.map((row) => row.Node)).then(add("node", "nodes")).catch(() => {});
+}
+
+/** Opens the palette; `acts` are pairs of a name and what to do. */
+export function openPalette(acts) {
+  if (document.querySelector("dialog.palette")) return;
+  let items = [...pages().map(([name, page]) => ({ name, kind: "page", run: () => go(page) })),
+    ...acts.map(([name, run]) => ({ name, kind: "action", run }))];
+  const show = openChooser("Go to", "A page, service, node or action", items);
+  const add = (kind, open) => (names) => {
+    items = [...items, ...names.map((name) => ({ name, kind, run: () => open(name) }))];
+    show(items);
+  };
+  if (place.enabled) json("GET", "/v1/namespaces").then((rows) => rows.map((row) => row.Name)).then(add("namespace", (name) => go("overview", name))).catch(() => {});
+  json("GET", "/v1/catalog/services").then(Object.keys).then(add("service", (name) => go(`services/${enc(name)}`))).catch(() => {});
+  json("GET", "/v1/catalog/nodes").then((rows) => rows.map((row) => row.Node)).then(add("node", (name) => go(`nodes/${enc(name)}`))).catch(() => {});
 }

@@ -1,9 +1,9 @@
 // Peers: clusters that offer each other services. One makes a token, the other connects with it.
 
 import { call, follow, put } from "./api.js";
-import { command, el, empty, link, notice, pairs, quoted, reason, state, when } from "./dom.js";
+import { command, el, empty, link, linkIn, notice, pairs, quoted, reason, serviceLink, state, when } from "./dom.js";
 import { hidden, listing } from "./listing.js";
-import { enc, go } from "./place.js";
+import { DEFAULT, enc, go, place, qualified } from "./place.js";
 import { needs } from "./rights.js";
 
 const STATES = { ACTIVE: "passing", PENDING: "warning", ESTABLISHING: "warning", FAILING: "critical", TERMINATED: "critical", DELETING: "critical" };
@@ -45,12 +45,12 @@ function peer(main, name, signal) {
   } }, "End peering");
   main.append(el("p", { class: "trail" }, link("peers", "Peers"), " /"), el("h1", {}, name), note, body, el("p", { class: "actions" }, erase));
   needs(erase, "peering", "write");
-  const names = (list, nothing, page) => (list?.length ? el("ul", { class: "rows" }, list.slice(0, 500).map((one) => el("li", {}, el("span", { class: "name" }, page ? link(`services/${enc(one)}`, one) : one)))) : empty(...nothing));
+  const names = (list, nothing, page) => (list?.length ? el("ul", { class: "rows" }, list.slice(0, 500).map((one) => el("li", {}, el("span", { class: "name" }, page ? serviceLink(place.ns && !one.includes("/") ? qualified(one, DEFAULT) : one) : one)))) : empty(...nothing));
   follow(`/v1/peering/${enc(name)}`, signal, (found) => {
     if (!found) return body.replaceChildren(empty("This peer no longer exists."));
     const { StreamStatus: stream = {}, Remote: remote = {} } = found;
     return body.replaceChildren(el("p", { class: "line" }, stateOf(found)), reason(REASONS[found.State]) || "", pairs({ "Last heartbeat": stream.LastHeartbeat ? when(stream.LastHeartbeat) : "", Datacenter: remote.Datacenter, Servers: found.PeerServerAddresses?.join(", "), ...found.Meta }),
       el("h2", {}, "Imported services"), names(stream.ImportedServices, ["None yet. The peer exports services with an ", el("code", {}, "exported-services"), " entry."], false),
-      el("h2", {}, "Exported services"), names(stream.ExportedServices, ["None yet. ", link("config/exported-services/default", "Export services")], true), command(`lictor peering read -name ${quoted(name)}`));
+      el("h2", {}, "Exported services"), names(stream.ExportedServices, ["None yet. ", linkIn(DEFAULT, "config/exported-services/default", "Export services")], true), command(`lictor peering read -name ${quoted(name)}`));
   }, { into: body, what: "this peer" });
 }

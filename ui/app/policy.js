@@ -34,7 +34,8 @@ function rulesEditor(text, fixed) {
     flaw.classList.toggle("only-warns", !found.Error);
     area.setAttribute("aria-invalid", String(Boolean(found.Error)));
     given.replaceChildren(...(found.Grants || []).slice(0, 200).map((one) => el("li", {}, el("span", { class: `state ${one.Level === "deny" ? "critical" : "passing"}` }, one.Level),
-      `${one.Kind} `, one.Name ? el("code", {}, one.Name) : "", one.Prefix ? (one.Name ? " and everything with this prefix" : "everything") : "")));
+      `${one.Kind} `, one.Name ? el("code", {}, one.Name) : "", one.Prefix ? (one.Name ? " and everything with this prefix" : "everything") : "",
+      one.Namespace === undefined ? "" : [" in ", one.Namespace || !one.NamespacePrefix ? el("code", {}, one.Namespace + (one.NamespacePrefix ? "…" : "")) : "all namespaces"])));
     number();
   };
   area.addEventListener("input", () => { clearTimeout(timer); timer = setTimeout(judge, PAUSE_MS); number(); });

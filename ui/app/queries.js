@@ -1,11 +1,11 @@
 // Prepared queries: questions about services that are kept under a name, with failover to elsewhere.
 
 import { call, json, put } from "./api.js";
-import { command, count, el, empty, link, notice, quoted } from "./dom.js";
+import { command, count, el, empty, link, linkIn, notice, quoted, serviceLink } from "./dom.js";
 import { hidden, listing } from "./listing.js";
-import { edited, enc, goOn } from "./place.js";
+import { DEFAULT, edited, enc, goOn, place, qualified } from "./place.js";
 
-const EXAMPLE = { Name: "", Service: { Service: "", OnlyPassing: true, Failover: { NearestN: 2 } }, DNS: { TTL: "10s" } };
+const EXAMPLE = { Name: "", Service: { OnlyPassing: true, Failover: { NearestN: 2 } }, DNS: { TTL: "10s" } };
 
 export function queries(main, [id], signal) {
   if (id) return query(main, id === "create" ? "" : id, signal);
@@ -14,7 +14,7 @@ export function queries(main, [id], signal) {
   main.append(el("h1", {}, "Prepared queries"), el("p", { class: "lead" }, "Clients look up ", el("code", {}, "NAME.query.consul"), " and get the nearest healthy instances, from another datacenter if there are none here."),
     el("p", { class: "actions" }, make), listing({ path: "/v1/query", signal, noun: "query", nouns: "queries", told: (one) => [one.Name, one.Service.Service], fail: hidden('query_prefix "" { policy = "read" }'),
       nothing: "No prepared queries yet.", row: (one) => el("li", {}, el("span", { class: "name" }, link(`queries/${one.ID}`, one.Name || one.ID)), one.Template?.Type ? el("span", { class: "tag" }, "template") : null,
-        el("span", { class: "soft" }, "finds ", link(`services/${enc(one.Service.Service)}`, one.Service.Service)), one.Session ? el("span", { class: "soft" }, "until its session ends") : null) }));
+        el("span", { class: "soft" }, "finds ", serviceLink(qualified(one.Service.Service, one.Service.Namespace || DEFAULT))), one.Session ? el("span", { class: "soft" }, "until its session ends") : null) }));
   return undefined;
 }
 
@@ -37,14 +37,14 @@ async function query(main, id, signal) {
     try {
       const found = await json("GET", `${own}/execute`);
       answer.replaceChildren(el("h2", {}, `Result from ${found.Datacenter}${found.Failovers ? `, after ${count(found.Failovers, "failover")}` : ""}`), found.Nodes?.length ? el("ul", { class: "rows" }, found.Nodes.slice(0, 100).map((one) => el("li", {},
-        el("span", { class: "name" }, link(`services/${enc(found.Service)}/instances/${enc(one.Node.Node)}/${enc(one.Service.ID)}`, one.Service.ID)), el("span", { class: "soft" }, `${one.Service.Address || one.Node.Address}:${one.Service.Port}`)))) : empty("No instances."));
+        el("span", { class: "name" }, linkIn(one.Service.Namespace, `services/${enc(found.Service)}/instances/${enc(one.Node.Node)}/${enc(one.Service.ID)}`, one.Service.ID)), el("span", { class: "soft" }, `${one.Service.Address || one.Node.Address}:${one.Service.Port}`)))) : empty("No instances."));
     } catch (error) { say(error.message, "bad"); }
   };
   const remove = async () => {
     if (!confirm(`Delete the query ${name || id}?`)) return;
     try { await call("DELETE", own); goOn(signal, "queries"); } catch (error) { say(error.message, "bad"); }
   };
-  area.value = id ? "" : JSON.stringify(EXAMPLE, null, 2);
+  area.value = id ? "" : JSON.stringify({ ...EXAMPLE, Service: { Service: "", Namespace: place.ns || undefined, ...EXAMPLE.Service } }, null, 2);
   area.disabled = Boolean(id);
   main.append(el("p", { class: "trail" }, link("queries", "Prepared queries"), " /"), heading, note, el("form", { class: "stack", onsubmit: store, oninput: () => edited(signal) }, el("label", {}, "Query as JSON", area),
     el("div", { class: "actions" }, el("button", { class: "main" }, "Save"), id ? [el("button", { type: "button", onclick: ask }, "Run query"), el("button", { type: "button", class: "danger", onclick: remove }, "Delete")] : null)), answer);

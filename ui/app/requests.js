@@ -1,8 +1,8 @@
 // Requests to a service as they come, told by the Envoys beside its instances: `lictor connect tap` as a table.
 
 import { json } from "./api.js";
-import { command, count, el, empty, link, plain, quoted, state } from "./dom.js";
-import { enc, place } from "./place.js";
+import { command, count, el, empty, link, plain, quoted, serviceLink, state } from "./dom.js";
+import { DEFAULT, enc, inNamespace, namespaceFlag, place, qualified } from "./place.js";
 import { pausable, readLines } from "./stream.js";
 
 const LIMIT = 500, PAUSE_MS = 400, RETRY_MS = 5000, METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
@@ -14,7 +14,7 @@ const milliseconds = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
 function row(one) {
   const time = new Date(one.Time * 1000), clock = `${time.toLocaleTimeString([], { hour12: false })}.${String(time.getMilliseconds()).padStart(3, "0")}`;
   return el("tr", {}, el("td", {}, el("time", { class: "soft number", datetime: time.toISOString(), title: time.toISOString() }, clock)),
-    el("td", {}, one.Source ? link(`services/${enc(one.Source)}`, one.Source) : el("span", { class: "soft" }, "unknown")),
+    el("td", {}, one.Source ? serviceLink(qualified(one.Source, one.SourceNamespace || DEFAULT)) : el("span", { class: "soft" }, "unknown")),
     el("td", { title: `at ${plain(one.Proxy)}` }, el("b", { class: "method" }, one.Method), " ", el("code", {}, one.Path)),
     el("td", {}, state(verdict(one.Status), String(one.Status || "closed"))), el("td", { class: "number" }, milliseconds(one.Milliseconds)));
 }
@@ -29,9 +29,9 @@ async function advice(error, name) {
   const [proxies, agent] = await Promise.all([json("GET", `/v1/health/connect/${enc(name)}`).catch(() => []), json("GET", "/v1/agent/self").catch(() => null)]);
   const sidecars = proxies.filter((one) => one.Service.Proxy?.DestinationServiceID), own = place.dc === place.own ? agent?.Config.NodeName : "";
   const here = sidecars.find((one) => one.Node.Node === own), elsewhere = [...new Map(sidecars.map((one) => [one.Node.Node, one.Node.Address]))].filter(([node]) => node !== own);
-  if (here) return ["Only Envoy can show requests, and no Envoy of this service is connected to this agent. Start one:", command(`lictor connect envoy -sidecar-for=${quoted(here.Service.Proxy.DestinationServiceID)}`)];
-  if (!elsewhere.length) return ["This service has no sidecar proxy. Register it with one, and start Envoy:", command(`lictor connect envoy -sidecar-for=${quoted(name)}`)];
-  return ["The Envoys of this service run on other hosts. Show their requests there:", elsewhere.slice(0, 5).map(([, address]) => command(`lictor connect tap -http-addr=${address}:8500 ${quoted(name)}`))];
+  if (here) return ["Only Envoy can show requests, and no Envoy of this service is connected to this agent. Start one:", command(`lictor connect envoy${namespaceFlag()} -sidecar-for=${quoted(here.Service.Proxy.DestinationServiceID)}`)];
+  if (!elsewhere.length) return ["This service has no sidecar proxy. Register it with one, and start Envoy:", command(`lictor connect envoy${namespaceFlag()} -sidecar-for=${quoted(name)}`)];
+  return ["The Envoys of this service run on other hosts. Show their requests there:", elsewhere.slice(0, 5).map(([, address]) => command(`lictor connect tap${namespaceFlag()} -http-addr=${address}:8500 ${quoted(name)}`))];
 }
 
 /** @param {HTMLElement} body @param {string} name @param {AbortSignal} signal */
@@ -45,7 +45,7 @@ export function requests(body, name, signal) {
   const table = el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Requests", hidden: true }, el("table", { class: "requests" },
     el("thead", {}, el("tr", {}, COLUMNS.map((one) => el("th", { scope: "col", class: one === "Duration" ? "number" : "" }, one)))), rows));
   let running = new AbortController(), timer = 0, seen = 0, failed = 0, slowest = 0, leftOut = 0;
-  const times = new WeakMap(), instead = command(`lictor connect tap ${quoted(name)}`);
+  const times = new WeakMap(), instead = command(`lictor connect tap${namespaceFlag()} ${quoted(name)}`);
 
   const add = (lines) => {
     const told = lines.map((line) => JSON.parse(line)), found = told.filter((one) => one.Method !== undefined);
@@ -87,7 +87,7 @@ export function requests(body, name, signal) {
     while (!own.aborted) {
       try {
         if (place.dc !== place.own) throw Object.assign(new Error(), { status: 404 });
-        await readLines(`/v1/agent/connect/tap/${enc(name)}?${wanted}`, own, take, (why) => {
+        await readLines(inNamespace(`/v1/agent/connect/tap/${enc(name)}?${wanted}`), own, take, (why) => {
           said.replaceChildren(why ? el("p", { class: "note bad" }, why) : rows.firstChild ? "" : waiting);
           instead.hidden = false;
         });

@@ -3,6 +3,7 @@
 import { put } from "./api.js";
 import { token } from "./credentials.js";
 import { el } from "./dom.js";
+import { place } from "./place.js";
 
 const LIMIT = 60;
 let known = new Map(), waiting = [];
@@ -12,7 +13,7 @@ async function askAll() {
   const now = waiting.splice(0, LIMIT);
   if (waiting.length) setTimeout(askAll);
   try {
-    const answers = await put("/v1/internal/acl/authorize", now.map(({ Resource, Access, Segment }) => ({ Resource, Access, Segment })), "POST");
+    const answers = await put("/v1/internal/acl/authorize", now.map(({ Resource, Access, Segment, Namespace }) => ({ Resource, Access, Segment, Namespace })), "POST");
     now.forEach((one, at) => one.done(answers[at].Allow));
   } catch (error) {
     // 401: access control is off. Whatever else is wrong, the agent judges the act itself, too.
@@ -22,11 +23,11 @@ async function askAll() {
 
 /** Whether the token may do something; many questions at once are one request. */
 export function may(resource, access, segment = "") {
-  const key = JSON.stringify([token(), resource, access, segment]);
+  const key = JSON.stringify([token(), place.ns, resource, access, segment]);
   if (!known.has(key)) {
     known.set(key, new Promise((done) => {
       if (!waiting.length) setTimeout(askAll);
-      waiting.push({ Resource: resource, Access: access, Segment: segment, done });
+      waiting.push({ Resource: resource, Access: access, Segment: segment, Namespace: place.ns || undefined, done });
     }));
   }
   return known.get(key);

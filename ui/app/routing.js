@@ -1,9 +1,9 @@
 // How requests to a service are routed: router, splitter and resolver as the servers compiled them, with their shares.
 
 import { follow } from "./api.js";
-import { el, empty, link } from "./dom.js";
+import { el, empty, link, serviceLink } from "./dom.js";
 import { graph, passage } from "./graph.js";
-import { enc } from "./place.js";
+import { enc, place, qualified } from "./place.js";
 import { shareEditor } from "./shares.js";
 
 /** What a route matches, in a few words. */
@@ -38,7 +38,7 @@ function share(weight) {
 function resolverBox(chain, node) {
   const target = chain.Targets[node.Resolver.Target] || {}, failover = node.Resolver.Failover?.Targets || [];
   return el("div", { class: "box" }, el("div", { class: "soft" }, "Resolver"),
-    el("strong", {}, target.Service ? link(`services/${enc(target.Service)}`, target.Service) : node.Name, target.ServiceSubset ? ` · ${target.ServiceSubset}` : ""),
+    el("strong", {}, target.Service ? serviceLink(qualified(target.Service, target.Namespace)) : node.Name, target.ServiceSubset ? ` · ${target.ServiceSubset}` : ""),
     target.Subset?.Filter ? el("div", {}, el("code", {}, target.Subset.Filter)) : null,
     target.Datacenter && target.Datacenter !== chain.Datacenter ? el("div", { class: "soft" }, `in ${target.Datacenter}`) : null,
     failover.length ? el("div", { class: "soft" }, `failover: ${failover.join(", ")}`) : null);
@@ -51,12 +51,12 @@ export function routing(body, name, signal) {
     if (!chain?.Nodes) return body.replaceChildren(empty("No routing for this service."));
     const columns = [], boxes = new Map(), edges = [], levels = new Map();
     const next = (node) => [...(node.Routes || []), ...(node.Splits || [])].map((one) => one.NextNode);
-    const place = (id, level) => {
+    const arrange = (id, level) => {
       if ((levels.get(id) ?? -1) >= level) return;
       levels.set(id, level);
-      next(chain.Nodes[id]).forEach((one) => place(one, level + 1));
+      next(chain.Nodes[id]).forEach((one) => arrange(one, level + 1));
     };
-    place(chain.StartNode, 0);
+    arrange(chain.StartNode, 0);
     for (const [id, level] of levels) {
       const node = chain.Nodes[id], rows = [];
       const row = (next, ...content) => {
@@ -79,7 +79,7 @@ export function routing(body, name, signal) {
       boxes.set(id, box);
       (columns[level] ??= []).push(box);
     }
-    const splitter = Object.values(chain.Nodes).find((node) => node.Type === "splitter" && node.Name.split(".")[0] === name);
+    const splitter = Object.values(chain.Nodes).find((node) => node.Type === "splitter" && node.Name.split(".")[0] === name && (!place.ns || node.Name.split(".")[1] === place.ns));
     const entries = ["service-router", "service-splitter", "service-resolver", "service-defaults"];
     body.replaceChildren(...[el("p", { class: "soft" }, `Protocol: ${chain.Protocol}. Requests flow from left to right.`),
       graph(columns, edges.map((edge) => ({ ...edge, to: boxes.get(edge.next) }))),

@@ -2,20 +2,25 @@
 
 import { follow, json } from "./api.js";
 import { checks } from "./checks.js";
-import { count, el, empty, link, pairs, ports, showCurrent, state, tags, worst } from "./dom.js";
+import { count, el, empty, link, loading, pairs, ports, showCurrent, state, tags, worst } from "./dom.js";
 import { instance } from "./instance.js";
-import { intentionRows } from "./intentions.js";
+import { intentionRows, intentionsPath } from "./intentions.js";
 import { listing } from "./listing.js";
-import { enc } from "./place.js";
-import { requests } from "./requests.js";
-import { routing } from "./routing.js";
+import { DEFAULT, enc, place } from "./place.js";
 import { topology } from "./topology.js";
 
 // Where `ui_config.dashboard_url_templates` leads for a service; the agent lets only web addresses be templates.
 function dashboardOf(template, name, datacenter) {
-  const values = { "Service.Name": name, "Service.Namespace": "", "Service.Partition": "", Datacenter: datacenter };
+  const values = { "Service.Name": name, "Service.Namespace": place.ns, "Service.Partition": place.ns && DEFAULT, Datacenter: datacenter };
   return template.replace(/\{\{\s*([A-Za-z.]+)\s*\}\}/g, (whole, key) => (key in values ? enc(values[key]) : whole));
 }
+
+/** A tab that is not needed for a first look, and is fetched when it is opened. */
+const fetched = (load) => (body, name, signal) => {
+  const loaded = loading(body, "this tab");
+  load().then((tab) => { loaded(); if (!signal.aborted) tab(body, name, signal); }, () => loaded("This tab could not be loaded. Reload the page once the agent responds."));
+};
+const routing = fetched(async () => (await import("./routing.js")).routing), requests = fetched(async () => (await import("./requests.js")).requests);
 
 const TABS = { instances, topology, intentions, routing, requests, tags: tagsAndMeta };
 
@@ -52,8 +57,9 @@ function instances(body, name, signal) {
 }
 
 function intentions(body, name, signal) {
-  follow("/v1/connect/intentions", signal, (found) => {
-    const mine = (found || []).filter((one) => [one.DestinationName, one.SourceName].some((end) => end === name || end === "*"));
+  follow(intentionsPath(true), signal, (found) => {
+    const covers = (end, ns) => [name, "*"].includes(end) && (!place.ns || [place.ns, "*"].includes(ns));
+    const mine = (found || []).filter((one) => covers(one.DestinationName, one.DestinationNS) || covers(one.SourceName, one.SourceNS));
     body.replaceChildren(mine.length ? intentionRows(mine) : empty("No intentions for this service yet. ", link("intentions", "Create one")));
   }, { into: body, what: "the intentions" });
 }

@@ -2,7 +2,7 @@
 
 import { command, count, el, link, reason, state, tags } from "./dom.js";
 import { healthFilter, listing } from "./listing.js";
-import { enc } from "./place.js";
+import { enc, namespaceFlag } from "./place.js";
 
 export const health = (row) => (row.ChecksCritical ? "critical" : row.ChecksWarning ? "warning" : "passing");
 /** Sidecars are shown with the services that they stand beside. */
@@ -27,7 +27,7 @@ function row(one) {
 export function services(main, parts, signal) {
   const status = healthFilter(), kind = choice("Filter by kind", [["any", "any kind"], ...Object.entries(KINDS)]), order = choice("Order", Object.keys(ORDERS).map((name) => [name, name]));
   main.append(el("h1", {}, "Services"), listing({ path: "/v1/internal/ui/services?reasons", signal, noun: "service", placeholder: "Search by name or tag", controls: [status.control, kind, order],
-    from: (found) => (found || []).filter(isShown), nothing: ["No services yet. Register one and it appears here.", command("lictor services register -name=web -port=8000")],
+    from: (found) => (found || []).filter(isShown), nothing: ["No services yet. Register one and it appears here.", command(`lictor services register${namespaceFlag()} -name=web -port=8000`)],
     told: (one) => [one.Name, ...(one.Tags || [])], keeps: (one) => status.fits(health(one)) && (kind.value === "any" || (one.Kind || "") === kind.value),
     order: (a, b) => ORDERS[order.value](a, b), row }));
 }

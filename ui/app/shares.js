@@ -2,9 +2,9 @@
 
 import { json } from "./api.js";
 import { el, notice } from "./dom.js";
-import { enc } from "./place.js";
+import { enc, qualified } from "./place.js";
 
-const nameOf = (split, service) => [split.Service || service, split.ServiceSubset].filter(Boolean).join(" · ");
+const nameOf = (split, service) => [qualified(split.Service || service, split.Namespace), split.ServiceSubset].filter(Boolean).join(" · ");
 const rounded = (value) => Math.round(value * 100) / 100;
 
 /** Sets one share and lets the others share the rest as they did before. */

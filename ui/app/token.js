@@ -2,9 +2,9 @@
 
 import { put } from "./api.js";
 import { setToken } from "./credentials.js";
-import { command, el, link, pairs, when } from "./dom.js";
+import { command, el, linkIn, pairs, when } from "./dom.js";
 import { grants } from "./identities.js";
-import { enc, go } from "./place.js";
+import { enc, go, namespaceFlag } from "./place.js";
 import { field, record } from "./record.js";
 import { needs } from "./rights.js";
 
@@ -37,6 +37,6 @@ export const token = (main, id, signal) => record(main, {
   ],
   beside: (held) => el("section", {}, el("h2", {}, "Details"), held.SecretID ? secret(held) : null,
     pairs({ Accessor: held.AccessorID, Scope: held.Local ? "this datacenter" : "all datacenters", Created: held.CreateTime ? when(held.CreateTime) : "",
-      Expires: held.ExpirationTime ? when(held.ExpirationTime) : "never", "Auth method": held.AuthMethod ? link(`acls/auth-methods/${held.AuthMethod}`, held.AuthMethod) : "" }),
-    command(`lictor acl token read -id ${held.AccessorID}`)),
+      Expires: held.ExpirationTime ? when(held.ExpirationTime) : "never", "Auth method": held.AuthMethod ? linkIn(held.AuthMethodNamespace || undefined, `acls/auth-methods/${held.AuthMethod}`, held.AuthMethod) : "" }),
+    command(`lictor acl token read${namespaceFlag()} -id ${held.AccessorID}`)),
 }, signal);

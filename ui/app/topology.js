@@ -1,11 +1,11 @@
 // Who calls a service and whom it calls. Each line bears what intentions decide, and changes it.
 
 import { call, follow } from "./api.js";
-import { count, el, empty, link, reason, redrawn, sign } from "./dom.js";
+import { count, el, empty, link, reason, redrawn, serviceLink, sign } from "./dom.js";
 import { graph } from "./graph.js";
 import { edgeKey, followRates } from "./metrics.js";
 import { pageOf } from "./intention.js";
-import { enc, place } from "./place.js";
+import { enc, place, qualified } from "./place.js";
 import { health } from "./services.js";
 import { commandOf, whyButton } from "./why.js";
 
@@ -16,7 +16,7 @@ const SOURCES = { "default-allow": "allowed by default", "specific-intention": "
 
 // Where not all have room, those with problems come first.
 const RANK = { critical: 0, warning: 1, passing: 2 };
-const sorted = (rows) => (rows || []).sort((a, b) => Number(a.Intention.Allowed) - Number(b.Intention.Allowed) || RANK[health(a)] - RANK[health(b)]);
+const sorted = (rows) => (rows || []).map((row) => ({ ...row, Name: qualified(row.Name, row.Namespace) })).sort((a, b) => Number(a.Intention.Allowed) - Number(b.Intention.Allowed) || RANK[health(a)] - RANK[health(b)]);
 
 export function topology(body, name, signal) {
   const note = el("div", { role: "status" }), picture = el("div"), answer = el("div");
@@ -49,7 +49,7 @@ export function topology(body, name, signal) {
     return line;
   };
   followRates(name, signal, (found) => { told = found; tell(); });
-  const end = (row, source, destination) => el("div", { class: "box" }, el("div", { class: "line" }, sign(health(row)), link(`services/${enc(row.Name)}/topology`, row.Name)),
+  const end = (row, source, destination) => el("div", { class: "box" }, el("div", { class: "line" }, sign(health(row)), serviceLink(row.Name, "topology")),
     el("div", { class: "soft" }, count(row.InstanceCount, "instance"), row.Datacenter && row.Datacenter !== (place.dc || place.own) ? ` in ${row.Datacenter}` : "", row.Source in SOURCES ? `; ${SOURCES[row.Source]}` : ""), reason(row.Reason),
     rate(source, destination), whyButton(source, destination, explain, signal));
 

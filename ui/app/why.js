@@ -2,7 +2,7 @@
 
 import { json } from "./api.js";
 import { command, el, link, quoted } from "./dom.js";
-import { enc } from "./place.js";
+import { enc, namespaceFlag } from "./place.js";
 
 const VERDICTS = { yes: ["good", "can call"], no: ["bad", "cannot call"], partly: ["warn", "can sometimes call"],
   unknown: ["warn", "may or may not be able to call"] };
@@ -14,7 +14,7 @@ function finding(one) {
 }
 
 /** The same question on the command line. */
-export const commandOf = (source, destination) => command(`lictor explain ${quoted(source)} ${quoted(destination)}`);
+export const commandOf = (source, destination) => command(`lictor explain${namespaceFlag()} ${quoted(source)} ${quoted(destination)}`);
 
 /** Asks the agent and returns what it says as an element; what the agent refuses is said as well. */
 export async function why(source, destination, signal) {

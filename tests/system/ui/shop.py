@@ -39,6 +39,8 @@ PAGES = {
     "role": "acls/roles/create",
     "method": "acls/auth-methods/create",
     "rule": "acls/binding-rules/create",
+    "namespaces": "namespaces",
+    "namespace": "namespaces/create",
     "queries": "queries",
     "query": "queries/create",
     "events": "events",

@@ -9,9 +9,9 @@ from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
 from model.kinds import ServiceKind
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import DEFAULT_NAMESPACE, qualified
 from model.structs import catalog_rpc
-from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo
+from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo, ServiceRef
 from model.structs.config_rpc import FederationState, FederationStateQuery
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
@@ -49,7 +49,11 @@ async def assign_virtual_ips(request: ApiRequest) -> Any:
     """Set the virtual addresses of a service, and remove them from other services."""
     body = await request.body(_ManualAddresses)
     args = AssignVirtualIPsRequest(
-        datacenter=request.datacenter, token=request.token, service=body.service, manual_vips=body.manual_vips
+        datacenter=request.datacenter,
+        token=request.token,
+        service=body.service,
+        manual_vips=body.manual_vips,
+        namespace=request.namespace,
     )
     return await request.call("Internal.AssignManualServiceVIPs", args)
 
@@ -130,34 +134,36 @@ async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
 
 
 def _compose_gateway_services(request: ApiRequest, reply: catalog_rpc.IndexedServiceDump) -> ApiResponse:
-    summaries: dict[str, Summary] = {}
-    addresses: dict[str, dict[str, None]] = {}
+    summaries: dict[ServiceRef, Summary] = {}
+    addresses: dict[ServiceRef, dict[str, None]] = {}
     for info in reply.dump or ():
         link = info.gateway_service
         if link is None:
             continue
-        name = link.service.name
-        summary = summaries.setdefault(name, Summary(name))
+        summary = summaries.setdefault(link.service, Summary(link.service))
         if info.service is not None and info.node is not None:
             summary.add(info.service, info.node.node, info.node.datacenter, info.checks or ())
         if link.gateway_kind == ServiceKind.INGRESS_GATEWAY:
-            addresses.setdefault(name, {}).update(dict.fromkeys(_ingress_addresses(request, link)))
-            summary.gateway = {"Addresses": list(addresses[name])}
-    return request.json([summaries[name].row() for name in sorted(summaries)], reply, consistency=False)
+            addresses.setdefault(link.service, {}).update(dict.fromkeys(_ingress_addresses(request, link)))
+            summary.gateway = {"Addresses": list(addresses[link.service])}
+    ordered = sorted(summaries, key=lambda service: (service.namespace, service.name))
+    return request.json([summaries[service].row() for service in ordered], reply, consistency=False)
 
 
 def _ingress_addresses(request: ApiRequest, link: GatewayService) -> list[str]:
     """Return the hosts and the port at which an ingress gateway serves a service."""
     config = request.agent.config
     domain = config.domain.rstrip(".")
-    default_host = f"{link.service.name}.ingress.{request.datacenter or config.datacenter}.{domain}"
+    namespace = f"{link.service.namespace}." if link.service.namespace else ""
+    default_host = f"{link.service.name}.ingress.{namespace}{request.datacenter or config.datacenter}.{domain}"
     return [f"{host}:{link.port}" for host in link.hosts or (default_host,)]
 
 
 @route("GET", "/v1/internal/ui/gateway-intentions/", Operation("{name}", READ, answer=list[Intention]), prefix=True)
 async def gateway_intentions(request: ApiRequest) -> ApiResponse:
     """The intentions that concern the services behind a gateway."""
-    entry = IntentionMatchEntry(name=_gateway_name(request), namespace=DEFAULT_NAMESPACE)
+    namespace = request.namespace if request.agent.namespaces.enabled else DEFAULT_NAMESPACE
+    entry = IntentionMatchEntry(name=_gateway_name(request), namespace=namespace)
     query = IntentionQueryMatch(type="destination", entries=[entry])
     args = IntentionQueryRequest(match=query, **request.query_options())
     return await request.answer(
@@ -172,7 +178,9 @@ async def exported_services(request: ApiRequest) -> ApiResponse:
     return await request.answer(
         "Internal.ExportedServicesForPeer",
         args,
-        lambda reply: request.json([service.name for service in reply.services or ()], reply, consistency=False),
+        lambda reply: request.json(
+            [qualified(row.name, row.namespace) for row in reply.services or ()], reply, consistency=False
+        ),
     )
 
 
@@ -222,7 +230,8 @@ def _connected_services(
 ) -> list[dict[str, Any]]:
     """Return rows for the services at the other end of calls, if they have instances; proxies only add to a row."""
     rows = []
-    for name, summary in summarize(instances or ()).items():
+    for service, summary in summarize(instances or ()).items():
+        name = qualified(service.name, service.namespace)
         if summary.instances and name in (sources or {}) and name in (decisions or {}):
             decision = to_json((decisions or {})[name])
             rows.append({**summary.row(explain), "Source": (sources or {})[name], "Intention": decision})

@@ -81,6 +81,8 @@ async def follow(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, f"read: more than {MAX_READS}")
     if not all(READ.fullmatch(read) for read in reads):
         raise HttpError(400, "read: must begin with /v1/, and be encoded as in a URL")
+    if request.namespace:
+        reads = [_with_namespace(read, request.namespace) for read in reads]
     client = request.remote
     if _open[client] + len(reads) > MAX_READS_PER_CLIENT or _open.total() + len(reads) > MAX_TOTAL_READS:
         raise HttpError(429, "too many reads are already being watched")
@@ -102,6 +104,11 @@ async def follow(request: ApiRequest) -> ApiResponse:
 
     response.stream = stream
     return response
+
+
+def _with_namespace(read: str, namespace: str) -> str:
+    """Return a read in the namespace of its stream; the first parameter counts, so one of its own comes before."""
+    return f"{read}{'&' if '?' in read else '?'}ns={namespace}"
 
 
 class Packer:

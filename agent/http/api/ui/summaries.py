@@ -1,10 +1,12 @@
 """The UI's rows: one for each service, with counts of its instances and of the proxies that represent them."""
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
 from model.kinds import CONNECT_PROXY, PASSING, WARNING
-from model.structs.catalog import CheckServiceNode, GatewayService, HealthCheck, NodeService
+from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, spelled
+from model.structs.catalog import CheckServiceNode, GatewayService, HealthCheck, NodeService, ServiceRef
 
 _EXTERNAL_SOURCE = "external-source"
 MAX_REASON = 200
@@ -14,8 +16,8 @@ MAX_REASON = 200
 class Summary:
     """The counts in one service's row. A check that several instances share (a node's) counts once."""
 
-    def __init__(self, name: str) -> None:
-        self.name = name
+    def __init__(self, service: ServiceRef) -> None:
+        self.service = service
         self.kind = ""
         self.datacenter = ""
         self.tags: set[str] = set()
@@ -48,7 +50,8 @@ class Summary:
         passing, warning = statuses.count(PASSING), statuses.count(WARNING)
         return {
             **({"Kind": self.kind} if self.kind else {}),
-            "Name": self.name,
+            "Name": self.service.name,
+            **describe_namespace(self.service.namespace),
             "Datacenter": self.datacenter,
             "Tags": sorted(self.tags) or None,
             "Nodes": sorted(self.nodes) or None,
@@ -68,6 +71,12 @@ class Summary:
         return {**self.row(explain), "ConnectedWithProxy": self.with_proxy, "ConnectedWithGateway": self.with_gateway}
 
 
+def describe_namespace(namespace: str) -> dict[str, str]:
+    """Return the fields that say where a row is; none until namespaces are enabled."""
+    is_shown = namespace or NAMESPACES_IN_JSON.get()
+    return {"Namespace": spelled(namespace), "Partition": DEFAULT_PARTITION} if is_shown else {}
+
+
 def explain_health(checks: Iterable[HealthCheck]) -> str:
     """Return the name and output of the worst check; "" when all pass. Aliases only mirror other checks."""
     failing = [check for check in checks if check.status != PASSING]
@@ -78,32 +87,37 @@ def explain_health(checks: Iterable[HealthCheck]) -> str:
     return f"{worst.name or worst.check_id}: {output[:MAX_REASON]}{'…' * (len(output) > MAX_REASON)}"
 
 
-def summarize(instances: Iterable[CheckServiceNode], gateways: Iterable[GatewayService] = ()) -> dict[str, Summary]:
-    """Return a summary for each service by name, in order.
+def summarize(
+    instances: Iterable[CheckServiceNode], gateways: Iterable[GatewayService] = ()
+) -> dict[ServiceRef, Summary]:
+    """Return a summary for each service, in order of namespace and name.
 
     A proxy has its own summary, and its checks also count towards the service it represents. `gateways` are the
     links from gateways to services.
     """
-    summaries: dict[str, Summary] = {}
+    summaries: dict[tuple[str, str], Summary] = {}
     gateways = list(gateways)
-    gateway_services = {link.service.name for link in gateways}
+    gateway_services = {link.service for link in gateways}
+    link_counts = Counter(link.gateway for link in gateways)
 
-    def get_summary(name: str) -> Summary:
-        return summaries.setdefault(name, Summary(name))
+    def get_summary(namespace: str, name: str) -> Summary:
+        summary = summaries.get((namespace, name))
+        if summary is None:
+            summary = summaries[namespace, name] = Summary(ServiceRef(name, namespace))
+        return summary
 
     for instance in instances:
         service, node = instance.service, instance.node
         if service is None or node is None:
             continue
-        get_summary(service.service).add(service, node.node, node.datacenter, instance.checks or ())
+        get_summary(service.namespace, service.service).add(service, node.node, node.datacenter, instance.checks or ())
         if service.kind == CONNECT_PROXY:
-            destination = get_summary(service.proxy.destination_service_name)
+            destination = get_summary(service.namespace, service.proxy.destination_service_name)
             destination.add_checks(instance.checks or ())
             destination.with_proxy = True
             destination.transparent |= service.proxy.mode == "transparent"
-    for name, summary in summaries.items():
-        summary.with_gateway = name in gateway_services
-        count = sum(link.gateway.name == name for link in gateways)
-        if count:
+    for summary in summaries.values():
+        summary.with_gateway = summary.service in gateway_services
+        if count := link_counts[summary.service]:
             summary.gateway = {"AssociatedServiceCount": count}
-    return {name: summaries[name] for name in sorted(summaries)}
+    return {summaries[key].service: summaries[key] for key in sorted(summaries)}

@@ -77,7 +77,7 @@ def request(client: str, **headers: str) -> Any:
     async def authorizer() -> None:
         return None
 
-    about = {"params": {"read": ["/v1/kv/a"] * 100}, "agent": None, "own_token": ""}
+    about = {"params": {"read": ["/v1/kv/a"] * 100}, "agent": None, "own_token": "", "namespace": ""}
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return SimpleNamespace(authorizer=authorizer, remote=client, headers=named, **about)
 
@@ -87,6 +87,20 @@ async def test_a_cross_site_frame_cannot_open_a_stream() -> None:
         await change_stream.follow(request("10.0.0.1", Accept_Language="en", Sec_Fetch_Mode="navigate"))
     own = request("10.0.0.1", Accept_Language="en", X_Requested_With="lictor")
     assert (await change_stream.follow(own)).stream is not None
+
+
+async def test_reads_are_in_the_namespace_of_their_stream_unless_they_name_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    followed: list[str] = []
+
+    async def stream_reads(reads: list[str], *_: object) -> None:
+        followed.extend(reads)
+
+    monkeypatch.setattr(change_stream, "stream_reads", stream_reads)
+    asked = request("10.0.0.1")
+    asked.namespace, asked.params = "shop", {"read": ["/v1/kv/a", "/v1/kv/a?ns=other"]}
+    response: Any = await change_stream.follow(asked)
+    await response.stream(None)
+    assert followed == ["/v1/kv/a?ns=shop", "/v1/kv/a?ns=other&ns=shop"]
 
 
 async def test_one_client_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
