@@ -1,12 +1,18 @@
 """The gauges that only a server has."""
 
+import heapq
 import math
 import time
 
 from gossip.core import Status
 from model.metrics import Metrics
+from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, spelled
 from server.certificate_authority.roots import find_issuer
 from server.server import Server
+from server.state.store import Store
+
+MAX_NAMESPACE_LABELS = 200
+"""The namespaces that get a series of their own in each gauge; every series costs time at each export."""
 
 
 def update_server_gauges(server: Server, metrics: Metrics) -> None:
@@ -35,14 +41,7 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
     metrics.set_gauge("members.servers", float(servers), datacenter=datacenter)
     metrics.set_gauge("members.clients", float(max(0, server.gossip.size - servers)), datacenter=datacenter)
-    catalog = store.catalog
-    for name, count in (
-        ("nodes", len(catalog.nodes)),
-        ("services", catalog.service_count),
-        ("service_instances", len(catalog.instances)),
-        ("kv_entries", len(store.kv.entries)),
-    ):
-        metrics.set_gauge(f"state.{name}", float(count), datacenter=datacenter)
+    update_state_gauges(store, datacenter, metrics)
     _update_peering_gauges(server, metrics)
     metrics.set_gauge("session_ttl.active", float(len(server.session_timers)))
     root = store.connect_ca.active_root()
@@ -54,6 +53,32 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
             seconds_left if issuer is None else float(round(issuer.not_valid_after_utc.timestamp() - time.time()))
         )
         metrics.set_gauge("mesh.active-signing-ca.expiry", signing_seconds_left)
+
+
+def update_state_gauges(store: Store, datacenter: str, metrics: Metrics) -> None:
+    """Set the gauges of the state's size: by namespace once they are enabled, and then they add up to the total."""
+    catalog = store.catalog
+    metrics.set_gauge("state.nodes", float(len(catalog.nodes)), datacenter=datacenter)
+    catalogs = {"": catalog, **catalog.others}
+    for name, counts in (
+        ("state.services", {namespace: part.service_count for namespace, part in catalogs.items()}),
+        ("state.service_instances", {namespace: len(part.instances) for namespace, part in catalogs.items()}),
+        ("state.kv_entries", {table.namespace: len(table.entries) for table in store.kv.tables()}),
+    ):
+        if not store.namespaces.enabled:
+            metrics.set_gauge(name, float(counts[""]), datacenter=datacenter)
+            continue
+        for namespace, count in _merge_small_namespaces(counts).items():
+            labels = {"datacenter": datacenter, "namespace": spelled(namespace), "partition": DEFAULT_PARTITION}
+            metrics.set_gauge(name, float(count), **labels)
+
+
+def _merge_small_namespaces(counts: dict[str, int]) -> dict[str, int]:
+    """Return the counts of `default` and of the largest namespaces, and the sum of the others under "*"."""
+    if len(counts) <= MAX_NAMESPACE_LABELS:
+        return counts
+    kept = {name: counts[name] for name in ("", *heapq.nlargest(MAX_NAMESPACE_LABELS, counts, key=counts.__getitem__))}
+    return {**kept, ANY_NAMESPACE: sum(counts.values()) - sum(kept.values())}
 
 
 def _update_peering_gauges(server: Server, metrics: Metrics) -> None:

@@ -16,11 +16,25 @@ from agent.http.api import TAGS
 from agent.http.descriptions import NoBody, Operation, Param, Raw
 from agent.http.routing import JSON, ROUTES, ApiRequest, ApiResponse, Handler, Route, route
 from agent.http.schemas import DURATION_TEXT, Schema, Schemas
+from agent.http.tenants import list_tenant_parameters
 from model.go.json import encode_json
 
 OPENAPI = "3.1.0"
 METHODS_WITHOUT_BODY = ("GET",)
 PRETTY = Param("pretty", "Indent the response.", "flag")
+_TENANT_PARAMETERS = {
+    name: {"name": name, "in": place, "description": text, "schema": {"type": "string"}}
+    for name, place, text in (
+        (
+            "ns",
+            "query",
+            "Namespace of the request, unless its body names one; by default, that of the token. Lists accept `*` "
+            "for all.",
+        ),
+        ("X-Consul-Namespace", "header", "Like `ns`, which takes precedence."),
+        ("partition", "query", "Admin partition. Only `default` is accepted, once namespaces are enabled."),
+    )
+}
 _UNDESCRIBED_REST = "{name}"
 _KINDS: dict[str, Schema] = {
     "text": {"type": "string"},
@@ -76,7 +90,8 @@ def document() -> dict[str, Any]:
                 "bearer": {"type": "http", "scheme": "bearer"},
                 "query": {"type": "apiKey", "in": "query", "name": "token"},
             },
-            "parameters": {name: _parameter(param) for name, param in sorted(_shared_parameters().items())},
+            "parameters": {name: _parameter(param) for name, param in sorted(_shared_parameters().items())}
+            | _TENANT_PARAMETERS,
             "responses": {str(status): _error_response(text) for status, text in _COMMON_ERRORS.items()},
             "schemas": dict(sorted(schemas.components.items())),
         },
@@ -104,6 +119,8 @@ def _operation(method: str, path: str, handler: Handler, operation: Operation, s
     words = [_tag(handler), method.lower(), *re.findall(r"[A-Za-z0-9]+", path.removeprefix("/v1"))]
     parameters = [_path_parameter(name) for name in re.findall(r"{(\w+)}", path)]
     parameters += [_query_parameter(param) for param in (*operation.query, PRETTY)]
+    own_names = {param.name for param in operation.query}
+    parameters += [_reference(name) for name in list_tenant_parameters(path) if name not in own_names]
     description: dict[str, Any] = {
         "operationId": "_".join(words),
         "tags": [_tag(handler)],
@@ -133,9 +150,12 @@ def _shared_parameters() -> dict[str, Param]:
 
 
 def _query_parameter(param: Param) -> dict[str, Any]:
-    if _shared_parameters()[param.name] == param:
-        return {"$ref": f"{_COMPONENTS}parameters/{param.name}"}
-    return _parameter(param)
+    is_shared = _shared_parameters()[param.name] == param and param.name not in _TENANT_PARAMETERS
+    return _reference(param.name) if is_shared else _parameter(param)
+
+
+def _reference(name: str) -> dict[str, Any]:
+    return {"$ref": f"{_COMPONENTS}parameters/{name}"}
 
 
 def _parameter(param: Param) -> dict[str, Any]:

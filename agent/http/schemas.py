@@ -11,7 +11,7 @@ from typing import Any, Union
 
 import msgspec
 
-from model.codec.wire import DURATION, READABLE_DURATION, UNSIGNED, Field, Wire, fields_of, unwrap
+from model.codec.wire import DURATION, OWN_NAMESPACE, READABLE_DURATION, UNSIGNED, Field, Wire, fields_of, unwrap
 from model.go.time import GoTime
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntry
 
@@ -29,6 +29,8 @@ _PLAIN: dict[Any, Schema] = {
 }
 _PLAIN_NAMES = {"HashPolicy": "SnapshotHashPolicy", "Upstream": "SnapshotUpstream"}
 """Alternative names for the snapshot structs whose names clash with structs of Consul's API."""
+_OWN_NAMESPACE = "Its namespace, once namespaces are enabled. In a request, it takes precedence over `ns`."
+_OTHER_NAMESPACE = "The namespace that it refers to; by default, that of the entry or proxy that it is part of."
 
 
 class Schemas:
@@ -101,11 +103,15 @@ class Schemas:
 
     def _struct(self, cls: type[Wire]) -> Schema:
         properties = {field.name: self._field(field) for field in fields_of(cls) if not field.hidden}
+        if any(field.namespace_marker for field in fields_of(cls)):
+            properties.setdefault("Partition", {"type": "string", "description": "Only `default` exists."})
         description = {"description": inspect.cleandoc(cls.__doc__)} if cls.__doc__ else {}
         return {"type": "object", **description, "properties": properties, "additionalProperties": False}
 
     def _field(self, field: Field) -> Schema:
         schema = self._value(field.kind, field.marker)
+        if field.namespace_marker is not None:
+            schema["description"] = _OWN_NAMESPACE if field.namespace_marker is OWN_NAMESPACE else _OTHER_NAMESPACE
         if field.attribute in UNSIGNED and field.kind is int:
             schema |= {"format": "uint64", "minimum": 0}
         return _or_null(schema) if field.optional and not field.never_null else schema

@@ -19,7 +19,7 @@ from urllib.parse import unquote_to_bytes
 from agent.config.settings import Limits
 from agent.http.api import load_routes
 from agent.http.context import AgentContext
-from agent.http.middleware.audit import Auditor
+from agent.http.middleware.audit import AuditedRequest, Auditor
 from agent.http.middleware.browsers import other_sites
 from agent.http.middleware.route_metrics import MeasuredRoutes
 from agent.http.routing import (
@@ -95,6 +95,7 @@ class HttpServer:
         self._max_head = (limit if limit > 0 else MAX_HEADER_BYTES) + HEADER_SLACK
         self.clients = ConnectionLimiter()
         self.audit_log = AuditLog(agent.config.audit_sinks) if agent.config.audit_sinks else None
+        self._request_class = ApiRequest if self.audit_log is None else AuditedRequest
         respond: Respond = self.respond
         if self.audit_log is not None:
             respond = Auditor(agent, self.audit_log, _find_token, self).respond
@@ -303,7 +304,7 @@ class HttpServer:
         if request.method != "GET" and self._networks and not self._is_write_allowed(request):
             raise HttpError(403, "Access is restricted")
         params, request_headers = _parse_query(raw_query) if raw_query else {}, request.headers
-        api_request = ApiRequest(
+        api_request = self._request_class(
             self._agent, request.method, path, params, request_headers, request.read_body, request.remote
         )
         api_request.rest = rest
@@ -341,7 +342,7 @@ class HttpServer:
                     raise HttpError(405, f"method {request.method} not allowed")
                 directory = config.ui_settings.folder
                 etag = request.headers.get("If-None-Match", "")
-                page = serve_file(path[len(base) :], base, etag, directory, config.datacenter)
+                page = serve_file(path[len(base) :], base, etag, directory, config.datacenter, self.has_namespaces)
                 return ApiResponse(page.body, page.status, page.content_type, page.headers)
         if path == "/":
             return ApiResponse(b"Consul Agent", 200, TEXT)

@@ -17,6 +17,24 @@ _ONLY_IN_PARTITIONS = (
 """Paths on which Consul ignores a namespace."""
 _WITH_TENANTS = _IN_NAMESPACES + _ONLY_IN_PARTITIONS
 _TENANT_INDEPENDENT = ("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview")
+_ALSO_IN_NAMESPACES = (
+    *("/v1/query", "/v1/agent/connect/proxy-", "/v1/agent/connect/tap/", "/v1/internal/acl/authorize"),
+    "/v1/internal/service-virtual-ip",
+)
+"""Paths that heed a namespace, but on which Consul does not refuse one."""
+_ABOUT_THE_CLUSTER = (
+    *("/v1/acl/bootstrap", "/v1/acl/logout", "/v1/acl/replication", "/v1/acl/token/self", "/v1/catalog/datacenters"),
+    *("/v1/catalog/nodes", "/v1/config-documents", "/v1/coordinate/update", "/v1/operator/usage"),
+    *("/v1/internal/ui/check", "/v1/internal/ui/metrics-proxy/", "/v1/internal/ui/text-check"),
+)
+"""Exceptions to `_IN_NAMESPACES`: a namespace is accepted, and changes nothing."""
+
+
+def list_tenant_parameters(path: str) -> tuple[str, ...]:
+    """Return the names of the parameters and headers that choose a namespace or a partition on a path."""
+    if path.startswith(_IN_NAMESPACES + _ALSO_IN_NAMESPACES) and not path.startswith(_ABOUT_THE_CLUSTER):
+        return "ns", "X-Consul-Namespace", "partition"
+    return ("partition",) if path.startswith((*_ONLY_IN_PARTITIONS, "/v1/namespace")) else ()
 
 
 class TenantsDisabled(HttpError):

@@ -68,6 +68,12 @@ def _agent_gauge(name: str, legend: str, aggregation: str = "max") -> Query:
     return f'{aggregation} ({{__name__=~"{prefix}_(.+_)?{suffix}"}})', legend
 
 
+def _gauge_of_namespaces(name: str, legend: str) -> Query:
+    """Return the total of a gauge that agents report by namespace, once there are any."""
+    total, _ = _agent_gauge(name, legend, "sum without (namespace, partition)")
+    return f"max ({total})", legend
+
+
 def _mean_duration(name: str, by: str, legend: str) -> Query:
     """Return the mean of agents' timings in milliseconds."""
     metric = prometheus_name(f"consul.{name}")
@@ -154,9 +160,9 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "State",
             (
                 _agent_gauge("state.nodes", "nodes"),
-                _agent_gauge("state.services", "services"),
-                _agent_gauge("state.service_instances", "instances"),
-                _agent_gauge("state.kv_entries", "keys"),
+                _gauge_of_namespaces("state.services", "services"),
+                _gauge_of_namespaces("state.service_instances", "instances"),
+                _gauge_of_namespaces("state.kv_entries", "keys"),
             ),
         ),
         Panel("Writes", ((f"sum ({_rate(prometheus_name('consul.raft.apply'))})", "writes"),), "ops"),

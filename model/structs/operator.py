@@ -39,6 +39,12 @@ class ServiceUsage(Wire, frozen=True):
     connect_service_instances: dict[str, int] | None = None
     billable_service_instances: int = 0
     nodes: int = 0
+    partition_namespace_services: Annotated[dict[str, dict[str, int]] | None, OMIT, WIRE_OMIT] = None
+    partition_namespace_service_instances: Annotated[dict[str, dict[str, int]] | None, OMIT, WIRE_OMIT] = None
+    partition_namespace_connect_service_instances: Annotated[
+        dict[str, dict[str, dict[str, int]]] | None, OMIT, WIRE_OMIT
+    ] = None
+    partition_namespace_billable_service_instances: Annotated[dict[str, dict[str, int]] | None, OMIT, WIRE_OMIT] = None
 
 
 class OperatorUsageRequest(Query, frozen=True):

@@ -17,7 +17,7 @@ _MODULES = {
         "virtual_ips",
     ),
     "namespaces": ("definitions", "obstacles", "status"),
-    "operator": ("feature_gates", "keyring", "load", "recovery", "retention", "servers", "status", "takeover"),
+    "operator": ("feature_gates", "keyring", "load", "recovery", "retention", "servers", "status", "takeover", "usage"),
     "peering": ("exports", "peers"),
 }
 

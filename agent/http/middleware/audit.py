@@ -1,7 +1,8 @@
 """Records each request of the HTTP API in the audit log, before and after it is handled, in Consul Enterprise's form.
 
 An event has the accessor ID of the caller's token, never the secret, and the path without parameters, as those may
-contain a token. A request is rejected if an enforced sink cannot record its first event.
+contain a token. Once namespaces are enabled, it has the one that the request means; only the second event can know one
+that the body names. A request is rejected if an enforced sink cannot record its first event.
 """
 
 import asyncio
@@ -10,19 +11,22 @@ import random
 import time
 import uuid
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from typing import Any, Protocol
-from urllib.parse import unquote_to_bytes
+from urllib.parse import parse_qsl, unquote_to_bytes
 
 from agent.http.context import AgentContext
-from agent.http.middleware.audit_paths import find_token_id, hide_secrets
-from agent.http.routing import TEXT, ApiResponse
+from agent.http.middleware.audit_paths import HIDDEN, find_token_id, hide_secrets
+from agent.http.routing import TEXT, ApiRequest, ApiResponse
 from agent.http.transport.fast_path import Incoming, Outgoing
 from agent.telemetry.audit_log import AuditError, AuditLog, Event
-from model.acl.authorizer import ANONYMOUS_SECRET
+from model.acl.authorizer import ANONYMOUS_SECRET, Authorizer
 from model.errors import AuditUnavailable, RpcError
 from model.go.durations import SECOND
 from model.go.errors import format_address
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, is_valid_name
 from model.structs.acl import ACLToken, ACLTokenGetRequest
+from model.targets import split_call
 from model.uuids import UUID
 
 log = logging.getLogger("lictor.agent.audit")
@@ -37,6 +41,27 @@ _CLIENT_GONE = "the client disconnected before the response"
 
 Caller = dict[str, str]
 FindToken = Callable[[Incoming], str]
+
+_NAMED: ContextVar[list[str]] = ContextVar("named_namespaces")
+"""Gets the namespaces of the first body or call of the current request that names any."""
+
+
+class AuditedRequest(ApiRequest):
+    """A request that passes on to the audit log which namespaces its handler finds in the body."""
+
+    async def scope(self, named: str = "", may_be_any: bool = False) -> tuple[str, Authorizer]:
+        _note([named])
+        return await super().scope(named, may_be_any)
+
+    def _with_token(self, args: Any) -> Any:
+        _note([named for _, named in split_call(args)])
+        return super()._with_token(args)
+
+
+def _note(namespaces: list[str]) -> None:
+    noted = _NAMED.get(None)
+    if noted is not None and not noted and any(namespaces):
+        noted.extend(namespaces)
 
 
 class Responder(Protocol):
@@ -77,7 +102,11 @@ class Auditor:
             "user_agent": request.headers.get("User-Agent", "")[:MAX_HEADER],
             "host": request.headers.get("Host", "").rpartition("@")[2][:MAX_HEADER],  # Without a URL's password.
         }
+        if self._agent.namespaces.enabled:
+            description["namespace"] = _find_namespace(request) or caller.get("namespace", DEFAULT_NAMESPACE)
         response, is_admitted = {"error": _CLIENT_GONE}, False
+        named: list[str] = []
+        outer = _NAMED.set(named)
         try:
             try:
                 await self._log.record(_create_event("OperationStart", caller, description))
@@ -90,6 +119,9 @@ class Auditor:
             response = {"status": str(outgoing.answer.status)}
             return outgoing
         finally:
+            _NAMED.reset(outer)
+            if named and self._agent.namespaces.enabled:
+                description = _with_namespaces(description, named)
             # The request has already taken effect, so the client gets its result even if this event is lost.
             self._log.add(_create_event("OperationComplete", caller, description, response=response), is_admitted)
 
@@ -104,7 +136,9 @@ class Auditor:
             return ""
 
     async def _identify(self, secret: str) -> Caller:
-        """Return the accessor ID, description and creation time of a token; empty if it is unknown."""
+        """Return the accessor ID, description and creation time of a token, and its namespace outside `default`;
+        empty if it is unknown.
+        """
         access = self._agent.access
         if not access.is_enabled:
             return {}
@@ -133,6 +167,7 @@ class Auditor:
             "accessor_id": token.accessor_id,
             "description": token.description,
             "create_time": token.create_time.rfc3339(),
+            **({"namespace": token.namespace} if token.namespace else {}),
         }
 
     async def _read_token(self, token_id: str, id_type: str, secret: str) -> ACLToken | None:
@@ -149,7 +184,27 @@ class Auditor:
         return token
 
 
-def _create_event(stage: str, caller: Caller, description: dict[str, str], **more: Any) -> Event:
+def _find_namespace(request: Incoming) -> str:
+    """Return the namespace in a request's URL or header; "" for none."""
+    query = request.target.partition("?")[2]
+    named = next((value for name, value in parse_qsl(query, keep_blank_values=True) if name == "ns"), "")
+    return _check_namespace(named or request.headers.get("X-Consul-Namespace", ""))
+
+
+def _check_namespace(named: str) -> str:
+    """Return a name if it is valid: anything else may be long, or a secret in the wrong place."""
+    is_valid = named in ("", ANY_NAMESPACE) or (is_valid_name(named) and not UUID.fullmatch(named))
+    return named if is_valid else HIDDEN
+
+
+def _with_namespaces(description: dict[str, Any], named: list[str]) -> dict[str, Any]:
+    """Return a description with the namespaces that the body names. A transaction may have several."""
+    fallback = description.get("namespace", DEFAULT_NAMESPACE)
+    first, *others = dict.fromkeys(_check_namespace(name) or fallback for name in named)
+    return {**description, "namespace": first, **({"namespaces": [first, *others]} if others else {})}
+
+
+def _create_event(stage: str, caller: Caller, description: dict[str, Any], **more: Any) -> Event:
     seconds, nanoseconds = divmod(time.time_ns(), SECOND)
     now = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(seconds))}.{nanoseconds:09d}Z"
     payload = {

@@ -4,8 +4,6 @@ import msgspec
 
 from model.commands import CommandType
 from model.errors import NotAMember, RpcError
-from model.kinds import CONNECT_PROXY, GATEWAY_KINDS
-from model.names import SERVERS_SERVICE
 from model.store.watches import Watch
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -14,14 +12,11 @@ from model.structs.operator import (
     AutopilotHealthReply,
     AutopilotSetConfigRequest,
     AutopilotState,
-    OperatorUsageRequest,
     RaftConfigurationResponse,
     RaftRemovePeerRequest,
     RaftServer,
-    ServiceUsage,
     TransferLeaderRequest,
     TransferLeaderResponse,
-    Usage,
 )
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -75,36 +70,6 @@ async def remove_by_address(context: Context, args: RaftRemovePeerRequest) -> Em
     """Remove a server by its address."""
     server_id = next((server.id for server in context.raft.servers if server.address == args.address), "")
     return await _remove_server(context, args, server_id, f'address "{args.address}"')
-
-
-@read("Operator.Usage")
-def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> Usage:
-    """Return the numbers of nodes, services and instances of this datacenter."""
-    authorizer(context, args).require("operator", "read")
-    catalog = context.fsm.store.catalog
-    names, services_index = catalog.service_names(watch)
-    nodes, nodes_index = catalog.list_nodes(watch)
-    mesh_counts = dict.fromkeys(sorted(_MESH_KINDS), 0)
-    billable = 0
-    for row in catalog.instances:
-        service = row.service
-        if service.kind in mesh_counts:
-            mesh_counts[service.kind] += 1
-        elif not service.kind:
-            billable += service.service != SERVERS_SERVICE
-            mesh_counts[_NATIVE] += service.connect.native
-    service_usage = ServiceUsage(
-        services=len(names),
-        service_instances=len(catalog.instances),
-        connect_service_instances=mesh_counts,
-        billable_service_instances=billable,
-        nodes=len(nodes),
-    )
-    return Usage(usage={context.datacenter: service_usage}, index=max(services_index, nodes_index))
-
-
-_NATIVE = "connect-native"
-_MESH_KINDS = (_NATIVE, CONNECT_PROXY, *GATEWAY_KINDS)
 
 
 @write("Operator.TransferLeader")

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from agent.http.schemas import Schemas
+from agent.http.tenants import list_tenant_parameters
 from mesh.snapshot import compat
 from model.structs import catalog
 
@@ -25,3 +26,22 @@ def test_a_struct_inside_another_may_not_have_a_name_that_is_in_use(step: int) -
     schemas.of(first)
     with pytest.raises(TypeError, match="two structs are called Locality"):
         schemas.of(second)
+
+
+def test_a_row_in_a_namespace_may_have_a_partition() -> None:
+    schemas = Schemas()
+    schemas.of(catalog.HealthCheck)
+    assert {"Namespace", "Partition"} <= schemas.components["HealthCheck"]["properties"].keys()
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("/v1/kv/{key}", {"ns", "X-Consul-Namespace", "partition"}),
+        ("/v1/query", {"ns", "X-Consul-Namespace", "partition"}),
+        ("/v1/catalog/nodes", {"partition"}),
+        ("/v1/status/leader", set()),
+    ],
+)
+def test_only_operations_in_namespaces_take_one(path: str, expected: set[str]) -> None:
+    assert set(list_tenant_parameters(path)) == expected

@@ -69,7 +69,7 @@ def test_a_heavy_client_is_identified_and_rate_limited(tmp_path: Path) -> None:
         root = good(first, "GET", "/v1/acl/token/self")["AccessorID"]
         for own in (root, "127.0.0.1"):
             done = second.cli("limit", f"-caller={own}", CONSUL_HTTP_TOKEN=ROOT)
-            assert done.returncode == 1 and "would lock you out" in done.stderr
+            assert done.returncode == 1 and "400 (" in done.stderr and "would lock you out" in done.stderr
         assert f"-end={accessor}" in lictor("limit", f"-caller={accessor}")
         for agent in servers:
             agent.until(lambda agent=agent: refused(agent, "/v1/kv/pages/a", secret))

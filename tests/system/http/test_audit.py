@@ -199,3 +199,25 @@ def test_events_can_go_to_standard_output(tmp_path: Path) -> None:
     with dev_agent(tmp_path, audit={"enabled": True, "sink": {"out": {"path": "/dev/stdout"}}}) as agent:
         agent.json("PUT", "/v1/kv/a", b"1")
     assert '"endpoint":"/v1/kv/a"' in agent.log.read_text()
+
+
+def test_an_event_has_the_namespace_that_the_request_means(tmp_path: Path) -> None:
+    with denying(tmp_path, {"tokens": {"initial_management": ROOT}}, audit=_audit(tmp_path)) as agent:
+        agent.until(lambda: agent.request("PUT", f"/v1/namespace?token={ROOT}", {"Name": "shop"})[0] == 200)
+        secret = agent.json("PUT", f"/v1/acl/token?token={ROOT}", {"Namespace": "shop"})["SecretID"]
+        agent.request("GET", f"/v1/kv/by-token?token={secret}")
+        agent.request("GET", f"/v1/kv/by-parameter?ns=default&token={secret}")
+        agent.request("GET", f"/v1/kv/by-mistake?ns={secret}")
+        agent.json("PUT", f"/v1/agent/service/register?token={ROOT}", {"Name": "web", "Namespace": "shop"})
+        operations = [{"KV": {"Verb": "set", "Key": "a", "Namespace": name}} for name in ("shop", "")]
+        agent.json("PUT", f"/v1/txn?token={ROOT}", operations)
+
+        def namespaces(endpoint: str) -> list[str]:
+            return [event["payload"]["request"]["namespace"] for event in _events(agent, endpoint)]
+
+        assert namespaces("/v1/acl/token") == namespaces("/v1/agent/service/register") == ["default", "shop"]
+        assert namespaces("/v1/kv/by-token") == ["shop", "shop"]
+        assert namespaces("/v1/kv/by-parameter") == ["default", "default"]
+        assert namespaces("/v1/kv/by-mistake") == ["<hidden>", "<hidden>"]
+        assert _events(agent, "/v1/kv/by-parameter")[0]["payload"]["auth"]["namespace"] == "shop"
+        assert _events(agent, "/v1/txn")[1]["payload"]["request"]["namespaces"] == ["shop", "default"]

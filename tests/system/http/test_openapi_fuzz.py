@@ -50,7 +50,7 @@ LEFT_OUT = frozenset(
 CHECKS = [status_code_conformance, content_type_conformance, response_schema_conformance]
 NAMES = ("node1", "web", "web-1", "consul", "global", "service-defaults", "any", "passing", "dc1", "_agent", "alice")
 """Values sometimes used for path parameters, so that lookups find something."""
-MOSTLY_WRONG = ("dc", "filter", "peer", "near")
+MOSTLY_WRONG = ("dc", "filter", "peer", "near", "ns", "partition")
 """Query parameters that random text rarely satisfies; most requests omit them to get further."""
 OFF = ("/v1/acl/", "/v1/peering")
 """Disabled features, which reject everything: one request per round is enough."""
@@ -98,8 +98,10 @@ class Round:
             if self._random.random() < 0.5:
                 case.path_parameters[name] = self._random.choice(NAMES)
         for name in MOSTLY_WRONG:
-            if isinstance(case.query, dict) and self._random.random() < 0.7:
+            if isinstance(case.query, dict) and self._random.random() < (0.9 if name in ("ns", "partition") else 0.7):
                 case.query.pop(name, None)
+        if case.headers and self._random.random() < 0.9:
+            case.headers.pop("X-Consul-Namespace", None)
         prepared = requests.Request(**case.as_transport_kwargs(base_url=self._base)).prepare()
         shown = f"{prepared.method} {prepared.path_url} {prepared.body!r}"[:2000]
         try:

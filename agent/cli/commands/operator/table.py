@@ -327,7 +327,7 @@ will happen before it acts.
             Flag("billable", "Only plain services, without proxies and gateways.", "bool", False),
             Flag("connect", "Only instances in the service mesh.", "bool", False),
         ),
-        "Counts the nodes, services and instances of the agent's datacenter, or of all.",
+        "Counts the nodes, services and instances of the agent's datacenter, or of all, in each namespace.",
         "",
         BOTH,
         "Error fetching usage information",

@@ -5,8 +5,10 @@ from typing import Any
 from agent.cli.client import create_client
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, format_columns
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 
 _BILLABLE, _CONNECT = "BillableServiceInstances", "ConnectServiceInstances"
+_BY_NAMESPACE, _NAMESPACE = "PartitionNamespace", "Namespace"
 
 
 def instances(flags: Flags) -> int:
@@ -45,27 +47,44 @@ def _format_summary(usage: dict[str, Any]) -> list[str]:
 
 
 def _format_billable(usage: dict[str, Any], all_datacenters: bool) -> list[str]:
-    rows = [["Datacenter", "Services", "Service instances"]]
-    rows += [[name, str(counts["Services"]), str(counts[_BILLABLE])] for name, counts in usage.items()]
-    services, total = (sum(counts[key] for counts in usage.values()) for key in ("Services", _BILLABLE))
-    return ["Billable Services", *_format_table(rows, ["Total", str(services), str(total)], all_datacenters)]
+    titles, places = _list_places(usage, all_datacenters)
+    rows = [[*titles, "Services", "Service instances"]]
+    rows += [[*place, str(counts["Services"]), str(counts[_BILLABLE])] for place, counts in places]
+    totals = [str(sum(counts[key] for counts in usage.values())) for key in ("Services", _BILLABLE)]
+    return ["Billable Services", *_format_table(rows, titles, totals)]
 
 
 def _format_nodes(usage: dict[str, Any]) -> list[str]:
     rows = [["Datacenter", "Count"], *([name, str(counts["Nodes"])] for name, counts in usage.items())]
-    return ["Nodes", *_format_table(rows, ["Total", str(sum(counts["Nodes"] for counts in usage.values()))], True)]
+    return ["Nodes", *_format_table(rows, ["Datacenter"], [str(sum(counts["Nodes"] for counts in usage.values()))])]
 
 
 def _format_connect(usage: dict[str, Any], all_datacenters: bool) -> list[str]:
-    rows = [["Datacenter", "Type", "Service instances"]]
-    flat_rows = [
-        (name, kind, count) for name, counts in usage.items() for kind, count in sorted(counts[_CONNECT].items())
+    titles, places = _list_places(usage, all_datacenters)
+    flat_rows = [(place, kind, count) for place, counts in places for kind, count in sorted(counts[_CONNECT].items())]
+    rows = [[*titles, "Type", "Service instances"]]
+    rows += [[*place, kind, str(count)] for place, kind, count in flat_rows if count or _NAMESPACE not in titles]
+    return ["Connect Services", *_format_table(rows, titles, ["", str(sum(count for _, _, count in flat_rows))])]
+
+
+def _list_places(usage: dict[str, Any], all_datacenters: bool) -> tuple[list[str], list[tuple[list[str], Any]]]:
+    """Return the titles of the columns that say where something is counted, and each such place with its counts."""
+    has_namespaces = any(f"{_BY_NAMESPACE}Services" in counts for counts in usage.values())
+    places = [
+        ([name] * all_datacenters + [namespace] * has_namespaces, part)
+        for name, counts in usage.items()
+        for namespace, part in _split_by_namespace(counts).items()
     ]
-    rows += [[name, kind, str(count)] for name, kind, count in flat_rows]
-    total = str(sum(count for _, _, count in flat_rows))
-    return ["Connect Services", *_format_table(rows, ["Total", "", total], all_datacenters)]
+    return ["Datacenter"] * all_datacenters + [_NAMESPACE] * has_namespaces, places
 
 
-def _format_table(rows: list[list[str]], total: list[str], all_datacenters: bool) -> list[str]:
-    """Format rows whose first column is the datacenter; it and the total are omitted for a single datacenter."""
-    return format_columns([*rows, [], total] if all_datacenters else [row[1:] for row in rows])
+def _split_by_namespace(counts: dict[str, Any]) -> dict[str, Any]:
+    if f"{_BY_NAMESPACE}Services" not in counts:
+        return {DEFAULT_NAMESPACE: counts}
+    tables = {key: counts[_BY_NAMESPACE + key][DEFAULT_PARTITION] for key in ("Services", _BILLABLE, _CONNECT)}
+    return {name: {key: table[name] for key, table in tables.items()} for name in tables["Services"]}
+
+
+def _format_table(rows: list[list[str]], titles: list[str], totals: list[str]) -> list[str]:
+    """Format rows that begin with the columns `titles`; without any there is a single place, and so no total."""
+    return format_columns([*rows, [], ["Total", *[""] * (len(titles) - 1), *totals]] if titles else rows)

@@ -8,6 +8,7 @@ from agent.http.descriptions import CAS, DC, ROWS, Operation
 from agent.http.numbers import parse_unsigned
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.budget import charge
+from model.errors import LockOut
 from model.go.json import JsonError, parse_json, to_json
 from model.go.weak_decode import WeakError
 from model.parsers.config_entry_input import parse_entry
@@ -45,7 +46,10 @@ async def apply(request: ApiRequest) -> bool:
         op = "upsert-cas"
         entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
     args = ConfigEntryRequest(op=op, entry=entry, namespace=request.namespace)
-    return bool(await request.call("ConfigEntry.Apply", args))
+    try:
+        return bool(await request.call("ConfigEntry.Apply", args))
+    except LockOut as error:
+        raise HttpError(400, error.text) from None
 
 
 def _split_path(request: ApiRequest) -> tuple[str, str | None]:

@@ -99,8 +99,8 @@ async def take_over(request: ApiRequest) -> Any:
 
 @route("GET", "/v1/operator/usage", Operation(query=(*READ, GLOBAL), answer=dict[str, Any]))
 async def usage(request: ApiRequest) -> ApiResponse:
-    """The number of nodes, services and instances, in this datacenter or in all."""
-    options = {**request.query_options(), "datacenter": request.agent.config.datacenter}
+    """The number of nodes, services and instances, in this datacenter or in all; in total and by namespace."""
+    options = {**request.query_options(), "datacenter": request.agent.config.datacenter, "namespace": ""}
     reply: Usage = await request.call("Operator.Usage", OperatorUsageRequest(**options))
     totals = dict(reply.usage or {})
     if request.has("global"):

@@ -24,6 +24,7 @@ ANSWER = {
             "Address": str,
             "Method": str,
             "Target": str,
+            "Namespace": str,
             "RequestsPerSecond": float,
             "CPUShare": float,
             "BytesPerSecond": int,
@@ -43,7 +44,9 @@ _PARAMETERS = (
     Operation(query=_PARAMETERS, answer=ANSWER, statuses={404: "There is no such server."}),
 )
 async def load(request: ApiRequest) -> dict[str, object]:
-    """The servers' load by caller, with each caller's share over the last few seconds."""
+    """The servers' load by caller, with each caller's share over the last few seconds. With `ns`, only the calls
+    that count for that namespace; without, those of all.
+    """
     agent, name = request.agent, request.param("server")
     if request.datacenter != agent.config.datacenter:
         raise HttpError(
@@ -57,7 +60,7 @@ async def load(request: ApiRequest) -> dict[str, object]:
     if not servers:
         raise HttpError(404, f"there is no server {name}" if name else "no server is known")
     reports = await asyncio.gather(*(_ask(agent, server, request.token) for server in servers))
-    return summarize(dict(zip((server.name for server in servers), reports, strict=True)), columns)
+    return summarize(dict(zip((server.name for server in servers), reports, strict=True)), columns, request.namespace)
 
 
 async def _ask(agent: AgentContext, server: ServerInfo, token: str) -> LoadReport | str:

@@ -335,3 +335,26 @@ def test_services_of_all_namespaces_are_listed_with_theirs(capsys: pytest.Captur
 def test_namespaces_are_completed() -> None:
     answers["GET /v1/namespaces"] = [{"Name": "default"}, {"Name": "shop"}, {"Name": "staging", "DeletedAt": "2026"}]
     assert find_suggestions(["kv", "get"], "-namespace=s") == ["-namespace=shop"]
+
+
+def test_the_environment_chooses_the_namespace_of_a_limited_key_but_limits_none(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("CONSUL_NAMESPACE", "shop")
+    answers.update({"PUT /v1/config": True, "GET /v1/config/rate-limit": []})
+    for line in ("limit", "limit -key=a/", "limit -caller=10.0.0.7", "limit -namespace=staging"):
+        assert run(line.split()) == 0
+    assert [question for question, _ in asked] == ["GET /v1/config/rate-limit", *["PUT /v1/config"] * 3]
+    matches = [{"Namespace": "shop", "Key": "a/"}, {"Caller": "10.0.0.7"}, {"Namespace": "staging"}]
+    assert [body["Match"] for _, body in asked[1:]] == matches
+
+
+def test_usage_is_shown_by_namespace(capsys: pytest.CaptureFixture[str]) -> None:
+    counts = {"Services": 3, "BillableServiceInstances": 5, "Nodes": 1, "ConnectServiceInstances": {}}
+    counts["PartitionNamespaceServices"] = {"default": {"default": 1, "shop": 2}}
+    counts["PartitionNamespaceBillableServiceInstances"] = {"default": {"default": 0, "shop": 5}}
+    counts["PartitionNamespaceConnectServiceInstances"] = {"default": {"default": {}, "shop": {"connect-proxy": 4}}}
+    answers["GET /v1/operator/usage"] = {"Usage": {"dc1": counts}}
+    assert run(["operator", "usage", "instances"]) == 0
+    lines = [line.split() for line in capsys.readouterr().out.splitlines()]
+    assert ["shop", "2", "5"] in lines and ["Total", "3", "5"] in lines and ["shop", "connect-proxy", "4"] in lines

@@ -6,10 +6,13 @@ from typing import Any
 
 import pytest
 
+from model.commands import CommandType, encode_command
 from model.compat.log_formats import LogFormat
-from model.errors import RpcError
+from model.errors import InvalidNamespace, LockOut, NamespaceNotFound, RpcError
 from model.load import LOAD, USAGE, Usage
-from model.structs.catalog_rpc import ServiceSpecificRequest
+from model.parsers.config_entry_input import parse_entry
+from model.structs.acl import ACLToken, ACLTokenBatchSetRequest
+from model.structs.catalog_rpc import DCSpecificRequest, ServiceSpecificRequest
 from model.structs.kv import KeyRequest
 from model.structs.operator import LoadReport
 from model.targets import describe_target
@@ -18,9 +21,10 @@ from server.acl.settings import AclSettings
 from server.endpoints.operator.rate_limits import MAX_LIMITS, EntryWatch, remove_expired_limits
 from server.query.context import ServerMember
 from server.query.dispatch import dispatch
-from tests.server.endpoints.acl_server import ROOT, acl_server
+from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.mesh.entries import delete, put, refused
+from tests.support.namespaces import create_command
 
 RATES = {"ReadRate": 5.0, "WriteRate": None}
 FROM_CONSUL = {
@@ -163,3 +167,52 @@ async def test_the_load_names_only_targets_that_the_token_may_read() -> None:
 
     assert await targets(token.secret_id) == {"key=app/", "key=(hidden)", "service=web", "service=(hidden)"}
     assert await targets(ROOT) == {"key=app/", "key=vault/", f"key={'x' * 95}…", "service=web", "service=db"}
+
+
+# Namespaces
+
+
+async def _with_team() -> tuple[AclServer, str]:
+    """Return a server with the namespace `shop`, and the secret of a token in it."""
+    server = await acl_server()
+    await server.raft.propose(create_command("shop"))
+    token = ACLToken(accessor_id=server.uuid(), secret_id=server.uuid(), namespace="shop")
+    await server.raft.propose(encode_command(CommandType.ACL_TOKEN, ACLTokenBatchSetRequest(tokens=[token])))
+    return server, token.secret_id
+
+
+@pytest.mark.parametrize(
+    ("raw", "error"),
+    [
+        (limit(Namespace="gone"), NamespaceNotFound),
+        (limit(Namespace="Shop"), InvalidNamespace),
+        (limit(Namespace="*"), InvalidNamespace),
+        (limit(config={"WriteRate": 0}, Namespace="default"), LockOut),
+    ],
+)
+async def test_a_limit_needs_a_namespace_that_exists_and_leaves_the_operator_some_calls(
+    raw: dict[str, Any], error: type[RpcError]
+) -> None:
+    server = FakeServer()
+    await server.raft.propose(create_command("shop"))
+    with pytest.raises(error):
+        await put(server, **raw)
+    await put(server, **limit(config={"WriteRate": 0}, Namespace="shop"))
+
+
+async def test_a_call_without_a_namespace_is_counted_and_limited_for_that_of_its_token() -> None:
+    server, secret = await _with_team()
+    server.request_limits.apply_entries([parse_entry(limit(config={"ReadRate": 0.0}, Namespace="shop"))])
+
+    async def read(token: str, namespace: str = "") -> Usage:
+        USAGE.set(usage := Usage("10.0.0.3"))
+        await dispatch(server, "Catalog.ListNodes", DCSpecificRequest(token=token, namespace=namespace))
+        return usage
+
+    assert 'the limit "slow"' in await refused(read(secret))
+    assert 'the limit "slow"' in await refused(read(ROOT, "shop"))
+    assert (await read(ROOT)).namespace == ""
+    server.request_limits.apply_entries([])
+    LOAD.add_usage(await read(secret))
+    report = await server.call("Operator.Load", token=ROOT)
+    assert {row.namespace for row in report.rows if row.address == "10.0.0.3"} == {"shop"}
