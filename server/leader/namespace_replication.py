@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
@@ -82,7 +83,7 @@ class NamespaceReplication:
 
     async def _wait_until_enabled(self) -> None:
         """Wait without warnings: the primary datacenter may be older, and the token may lack the permissions."""
-        index = 0
+        index, backoff = 0, Backoff(POLL_SETTINGS.first_pause, POLL_SETTINGS.longest_pause, UP_TO_HALF_LESS)
         while True:
             wait = round(POLL_SETTINGS.wait * SECOND)
             args = msgspec.structs.replace(self._request(), min_query_index=index, max_query_time=wait)
@@ -91,11 +92,12 @@ class NamespaceReplication:
             except RpcError as error:
                 log.debug("cannot ask the primary datacenter for namespaces: error=%s", error)
                 index = 0
-                await asyncio.sleep(POLL_SETTINGS.longest_pause / 2)
+                await asyncio.sleep(backoff.next_delay())
                 continue
             if status.enabled:
                 return
             index = status.index
+            backoff.reset()
             await asyncio.sleep(POLL_SETTINGS.least)
 
     def _request(self) -> NamespaceQuery:

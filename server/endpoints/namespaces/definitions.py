@@ -36,6 +36,8 @@ def read_namespace(context: Context, args: NamespaceQuery, watch: Watch | None) 
     authz, store = authorizer(context, args), context.fsm.store
     authz.require("namespace", "read", args.name)
     _check_name(args.name)
+    if args.with_usage and not authz.allowed("operator", "read"):  # It shows the size of every write of a key.
+        authz.within(stored(args.name)).require_every("key", "read")
     row, index = store.namespaces.get(args.name, watch)
     if row is not None and args.with_usage:
         index = max(index, _track_usage(store, stored(row.name), watch))

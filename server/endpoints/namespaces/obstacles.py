@@ -184,14 +184,14 @@ def _list_exports_with_namespaces(store: Store) -> list[str]:
 
 
 def _list_wildcard_restrictions(store: Store) -> list[str]:
-    """Return the intentions that restrict the calls of all services, or to all. A peer's `*` keeps its meaning."""
+    """Return the intentions that restrict the calls of all services, or to all."""
     entries = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS)[0]
     charge(sum(len(entry.sources or ()) for entry in entries))
     return [
-        f"{source.name} => {entry.name}"
+        f"{source.name}{source.peer and f' of {source.peer}'} => {entry.name}"
         for entry in entries
         for source in entry.sources or ()
-        if (entry.name == WILDCARD or (source.name == WILDCARD and not source.peer)) and _restricts(entry, source)
+        if WILDCARD in (entry.name, source.name) and _restricts(entry, source)
     ]
 
 

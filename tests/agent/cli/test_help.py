@@ -53,7 +53,7 @@ def test_every_subcommand_has_a_group() -> None:
 
 
 def test_no_arguments_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
-    for words in ([], ["help"], ["nosuch"], ["license"], ["namespace", "list"]):
+    for words in ([], ["help"], ["nosuch"], ["license"], ["partition", "list"]):
         assert run(words) == 127
         shown = capsys.readouterr()
         assert shown.out == "" and "Available commands are:" in shown.err and "\n    kv " in shown.err

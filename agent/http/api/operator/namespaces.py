@@ -9,7 +9,11 @@ from model.go.text import go_quote
 from model.namespaces import DEFAULT_PARTITION, partition_problem
 from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
 
-_USAGE = Param("usage", "Add `Usage`: what counts against the quotas in this datacenter.", "flag")
+_USAGE = Param(
+    "usage",
+    "Add `Usage`: what counts against the quotas here. Needs `operator:read`, or read access to all its keys.",
+    "flag",
+)
 _NO_PARTITIONS = {400: "Always."}
 _BEING_DELETED = {404: "The namespace is being deleted."}
 

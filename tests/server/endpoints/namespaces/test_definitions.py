@@ -83,9 +83,24 @@ async def test_a_token_sees_only_the_namespaces_in_which_it_has_any_access() -> 
     reply = await server.call("Namespace.List", token=secret)
     assert [row.name for row in reply.namespaces] == ["shop"] and reply.results_filtered_by_acls
     assert (await read(server, "shop", secret)).name == "shop"
-    for attempt in (read(server, "zoo", secret), read(server, "missing", secret), write(server, "shop", secret)):
+    usage = server.call("Namespace.Read", name="shop", with_usage=True, token=secret)
+    for attempt in (usage, read(server, "zoo", secret), read(server, "missing", secret), write(server, "shop", secret)):
         with pytest.raises(PermissionDenied):
             await attempt
+
+
+async def test_a_read_of_the_usage_wakes_for_its_own_namespace() -> None:
+    server = await acl_server()
+    await write(server, "shop")
+    secret = await secret_with(server, 'namespace "shop" { key_prefix "" { policy = "read" } }')
+    query = {"name": "shop", "with_usage": True, "token": secret}
+    index = (await server.call("Namespace.Read", **query)).index
+    waiting = asyncio.create_task(server.call("Namespace.Read", min_query_index=index, **query))
+    await until_async(lambda: server.store.watches.waiting_reads)
+    for namespace in ("", "shop"):
+        entry = DirEntry(key="a", value=b"bc", namespace=namespace)
+        await propose(server, CommandType.KVS, KVSRequest(op="set", dir_ent=entry))
+    assert (await waiting).namespaces[0].usage.key_bytes == 3
 
 
 async def test_a_team_can_change_neither_its_defaults_nor_its_quotas() -> None:

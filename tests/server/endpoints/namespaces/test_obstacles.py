@@ -113,7 +113,7 @@ async def test_wildcard_restrictions_are_named_only_where_the_default_allows(def
         server, "open", {"Name": "*", "Action": "allow"}, {"Name": "*", "Peer": "p", "Action": "deny"}
     )
     if default_allow:
-        assert "are allowed: * => api, * => db, rogue => *. " in await refusal(create(server))
+        assert "are allowed: * => api, * => db, * of p => open, rogue => *. " in await refusal(create(server))
     else:
         assert (await create(server)).name == "shop"
 
