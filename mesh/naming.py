@@ -23,7 +23,7 @@ TOP_LEVEL_DOMAIN = "consul"
 """The last label of every trust domain, whatever the agents' DNS domain is."""
 
 
-def qualified_name(service: str, namespace: str = DEFAULT_NAMESPACE, partition: str = DEFAULT_PARTITION) -> str:
+def qualified_name(service: str, namespace: str, partition: str = DEFAULT_PARTITION) -> str:
     """Return a service's name with its namespace and partition, as most names below contain it."""
     return f"{service}.{spelled(namespace)}.{partition}"
 
@@ -162,7 +162,7 @@ def parse_identity(uri: str) -> Identity:
     raise SpiffeError(f"SPIFFE ID is not in the expected format: {uri}")
 
 
-def service_uri(service: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def service_uri(service: str, datacenter: str, trust_domain: str, namespace: str) -> str:
     """Return the SPIFFE ID of a service."""
     return ServiceIdentity(trust_domain, spelled(namespace), datacenter, service).uri
 
@@ -209,9 +209,7 @@ def datacenter_sni(datacenter: str, trust_domain: str) -> str:
     return f"{datacenter}.internal.{trust_domain}"
 
 
-def service_sni(
-    service: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE, subset: str = ""
-) -> str:
+def service_sni(service: str, datacenter: str, trust_domain: str, namespace: str, subset: str = "") -> str:
     """Return the server name for calls to a service, which is also the name of its cluster."""
     return f"{_in_subset(service, subset)}.{spelled(namespace)}.{datacenter_sni(datacenter, trust_domain)}"
 
@@ -224,14 +222,12 @@ def is_subset_sni(server_name: str, service: str, subset: str) -> bool:
     return server_name.startswith(f"{_in_subset(service, subset)}.")
 
 
-def destination_sni(
-    service: str, address: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE
-) -> str:
+def destination_sni(service: str, address: str, datacenter: str, trust_domain: str, namespace: str) -> str:
     """Return the server name of an address outside the mesh that a service stands for."""
     return service_sni(service, datacenter, trust_domain, namespace, address.replace(".", "-").replace(":", "-"))
 
 
-def peered_sni(service: str, peer: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def peered_sni(service: str, peer: str, trust_domain: str, namespace: str) -> str:
     """Return the server name that a peer uses for a service of this cluster; `peer` is our name for it."""
     return f"{qualified_name(service, namespace)}.{peer}.external.{trust_domain}"
 
@@ -265,19 +261,19 @@ def peering_server_name(datacenter: str, trust_domain: str) -> str:
 # DNS names
 
 
-def gateway_wildcards(label: str, datacenter: str, domain: str, namespace: str = DEFAULT_NAMESPACE) -> tuple[str, ...]:
+def gateway_wildcards(label: str, datacenter: str, domain: str, namespace: str) -> tuple[str, ...]:
     """Return the DNS names of a namespace's services behind the gateways with a label, "ingress" or "api-gateway"."""
     if not stored(namespace):
         return f"*.{label}.{domain}", f"*.{label}.{datacenter}.{domain}"
     return tuple(f"*.{label}.{namespace}.{rest}{domain}" for rest in ("ns.", f"ns.{datacenter}.dc.", f"{datacenter}."))
 
 
-def ingress_host(service: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def ingress_host(service: str, namespace: str) -> str:
     """Return the wildcard host of a service at an ingress gateway whose entry lists no hosts for it."""
     return f"{service}.ingress.{namespace}.*" if stored(namespace) else f"{service}.ingress.*"
 
 
-def virtual_dns_name(service: str, datacenter: str, domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def virtual_dns_name(service: str, datacenter: str, domain: str, namespace: str) -> str:
     """Return the fully qualified DNS name of a service's virtual address."""
     return f"{service}.virtual.{spelled(namespace)}.ns.{DEFAULT_PARTITION}.ap.{datacenter}.dc.{domain}"
 
@@ -285,14 +281,12 @@ def virtual_dns_name(service: str, datacenter: str, domain: str, namespace: str 
 # Discovery chains
 
 
-def chain_node_name(service: str, port: str | None = None, namespace: str = DEFAULT_NAMESPACE) -> str:
+def chain_node_name(service: str, port: str | None, namespace: str) -> str:
     """Return the name of a router or splitter; `port` is None unless it leads to another port than its chain's."""
     return qualified_name(service, namespace) + _port_suffix(port)
 
 
-def target_id(
-    service: str, subset: str, datacenter: str, peer: str, port: str | None, namespace: str = DEFAULT_NAMESPACE
-) -> str:
+def target_id(service: str, subset: str, datacenter: str, peer: str, port: str | None, namespace: str) -> str:
     """Return the ID of a target, which is also the name of its resolver; `port` is as in `chain_node_name`."""
     location = f"external.{peer}" if peer else datacenter
     return f"{qualified_name(_in_subset(service, subset), namespace)}.{location}{_port_suffix(port)}"
@@ -326,7 +320,7 @@ def local_cluster_port(cluster: str) -> str | None:
     return cluster.removeprefix(f"{LOCAL_CLUSTER}_") if cluster.startswith(f"{LOCAL_CLUSTER}_") else None
 
 
-def peer_cluster(service: str, peer: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def peer_cluster(service: str, peer: str, trust_domain: str, namespace: str) -> str:
     """Return the cluster for a service that a peer exports to this cluster."""
     return f"{service}.{spelled(namespace)}.{peer}.external.{trust_domain}"
 
@@ -466,15 +460,15 @@ def outbound_stats(name: str) -> str:
     return f"upstream.{name}"
 
 
-def upstream_stats(service: str, datacenter: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def upstream_stats(service: str, datacenter: str, namespace: str) -> str:
     return outbound_stats(f"{qualified_name(service, namespace)}.{datacenter}")
 
 
-def peered_upstream_stats(service: str, peer: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def peered_upstream_stats(service: str, peer: str, namespace: str) -> str:
     return f"upstream_peered.{service}.{spelled(namespace)}.{peer}"
 
 
-def unknown_port_stats(service: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+def unknown_port_stats(service: str, namespace: str) -> str:
     """Return the prefix for calls to a named port whose chain is not known yet."""
     return f"{UNKNOWN_STATS}.{service_label(service, namespace)}"
 

@@ -19,7 +19,7 @@ MAX_PATH_BYTES = 70
 """Maximum length of the directory's path, as that of a socket is limited."""
 
 
-def socket_path(directory: str, proxy_id: str, namespace: str = "") -> str:
+def socket_path(directory: str, proxy_id: str, namespace: str) -> str:
     """Return the path of a proxy's socket."""
     digest = hashlib.sha1(f"{spelled(namespace)}_{proxy_id}".encode(), usedforsecurity=False).digest()
     return f"{directory.rstrip('/')}/{base64.urlsafe_b64encode(digest).decode().rstrip('=')}.sock"

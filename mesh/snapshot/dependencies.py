@@ -403,8 +403,7 @@ class QueryResult(Dependency[QueryInstances], frozen=True):
 
     def extract(self, reply: PreparedQueryExecuteResponse) -> QueryInstances:
         endpoints = endpoints_of(reply.nodes or (), wan=reply.datacenter != self.datacenter)
-        namespace = next((row.service.namespace for row in reply.nodes or () if row.service is not None), "")
-        return QueryInstances(reply.service, reply.datacenter, endpoints, namespace)
+        return QueryInstances(reply.service, reply.datacenter, endpoints, reply.namespace)
 
 
 class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):

@@ -109,7 +109,7 @@ class _TransparentListener:
             draft.service.proxy.destination_service_name, draft.datacenter, namespace=draft.namespace
         )
         permitted = draft.require(dependency) or AllowedUpstreams()
-        imports = draft.require(ImportedServices(draft.datacenter, namespace=draft.namespace)) or ()
+        imports = draft.require(ImportedServices(draft.datacenter)) or ()
         imported = [_VirtualService(service.name, service.namespace, peer) for service, peer in imports]
         local_upstreams = [item for item in explicit if _may_have_virtual_address(item, draft.datacenter)]
         explicit_by_service = {_virtual_service(item): item for item in local_upstreams if not item.destination_port}

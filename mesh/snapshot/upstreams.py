@@ -143,7 +143,7 @@ class Upstreams:
         if result is None:
             return None
         options = parse_upstream_options(settings)
-        name = naming.service_sni(upstream.destination_name, datacenter, self._trust_domain)
+        name = naming.service_sni(upstream.destination_name, datacenter, self._trust_domain, "")
         protocol = draft.protocol(settings.string("protocol"))
         identity = naming.service_uri(result.service, result.datacenter, self._trust_domain, result.namespace)
         cluster = Cluster(

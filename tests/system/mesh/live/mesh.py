@@ -54,10 +54,20 @@ class Mesh:
         self.admin: dict[str, int] = {}
 
     def serve(self, name: str, service: str = "", **more: Any) -> App:
-        """Run the instance `name` with its Envoy, which gets the flags `envoy`; with None, run no Envoy."""
+        """Run the instance `name` with its Envoy, which gets the flags `envoy`; with None, run no Envoy.
+
+        A name of the form `NAMESPACE/ID` registers it in that namespace.
+        """
         app = self.apps[name] = App(name)
+        namespace, _, instance = name.rpartition("/")
+        more |= {"Namespace": namespace} if namespace else {}
         sidecar, words = more.pop("sidecar", {}), more.pop("envoy", ())
-        definition = {"ID": name, "Name": service or name, "Port": app.port, "Connect": {"SidecarService": sidecar}}
+        definition = {
+            "ID": instance,
+            "Name": service or instance,
+            "Port": app.port,
+            "Connect": {"SidecarService": sidecar},
+        }
         self.agent.json("PUT", "/v1/agent/service/register", {**definition, **more})
         if words is not None:
             self.start_envoy(name, *words)
@@ -65,7 +75,8 @@ class Mesh:
 
     def start_envoy(self, name: str, *words: str) -> None:
         """Run `lictor connect envoy` for an instance."""
-        self._start_envoy(name, "-sidecar-for", name, *words)
+        namespace, _, instance = name.rpartition("/")
+        self._start_envoy(name, "-sidecar-for", instance, *(("-namespace", namespace) if namespace else ()), *words)
 
     def start_host_envoy(self, *words: str) -> None:
         """Run one Envoy, named `host`, for all services."""
@@ -79,7 +90,7 @@ class Mesh:
         self.admin.setdefault(name, free_ports(1)[0])
         own = ("-admin-bind", f"{HOST}:{self.admin[name]}", *words)
         command, env = self.agent.command("connect", "envoy", *own, "--", "--concurrency", "1", "-l", "warn")
-        with (self.agent.folder / f"envoy-{name}.log").open("ab") as log:
+        with (self.agent.folder / f"envoy-{name.replace('/', '-')}.log").open("ab") as log:
             self.envoys[name] = subprocess.Popen(command, env=env, stdout=log, stderr=log, start_new_session=True)
 
     def write(self, kind: str, name: str, **more: Any) -> None:

@@ -7,6 +7,7 @@ begins with an empty mesh, but Envoy keeps unused resources for some seconds, so
 One Envoy serves all services (`connect envoy -host`), or with `LICTOR_MESH_SEPARATE=1` one for each.
 Runs of more than a hundred sequences, or with `LICTOR_MESH_FAR=1`, have another datacenter, a peer, a terminating
 gateway and access control, too; `LICTOR_MESH_FAR=0` leaves them out.
+From the sixth sequence on, another namespace has services with the same names, and changes of its own.
 """
 
 from __future__ import annotations
@@ -52,9 +53,11 @@ ONLY = os.environ.get("LICTOR_MESH_ONLY", "")
 SEPARATE = bool(os.environ.get("LICTOR_MESH_SEPARATE"))
 """Whether each service has an Envoy of its own; otherwise one serves all of them."""
 FAR = os.environ.get("LICTOR_MESH_FAR", str(int(SEQUENCES > 100))) == "1"
-WEB, CALM, GATE = 5000, 5001, 5002
+WEB, CALM, GATE, TWIN_WEB = 5000, 5001, 5002, 5004
+TWIN, FIRST_WITH_TWIN = "twin", 5
 PORTS = {"shop": WEB, "gate": GATE}
 """Where each caller reaches `web`."""
+UPSTREAMS = [{"DestinationName": "web", "LocalBindPort": WEB}, {"DestinationName": "calm", "LocalBindPort": CALM}]
 DEADLINE = 60.0
 ENOUGH = 12
 """Enough requests to reach every instance that should get some."""
@@ -70,8 +73,16 @@ ALWAYS = (
 class Changes:
     """Makes random changes, and notes in `world` what the mesh should be like."""
 
-    def __init__(self, mesh: Mesh, relay: Relay, ports: dict[str, int], sign: Callable[[str], str]) -> None:
+    def __init__(
+        self, mesh: Mesh, relay: Relay, ports: dict[str, int], sign: Callable[[str], str], namespace: str = ""
+    ) -> None:
         self.mesh = mesh
+        self.prefix = namespace and f"{namespace}/"
+        """Precedes the names with which its instances respond."""
+        self._query = namespace and f"?ns={namespace}"
+        self._is_far = FAR and not namespace
+        self.twin: Changes | None = None
+        """The changes in another namespace, whose `web` is called by this one's `shop`."""
         self.relay = relay
         self.ports = ports
         """Where each instance is reached in the mesh."""
@@ -80,7 +91,7 @@ class Changes:
         self.token = ""
         """The token that this sequence's caller sends to `web`."""
         self.done: list[str] = []
-        self._saved: tuple[bytes, World] | None = None
+        self._saved: tuple[bytes, list[World]] | None = None
         self.far: dict[str, Mesh] = {}
         """Where the remote instances run, in long runs."""
         self.rights: Rights | None = None
@@ -88,7 +99,31 @@ class Changes:
     @property
     def port(self) -> int:
         """Where the caller of this sequence reaches `web`."""
-        return PORTS[self.world.caller]
+        return TWIN_WEB if self.prefix else PORTS[self.world.caller]
+
+    @property
+    def namespaces(self) -> list[Changes]:
+        """The changes of each namespace."""
+        return [self] if self.twin is None else [self, self.twin]
+
+    def add_twin(self) -> None:
+        """Enable namespaces in the running mesh, and start the instances of `NEAR` once more in a new one."""
+        mesh, ports = self.mesh, {}
+        until(lambda: mesh.agent.json("PUT", "/v1/namespace", {"Name": TWIN}), logs=mesh.logs)
+        for service in ("web", "alt"):
+            mesh.write("service-defaults", service, Protocol="http", Namespace=TWIN)
+        for name, (service, _) in NEAR.items():
+            words = ("-grpc-addr", f"{HOST}:{self.relay.port}")
+            mesh.serve(f"{TWIN}/{name}", service, envoy=words if SEPARATE else None)
+            ports[name] = mesh.agent.json("GET", f"/v1/agent/service/{name}-sidecar-proxy?ns={TWIN}")["Port"]
+            mesh.agent.json("PUT", f"/v1/agent/service/maintenance/{name}-sidecar-proxy?enable=true&ns={TWIN}")
+        proxy = mesh.agent.json("GET", "/v1/agent/service/shop-sidecar-proxy")
+        upstreams = [*UPSTREAMS, {"DestinationName": "web", "DestinationNamespace": TWIN, "LocalBindPort": TWIN_WEB}]
+        sidecar = {"Port": proxy["Port"], "Proxy": {"Upstreams": upstreams}}
+        shop = {"Name": "shop", "Port": mesh.apps["shop"].port, "Connect": {"SidecarService": sidecar}}
+        mesh.agent.json("PUT", "/v1/agent/service/register", shop)
+        self.twin = Changes(mesh, self.relay, ports, self._sign, TWIN)
+        self.twin.reset("shop", self.world.bearer)
 
     def reset(self, caller: str, bearer: str) -> None:
         """Return to healthy instances and no entries about them, and to requests of that caller."""
@@ -98,12 +133,14 @@ class Changes:
         self._saved = None
         for kind in ALWAYS:
             if self.world.entries.pop(kind, None):
-                self.mesh.agent.json("DELETE", f"/v1/config/{kind}/{NAMES.get(kind, 'web')}")
+                self.mesh.agent.json("DELETE", f"/v1/config/{kind}/{NAMES.get(kind, 'web')}{self._query}")
         if self.world.entries.pop("http-route", None):
             self.mesh.agent.json("PUT", "/v1/config", EVERYTHING)
-        for name in INSTANCES if FAR else NEAR:
+        for name in INSTANCES if self._is_far else NEAR:
             if self.world.health.get(name) != "passing":
                 self._put(name, "passing")
+        if self.twin is not None:
+            self.twin.reset("shop", bearer)
 
     def one(self, chance: random.Random) -> None:
         """Make one change."""
@@ -118,18 +155,23 @@ class Changes:
         ]
         if FAR:
             kinds += [(4, self._elsewhere), (0.2, self._no_rights)]
+        if self.twin is not None:
+            kinds += [(4, self.twin._instance), (4, self.twin._entry), (2, self.twin._no_entry)]
         change = chance.choices([one for _, one in kinds], [weight for weight, _ in kinds])[0]
         self.done.append(change(chance))
 
     def _instance(self, chance: random.Random) -> str:
-        names = [*sorted(NEAR), *(["outside"] if FAR else [])]
+        names = [*sorted(NEAR), *(["outside"] if self._is_far else [])]
         name, health = chance.choice(names), chance.choice(("gone", "critical", "warning", "passing"))
         if health != "gone":
             self._put(name, health)
         elif name in self.world.health:
-            self.mesh.agent.json("PUT", "/v1/catalog/deregister", {"Node": f"node-{name}"})
+            self.mesh.agent.json("PUT", "/v1/catalog/deregister", {"Node": self._node(name)})
             del self.world.health[name]
-        return f"{name} is {health}"
+        return f"{self.prefix}{name} is {health}"
+
+    def _node(self, name: str) -> str:
+        return f"node-{self.prefix}{name}".replace("/", "-")
 
     def _put(self, name: str, health: str) -> None:
         service, version = INSTANCES[name]
@@ -150,8 +192,8 @@ class Changes:
         if name == "outside":
             row = {"ID": name, "Service": service, "Address": HOST, "Port": self.ports[name]}
         check = {"CheckID": f"{name}-check", "Name": "health", "Status": health, "ServiceID": row["ID"]}
-        whole = {"Node": f"node-{name}", "Address": HOST, "Service": row, "Check": check}
-        self.mesh.agent.json("PUT", "/v1/catalog/register", whole)
+        whole = {"Node": self._node(name), "Address": HOST, "Service": row, "Check": check}
+        self.mesh.agent.json("PUT", f"/v1/catalog/register{self._query}", whole)
 
     def _elsewhere(self, chance: random.Random) -> str:
         name, health = chance.choice(sorted(ELSEWHERE)), chance.choice(("critical", "passing"))
@@ -164,19 +206,23 @@ class Changes:
         return "Envoy's token had no rights for a moment"
 
     def _entry(self, chance: random.Random) -> str:
-        entry = random_entry(chance, FAR)
-        status, said = self.mesh.agent.request("PUT", "/v1/config", entry)
+        entry = random_entry(chance, self._is_far)
+        while self.prefix and entry["Kind"] == "http-route":  # The gateway leads only into `default`.
+            entry = random_entry(chance, self._is_far)
+        for source in entry.get("Sources", ()) if self.prefix else ():
+            source["Namespace"] = "default"
+        status, said = self.mesh.agent.request("PUT", f"/v1/config{self._query}", entry)
         assert status == 200 or b"web" in said, (status, said, entry)
         if status == 200:
             self.world.entries[entry["Kind"]] = entry
-        return f"{entry} {'' if status == 200 else 'is refused'}"
+        return f"{self.prefix}{entry} {'' if status == 200 else 'is refused'}"
 
     def _no_entry(self, chance: random.Random) -> str:
         kind = chance.choice(ALWAYS)
-        status, _ = self.mesh.agent.request("DELETE", f"/v1/config/{kind}/{NAMES.get(kind, 'web')}")
+        status, _ = self.mesh.agent.request("DELETE", f"/v1/config/{kind}/{NAMES.get(kind, 'web')}{self._query}")
         if status == 200:
             self.world.entries.pop(kind, None)
-        return f"no {kind}: {status}"
+        return f"no {self.prefix}{kind}: {status}"
 
     def _reconnect(self, _: random.Random) -> str:
         self.relay.cut()
@@ -199,12 +245,13 @@ class Changes:
         if self._saved is None:
             status, archive = self.mesh.agent.request("GET", f"/v1/snapshot?token={ROOT}" if FAR else "/v1/snapshot")
             assert status == 200, archive
-            self._saved = archive, self.world.copy()
+            self._saved = archive, [changes.world.copy() for changes in self.namespaces]
             return "a snapshot is saved"
-        archive, world = self._saved
+        archive, worlds = self._saved
         status, said = self.mesh.agent.request("PUT", f"/v1/snapshot?token={ROOT}" if FAR else "/v1/snapshot", archive)
         assert status == 200, said
-        self.world.restore(world)
+        for changes, world in zip(self.namespaces, worlds, strict=True):
+            changes.world.restore(world)
         return "the snapshot is restored"
 
 
@@ -251,11 +298,7 @@ def changing_mesh(folder: Path) -> Iterator[Changes]:
             mesh.write("service-defaults", service, Protocol="http")
         for name, (service, _) in {**NEAR, "calm": ("calm", "")}.items():
             mesh.serve(name, service, envoy=own)
-        upstreams = [
-            {"DestinationName": "web", "LocalBindPort": WEB},
-            {"DestinationName": "calm", "LocalBindPort": CALM},
-        ]
-        mesh.serve("shop", sidecar={"Proxy": {"Upstreams": upstreams}}, envoy=own)
+        mesh.serve("shop", sidecar={"Proxy": {"Upstreams": UPSTREAMS}}, envoy=own)
         if not SEPARATE:
             mesh.start_host_envoy(*words, *([f"-token={rights.token}"] if rights is not None else []))
         provider, sign = issuer("issuer")
@@ -283,10 +326,13 @@ def changing_mesh(folder: Path) -> Iterator[Changes]:
 
 
 def judge(changes: Changes) -> None:
-    """Wait until every path is answered by exactly the expected instances."""
+    """Wait until every path is answered by exactly the expected instances, in each namespace."""
+    if changes.twin is not None:
+        judge(changes.twin)
     with Caller(changes.port, changes.token) as caller:
         for path in PATHS:
-            wanted, end = changes.world.answers(path), time.monotonic() + DEADLINE
+            wanted = {name if name.isdigit() else changes.prefix + name for name in changes.world.answers(path)}
+            end = time.monotonic() + DEADLINE
             while (seen := answers(caller, path, wanted)) != wanted:
                 assert time.monotonic() < end, f"{path}: {seen} instead of {wanted}; {changes.world}"
                 time.sleep(0.005)
@@ -337,6 +383,8 @@ def run(changes: Changes, name: str) -> None:
     """Run a sequence after others that passed."""
     chance = random.Random(name)
     changes.reset(chance.choice(CALLERS), chance.choice(BEARERS))
+    if changes.twin is None and int(name.rpartition(".")[2]) >= FIRST_WITH_TWIN:
+        changes.add_twin()
     if chance.random() < 0.5:
         run_at_once(changes, chance)
     else:
