@@ -19,7 +19,7 @@ _WITH_TENANTS = _IN_NAMESPACES + _ONLY_IN_PARTITIONS
 _TENANT_INDEPENDENT = ("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview")
 _ALSO_IN_NAMESPACES = (
     *("/v1/query", "/v1/agent/connect/proxy-", "/v1/agent/connect/tap/", "/v1/internal/acl/authorize"),
-    "/v1/internal/service-virtual-ip",
+    *("/v1/internal/service-virtual-ip", "/v1/event/fire/"),
 )
 """Paths that heed a namespace, but on which Consul does not refuse one."""
 _ABOUT_THE_CLUSTER = (
@@ -56,6 +56,13 @@ def apply_tenants(request: ApiRequest, enabled: bool) -> None:
             raise HttpError(400, error.text) from None
     elif request.path.startswith(_WITH_TENANTS) and request.path not in _TENANT_INDEPENDENT:
         _refuse_like_consul(request)
+
+
+async def confirm_tenants(request: ApiRequest) -> None:
+    """Apply the namespace on a path where Consul ignores it, if namespaces have only just been enabled."""
+    is_ignored = not request.namespace and (request.param("ns") or request.headers.get("X-Consul-Namespace"))
+    if is_ignored and await request.agent.namespaces.confirm():
+        apply_tenants(request, True)
 
 
 def _refuse_like_consul(request: ApiRequest) -> None:

@@ -183,6 +183,15 @@ async def test_an_alias_mirrors_the_service_of_its_own_namespace(host: Host, nod
     await until_async(lambda: host.local.checks[ScopedID("service:a", "shop")].status == "warning")
 
 
+async def test_a_proxy_exposes_only_the_checks_of_its_own_namespace(host: Host) -> None:
+    sidecar = {"SidecarService": {"Proxy": {"Expose": {"Checks": True}}, "Check": TTL}}
+    for namespace, connect in (("", None), ("shop", sidecar)):
+        check = {"HTTP": f"http://127.0.0.1:1/{namespace}", "Interval": "1h"}
+        await host.register(Name="web", Port=1, Namespace=namespace, Check=check, Connect=connect)
+    assert [item.path for item in host.registrations.exposed.paths(SHOP_WEB.sibling("web-sidecar-proxy"))] == ["/shop"]
+    assert host.local.checks[SHOP_CHECK].exposed_port and not host.local.checks[CHECK].exposed_port
+
+
 async def test_a_reload_moves_a_service_with_its_sidecar_and_checks() -> None:
     def settings(namespace: str) -> dict[str, Any]:
         tenant = {"namespace": namespace, "partition": "default"}

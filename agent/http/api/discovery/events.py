@@ -4,6 +4,7 @@ from typing import Any
 
 from agent.http.descriptions import DC, INDEX, WAIT, Operation, Param, Raw
 from agent.http.routing import JSON, SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
+from agent.http.tenants import confirm_tenants
 from model.go.json import encode_json
 from model.structs.catalog_rpc import EventFireRequest
 
@@ -31,6 +32,7 @@ async def fire(request: ApiRequest) -> Any:
     """Send a user event."""
     request.require_rest("name")
     agent = request.agent
+    await confirm_tenants(request)
     namespace = (await request.scope())[0] if agent.namespaces.enabled else ""
     try:
         event = agent.events.make(

@@ -8,6 +8,7 @@ from agent.http.api.discovery.catalog import source
 from agent.http.descriptions import ASK, CACHED, NEAR, READ, WRITE, Operation, Param
 from agent.http.numbers import parse_bool, parse_signed
 from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route, rpc_error
+from agent.http.tenants import confirm_tenants
 from model.codec.bare_json import to_bare_json
 from model.errors import AccessDenied, InvalidNamespace, NamespaceNotFound, NamespacesDisabled, QueryNotFound, RpcError
 from model.go.json import encode_json, to_json
@@ -68,6 +69,7 @@ async def list_queries(request: ApiRequest) -> ApiResponse:
 @route("POST", "/v1/query", Operation(query=WRITE, body=PreparedQuery, answer={"ID": str}))
 async def create(request: ApiRequest) -> Any:
     """Create a prepared query and return its ID."""
+    await confirm_tenants(request)
     query = await request.body(PreparedQuery)
     args = PreparedQueryRequest(op="create", query=query, datacenter=request.datacenter, namespace=request.namespace)
     return {"ID": await request.call("PreparedQuery.Apply", args)}
@@ -179,6 +181,7 @@ ROUTES.narrowed["/v1/query/"] = _allowed_methods
 )
 async def update(request: ApiRequest) -> ApiResponse:
     """Change a query."""
+    await confirm_tenants(request)
     query = msgspec.structs.replace(await request.body(PreparedQuery, may_be_empty=True), id=request.rest)
     try:
         args = PreparedQueryRequest(

@@ -259,11 +259,12 @@ def test_the_namespace_of_the_environment_reaches_only_commands_with_the_flag(
         "catalog nodes -service=web",
         "services list",
         "lock a true",
+        "exec true",
     ):
         asked.clear()
         run(line.split())
         assert asked and all("ns=shop" in question for question, _ in asked), line
-    for line in ("exec true", "operator raft list-peers", f"snapshot save {tmp_path}/a.snap", "members"):
+    for line in ("operator raft list-peers", f"snapshot save {tmp_path}/a.snap", "members"):
         asked.clear()
         run(line.split())
         assert asked and not any("ns=" in question for question, _ in asked), line
