@@ -18,6 +18,7 @@ from connect_proxy.session import Session, alpn_offers, negotiated_alpn
 from connect_proxy.session_pool import ClusterEndpoint, SessionPool
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, Snapshot, TlsVersions, TrustBundle
 from mesh.snapshot.requests import WeightedCluster
+from model.namespaces import qualified
 from rpc.tls import Tls
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -119,8 +120,8 @@ class ProxyState:
 
     @property
     def service(self) -> str:
-        """The service that the proxy represents."""
-        return self.snapshot.service
+        """The service that the proxy represents, for the log."""
+        return qualified(self.snapshot.service, self.snapshot.namespace)
 
     def update(self, snapshot: Snapshot) -> None:
         """Use a new snapshot for new connections."""
@@ -128,7 +129,7 @@ class ProxyState:
         self._set_snapshot(snapshot)
         if (snapshot.leaf, snapshot.trust[0]) != (previous.leaf, previous.trust[0]):
             self._make_contexts()
-            log.info("identity renewed: service=%s", snapshot.service)
+            log.info("identity renewed: service=%s", self.service)
         elif _inbound_tls_settings(snapshot) != self._inbound_settings:
             self._make_contexts()
         elif snapshot.trust != previous.trust:  # A change of a peer's CAs affects only that peer.

@@ -261,7 +261,7 @@ class ProxyListener:
         source = CallerIdentity(service, peer)
         if not _is_allowed(source, authorization):
             state.counters["denied"] += 1
-            log.info("denied by intention: source=%s destination=%s", source, authorization.service)
+            log.info("denied by intention: source=%s destination=%s", source, state.service)
             return False
         self._callers[downstream] = source
         return True

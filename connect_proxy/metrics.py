@@ -22,22 +22,22 @@ class ProxyCollector(NamedTuple):
     def collect(self) -> list[Metric]:
         """Return the current values."""
         state = self.listeners.state
+        snapshot = state.snapshot
+        own = {"service": snapshot.service} | ({"namespace": snapshot.namespace} if snapshot.namespace else {})
         current = GaugeMetricFamily(
-            "lictor_proxy_open_connections", "Connections that are currently open.", labels=["service"]
+            "lictor_proxy_open_connections", "Connections that are currently open.", labels=[*own]
         )
-        current.add_metric([state.service], self.listeners.connection_count)
-        results = CounterMetricFamily(
-            "lictor_proxy_connections", "Connections, by outcome.", labels=["service", "result"]
-        )
+        current.add_metric([*own.values()], self.listeners.connection_count)
+        results = CounterMetricFamily("lictor_proxy_connections", "Connections, by outcome.", labels=[*own, "result"])
         for result, count in sorted(state.counters.items()):
-            results.add_metric([state.service, result], count)
+            results.add_metric([*own.values(), result], count)
         traffic = CounterMetricFamily(
             "lictor_proxy_bytes",
             "Bytes of connections that have ended, from and to their callers.",
-            labels=["service", "direction"],
+            labels=[*own, "direction"],
         )
         for direction in ("received", "sent"):
-            traffic.add_metric([state.service, direction], state.bytes[direction])
+            traffic.add_metric([*own.values(), direction], state.bytes[direction])
         return [current, results, traffic]
 
 

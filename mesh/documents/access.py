@@ -17,7 +17,7 @@ import msgspec
 from mesh.documents.tokens import Token, refuse_invalid_tokens
 from model.kinds import EntryKind
 from model.names import EntryKey
-from model.namespaces import qualified, stored
+from model.namespaces import ANY_NAMESPACE, qualified, stored
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     IntentionHTTPPermission,
@@ -72,7 +72,7 @@ class Origin(NamedTuple):
         )
 
 
-HERE = Origin()
+HERE, ANYWHERE = Origin(), Origin(namespace=ANY_NAMESPACE)
 
 
 def origin_of(source: SourceIntention) -> Origin:
@@ -90,6 +90,8 @@ class Baseline(NamedTuple):
     default_allow: bool = True
     unusable: Mapping[str, str] = {}
     """Why conditions on requests cannot be stored for some services, by their names."""
+    for_all_namespaces: Sequence[SourceIntention] = ()
+    """The intentions whose destination is `*/*`."""
 
     def sources_of(self, service: str, origin: Origin = HERE) -> dict[str, SourceIntention]:
         """Return the manual intentions for a service's callers of one origin."""
@@ -99,6 +101,22 @@ class Baseline(NamedTuple):
             for source in (entry.sources if entry is not None else None) or ()
             if origin_of(source) == origin
         }
+
+    def inherited_by(self, service: str, with_own: bool) -> dict[str, SourceIntention]:
+        """Return the intentions for many destinations that decide about a service's callers in `default`, by name.
+
+        `with_own` includes the service's intention from `*/*`, which comes before them.
+        """
+        common = [self.sources_of(WILDCARD, origin) for origin in (HERE, ANYWHERE)] if service != WILDCARD else []
+        widest = [
+            {source.name: source for source in self.for_all_namespaces if origin_of(source) == origin}
+            for origin in (HERE, ANYWHERE)
+        ]
+        result = self.sources_of(service, ANYWHERE) if with_own else {}
+        for sources in (*common, *widest):
+            if WILDCARD not in result:
+                result = sources | result
+        return result
 
 
 class Caller(NamedTuple):
@@ -143,8 +161,9 @@ def compose_intentions(
     """
     sources_named = {source for rule in rules for source in (*rule.sources, *rule.excepted)} - {WILDCARD}
     manual = baseline.sources_of(service)
-    common = baseline.sources_of(WILDCARD) if service != WILDCARD else {}
-    if any(rule.allows for rule in rules):
+    allows = any(rule.allows for rule in rules)
+    common = baseline.inherited_by(service, with_own=not allows)
+    if allows:
         merged = _merge_allowing(service, rules, sources_named, manual, common)
     else:
         denials = _merge_denying(rules, sources_named, manual, common, baseline.default_allow, bool(tokens))

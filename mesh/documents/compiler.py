@@ -115,7 +115,7 @@ class _Compilation:
 
     @property
     def _baseline(self) -> Baseline:
-        return Baseline(self._manual, self._state.default_allow, self._unusable)
+        return Baseline(self._manual, self._state.default_allow, self._unusable, self._state.for_all_namespaces)
 
     def _comparable(self, entry: Any) -> Any:
         """Return `entry_plan.strip_server_fields`, cached for each entry: there may be thousands."""

@@ -67,13 +67,14 @@ class Record(NamedTuple):
 
 
 class State(NamedTuple):
-    """The state of the cluster; `entries` holds all its entries."""
+    """The state of the cluster; `entries` are those in `default`, `for_all_namespaces` the intentions to `*/*`."""
 
     documents: Mapping[DocumentId, StoredDocument]
     records: Mapping[EntryKey, Record]
     entries: Mapping[EntryKey, Any]
     default_allow: bool = True
     datacenter: str = "dc1"
+    for_all_namespaces: Sequence[SourceIntention] = ()
 
 
 class Submission(NamedTuple):

@@ -272,6 +272,13 @@ async def test_a_caller_is_identified_by_its_namespace_and_its_name(
     assert mesh.web.state.counters["denied"] == (not is_admitted)
 
 
+async def test_the_metrics_of_a_proxy_in_a_namespace_name_it(mesh: Mesh) -> None:
+    await mesh.change_web(namespace="prod")
+    assert b'lictor_proxy_open_connections{namespace="prod",service="web"} 0' in generate_latest(
+        ProxyCollector(mesh.web)
+    )
+
+
 async def test_a_namesake_of_the_upstream_in_another_namespace_is_not_called(mesh: Mesh) -> None:
     await mesh.change_web(leaf=mesh.authority.leaf("web", "staging"))
     assert await mesh.call() == b""

@@ -55,6 +55,7 @@ from server.query.authorizer import Authorizer, scope
 from server.query.context import Context
 from server.query.registry import WRITES, read, write
 from server.query.writes import propose
+from server.state.config_entries import EVERY_DESTINATION
 from server.state.store import Store
 
 MAX_ATTEMPTS = 10
@@ -180,7 +181,9 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
             raise RpcError(str(error)) from None
         entries, _ = store.config_entries.list_kind()
         present = {key_of(entry): entry for entry in entries if kind_of(entry) != EntryKind.BOUND_API_GATEWAY}
-        state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter)
+        widest = store.config_entries.rows.get(EVERY_DESTINATION)
+        sources = (widest.sources if widest is not None else None) or ()
+        state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter, sources)
         outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(store, authz, entry))
         rows = {
             document_key(item): None if document is None else encode_document(document)

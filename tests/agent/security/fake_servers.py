@@ -4,6 +4,7 @@ import asyncio
 import time
 from typing import Any
 
+from mesh.identity import certificates
 from model.codec.wire import Wire
 from model.errors import classify
 from model.go.time import GoTime
@@ -37,6 +38,7 @@ class Servers:
             now = time.time_ns()
             return IssuedCert(
                 cert_pem="certificate",
+                service_uri=certificates.load_request(args.csr)[1].uri,  # type: ignore[attr-defined]
                 valid_after=GoTime.from_unix_nanoseconds(now),
                 valid_before=GoTime.from_unix_nanoseconds(now + 3600 * 10**9),
                 modify_index=100 + len(self.calls),

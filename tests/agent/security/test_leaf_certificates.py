@@ -14,7 +14,7 @@ from mesh.identity import certificates
 from model.errors import PermissionDenied, RpcError, TooManySignatures
 from model.go.time import GoTime
 from model.metrics import Metrics
-from model.structs.connect import IssuedCert
+from model.structs.connect import IssuedCert, LeafRequest
 from tests.agent.security.fake_servers import Servers
 
 
@@ -173,3 +173,13 @@ def test_servers_whose_clock_was_ahead_are_asked_again_after_a_while() -> None:
     elapsed += RECHECK_INTERVAL
     assert clock.seconds_until_renewal(issued) == 0
     assert clock.is_valid(issued), "it is still used if the servers do not respond"
+
+
+async def test_namesakes_in_two_namespaces_have_certificates_of_their_own() -> None:
+    servers = Servers()
+    leafs = LeafCertificates(servers, "dc1")
+    issued = {namespace: await leafs.get("web", namespace=namespace) for namespace in ("", "prod")}
+    assert [item.service_uri.split("/")[4] for item in issued.values()] == ["default", "prod"]
+    assert leafs.find_cached("web", "prod") is issued["prod"] and leafs.find_cached("web", "staging") is None
+    reply = await leafs.call("", LeafRequest(service="web", namespace="default"))
+    assert reply.certificate is issued[""]

@@ -16,6 +16,7 @@ from mesh.intentions import for_destination, intentions_of
 from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
 from model.structs.catalog import ServiceRef
+from model.structs.intentions import SourceIntention
 from tests.mesh.documents.istio.policies import allowed_by
 
 
@@ -26,12 +27,13 @@ class Written:
         self.documents: dict[DocumentId, StoredDocument] = {}
         self.records: dict[EntryKey, Record] = {}
         self.entries: dict[EntryKey, Any] = {}
+        self.for_all_namespaces: list[SourceIntention] = []
         self._default_allow = default_allow
         self._index = 0
 
     @property
     def state(self) -> State:
-        return State(self.documents, self.records, self.entries, self._default_allow)
+        return State(self.documents, self.records, self.entries, self._default_allow, "dc1", self.for_all_namespaces)
 
     def put(self, **entry: Any) -> None:
         """Write an entry by hand."""

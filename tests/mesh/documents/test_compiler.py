@@ -6,6 +6,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from mesh.documents.state import Rejected, Submission, Takeover
+from mesh.entries.plan import key_of
+from mesh.intentions import normalize_intentions
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.intentions import SourceIntention
 from tests.mesh.documents.fake_cluster import Written, read
 from tests.mesh.documents.istio.policies import WEB, policy
 
@@ -359,3 +363,16 @@ def test_temporarily_removed_routes_are_restored_after_a_server_crash() -> None:
         cluster.submit(Submission(documents=read(text % "GRPCRoute"), removed=read(text % "HTTPRoute")), steps)
         cluster.write(text % "GRPCRoute")
         assert cluster.said() == whole.said()
+
+
+@pytest.mark.parametrize("destination", ["web", "*", "*/*"])
+def test_a_denial_of_some_requests_does_not_lift_one_of_all_namespaces(destination: str) -> None:
+    cluster, everyone = Written(), SourceIntention(name="*", namespace="*", action="deny")
+    if destination == "*/*":
+        cluster.for_all_namespaces = [everyone]
+    else:
+        entry = ServiceIntentionsConfigEntry(kind="service-intentions", name=destination, sources=[everyone])
+        cluster.entries[key_of(entry)] = normalize_intentions(entry)
+    cluster.write(deny(ADMIN))
+    (source,) = [item for item in cluster.entries["service-intentions", "web", ""].sources if not item.namespace]
+    assert (source.name, source.action, source.permissions) == ("*", "deny", None)

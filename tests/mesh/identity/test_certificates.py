@@ -12,9 +12,12 @@ from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from mesh.identity import certificates
-from mesh.identity.allowed_names import Gateway, allowed_names, requested_names
+from mesh.identity.allowed_names import Gateway, allowed_names, find_gateway, requested_names
 from mesh.identity.certificates import CertificateError
+from mesh.lookup import bind_lookup
 from mesh.naming import AgentIdentity, ServiceIdentity
+from model.names import EntryKey
+from model.structs.config_entries import IngressGatewayConfigEntry, IngressListener, IngressService
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 AGENT = AgentIdentity(DOMAIN, "dc1", "c")
@@ -65,6 +68,18 @@ def test_an_ingress_gateway_may_have_its_hosts() -> None:
     found = [name.value for name in allowed_names(gateway, asked, (), "consul.", gateway=Gateway(hosts))]
     assert found == ["*.ingress.consul", "*.ingress.dc1.consul", "shop.example", "*.shop.example"]
     assert allowed_names(gateway, asked, (), "consul.") == []
+
+
+def test_a_gateway_has_the_names_of_only_those_namespaces_that_its_own_entry_serves() -> None:
+    services = [IngressService(name="web", namespace="prod", hosts=["shop.example"])]
+    entry = IngressGatewayConfigEntry(name="edge", namespace="edges", listeners=[IngressListener(services=services)])
+    lookup = bind_lookup({EntryKey("ingress-gateway", "edge", "edges"): entry}.get)
+    served = ["*.ingress.prod.dc1.consul", "*.ingress.edges.ns.consul", "shop.example"]
+    asked = [*served, "*.ingress.staging.dc1.consul", "*.ingress.consul"]
+    for namespace, expected in (("edges", served), ("staging", []), ("default", [])):
+        identity = ServiceIdentity(DOMAIN, namespace, "dc1", "edge")
+        found = allowed_names(identity, asked, (), "consul", gateway=find_gateway(lookup, identity))
+        assert [name.value for name in found] == expected
 
 
 def greedy(key: ec.EllipticCurvePrivateKey) -> str:

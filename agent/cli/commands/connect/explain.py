@@ -81,8 +81,10 @@ def _explain_cluster(flags: Flags, call: Call) -> Explanation:
 
 
 def _explain_entries(flags: Flags, call: Call) -> Explanation:
-    namespace = flags["namespace"] or os.environ.get("CONSUL_NAMESPACE", "")
-    return explain_call(call.within(namespace), EntriesOnly(read_entries(flags["from"])), time.time())
+    call = call.within(flags["namespace"] or os.environ.get("CONSUL_NAMESPACE", ""))
+    if call.destination.namespace:
+        raise CommandError(f"Error: -from cannot explain calls to {call.destination}: its entries are all in default")
+    return explain_call(call, EntriesOnly(read_entries(flags["from"])), time.time())
 
 
 def _parse_request(flags: Flags) -> Request | None:

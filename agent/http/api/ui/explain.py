@@ -12,6 +12,7 @@ from typing import IO, Any
 
 from agent.http.descriptions import WRITE, Operation, Param
 from agent.http.routing import ROUTES, ApiRequest, ApiResponse, HttpError, route, rpc_error, run_handler
+from agent.http.tenants import apply_tenants
 from mesh.explain.api_cluster import ApiRefusal, InvalidResponse, explain_with
 from mesh.explain.facts import Call, ProxyQuery, ProxyReport
 from mesh.explain.requests import Request
@@ -91,6 +92,7 @@ class OwnRoutes:
         request = ApiRequest(original.agent, method, path, params, headers, read_body, original.remote)
         request.rest = rest
         try:
+            apply_tenants(request, original.agent.namespaces.enabled)
             return await run_handler(handler, request)
         except HttpError as error:
             return ApiResponse(error.text.encode("utf-8", "replace"), error.status)
@@ -118,10 +120,12 @@ async def proxy_reports(request: ApiRequest) -> Any:
         raise HttpError(400, "Missing query parameter: service")
     inspector, datacenter = request.agent.proxy_inspector, request.datacenter
     if datacenter == request.agent.config.datacenter:
-        await request.require("service", "write", service)
-        return request.json(await inspector.collect(ProxyQuery(service=service, endpoints=endpoints), nodes))
+        namespace, authz = await request.scope()
+        authz.require("service", "write", service)
+        query = ProxyQuery(service=service, endpoints=endpoints, namespace=namespace)
+        return request.json(await inspector.collect(query, nodes))
     try:
-        return request.json(await inspector.collect_from(datacenter, service, nodes, request.token))
+        return request.json(await inspector.collect_from(datacenter, service, nodes, request.token, request.namespace))
     except UnknownMethod:  # That datacenter's servers may be older.
         return request.json([])
 
