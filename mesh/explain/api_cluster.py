@@ -13,6 +13,7 @@ from mesh.explain.facts import Call, CallPath, InstanceQuery, ProxyReport, Unkno
 from mesh.explain.findings import Explanation, Findings
 from model.codec.wire import Wire
 from model.errors import (
+    ACLNotFound,
     ClusterUnavailable,
     ConnectDisabled,
     InvalidNamespace,
@@ -110,12 +111,12 @@ class ApiCluster:
         status, body, _ = api.request("GET", f"/v1/config/{EntryKind.MESH}", {"ns": ANY_NAMESPACE, "stale": True})
         if status >= 429:
             raise ApiRefusal(status, body)
-        self.has_namespaces = status == 200
+        self.has_namespaces = status == 200 or isinstance(classify(body.decode("utf-8", "replace")), ACLNotFound)
 
     def find_token_namespace(self) -> str:
-        """Return the namespace of the client's token; `default` without one, or without ACLs."""
+        """Return the namespace of the client's token; `default` for an unknown one, or without ACLs."""
         try:
-            token = self._fetch("/v1/acl/token/self") if self._api.token else None
+            token = self._fetch("/v1/acl/token/self")
         except ApiRefusal as error:
             if error.status != 401:
                 raise
