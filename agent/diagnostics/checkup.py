@@ -12,6 +12,7 @@ from agent.diagnostics.snapshot_agents import SnapshotAgent
 from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
 from model.feature_gates import RESTRICT_PROXY_CODE
+from model.namespaces import split_namespace
 
 DAY = 86400.0
 MAX_CLOCK_OFFSET = 10.0
@@ -268,7 +269,9 @@ def _check_certificates(facts: Facts) -> Iterator[Finding]:
 
 def _check_sidecars(facts: Facts) -> Iterator[Finding]:
     for service in facts.idle_sidecars:
-        advice = f"Start one: lictor connect envoy -sidecar-for={service} (or, for TCP, lictor connect proxy)"
+        namespace, name = split_namespace(service) if facts.has_namespaces else ("", service)
+        flags = f"-namespace={namespace} -sidecar-for={name}" if namespace else f"-sidecar-for={name}"
+        advice = f"Start one: lictor connect envoy {flags} (or, for TCP, lictor connect proxy)"
         yield Finding(Result.FAULT, "sidecars", f"no proxy is running for {service}", advice)
     if facts.sidecars and not facts.idle_sidecars:
         text = (

@@ -25,7 +25,7 @@ _ALSO_IN_NAMESPACES = (
 _ABOUT_THE_CLUSTER = (
     *("/v1/acl/bootstrap", "/v1/acl/logout", "/v1/acl/replication", "/v1/acl/token/self", "/v1/catalog/datacenters"),
     *("/v1/catalog/nodes", "/v1/config-documents", "/v1/coordinate/update", "/v1/operator/usage"),
-    *("/v1/internal/ui/check", "/v1/internal/ui/metrics-proxy/", "/v1/internal/ui/text-check"),
+    *("/v1/internal/ui/check", "/v1/internal/ui/metrics-proxy/"),
 )
 """Exceptions to `_IN_NAMESPACES`: a namespace is accepted, and changes nothing."""
 

@@ -4,7 +4,7 @@ const BLOCK = 512, SLICE = 200_000;
 const NAMES = { 0: "nodes, services and checks", 2: "keys", 3: "sessions", 5: "deleted keys", 6: "coordinates", 7: "prepared queries", 9: "autopilot", 11: "ACL bootstrap",
   12: "intentions", 13: "root certificates", 14: "certificate authority", 15: "certificate authority settings", 16: "indexes", 17: "ACL tokens", 19: "ACL policies", 22: "configuration entries", 23: "ACL roles",
   25: "binding rules", 27: "auth methods", 30: "federation states", 31: "system metadata", 32: "virtual addresses", 33: "free virtual addresses", 35: "peers", 38: "peers' root certificates",
-  40: "peers' secrets" };
+  40: "peers' secrets", 104: "namespaces" };
 
 /** The files of a tar archive by name. @returns {Generator<[string, Uint8Array]>} */
 function* files(bytes) {

@@ -47,7 +47,7 @@ export function inDatacenter(path) {
 }
 
 /** Paths about what all namespaces share, about the token itself, or with a namespace of their own. */
-const SHARED = /^\/v1\/(namespace|snapshot|peering|operator\/|event\/|connect\/ca\/|agent\/(self|members|maintenance)|acl\/(token\/self|logout)|internal\/ui\/(load|check|text-check|metrics-proxy))|[?&]ns=/;
+const SHARED = /^\/v1\/(namespace|snapshot|peering|operator\/|event\/|connect\/ca\/|agent\/(self|members|maintenance)|acl\/(token\/self|logout)|internal\/ui\/(load|check|metrics-proxy))|[?&]ns=/;
 
 /** An API path for the namespace that is looked at. */
 export const inNamespace = (path) => (!place.ns || SHARED.test(path) ? path : withParameter(path, `ns=${enc(place.ns)}`));

@@ -8,6 +8,8 @@ import { DEFAULT, go, place } from "./place.js";
 const button = document.getElementById("namespace"), note = document.getElementById("scope");
 /** The namespaces that the token may see; null until they are known. @type {any[] | null} */
 let known = null;
+/** The namespace for whose sake they were last read again. */
+let missed = "";
 
 /** Looks up the namespace of the token. */
 export async function findHome() {
@@ -29,6 +31,11 @@ export async function updateNamespaces(rows = undefined) {
 /** Shows which namespace is looked at, where there is a choice, and says so if it cannot be used. */
 export function showScope() {
   const row = known?.find((one) => one.Name === place.ns), isElsewhere = Boolean(place.ns) && place.ns !== DEFAULT;
+  if (isElsewhere && known && !row && missed !== place.ns) {  // It may have been made since.
+    missed = place.ns;
+    known = null;
+    updateNamespaces();
+  }
   button.hidden = !isElsewhere && !known?.some((one) => one.Name !== DEFAULT);
   button.replaceChildren(el("span", { class: "soft" }, "Namespace"), " ", el("strong", {}, place.ns || DEFAULT));
   const flaw = !isElsewhere || !known ? "" : row?.DeletedAt ? "is being deleted" : row || place.ns === place.home ? "" : "does not exist, or your token may not see it";

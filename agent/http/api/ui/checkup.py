@@ -27,6 +27,7 @@ from model.errors import ClusterUnavailable, RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import go_text, lookup_text
 from model.kinds import CONNECT_PROXY
+from model.namespaces import ANY_NAMESPACE, qualified
 from model.scoped_ids import ScopedID
 from model.structs.base import Empty
 from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
@@ -53,7 +54,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
     authz = await request.authorizer()
     members = await agent.delegate.gossip.list_members()
     sidecars = {
-        key: service.proxy.destination_service_id or service.proxy.destination_service_name
+        key: qualified(service.proxy.destination_service_id or service.proxy.destination_service_name, key.namespace)
         if authz.within(key.namespace).service_read(service.service)
         else "(hidden service)"
         for key, service in agent.local.services.items()
@@ -148,17 +149,24 @@ async def _find_leader(agent: AgentContext, may_name: bool) -> str | None:
 
 async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
     """Return the snapshot agents that the caller may see, whatever their service; none if no server responds."""
-    datacenter = request.agent.config.datacenter
+    datacenter, namespaces = request.agent.config.datacenter, request.agent.namespaces
     agents = []
     with contextlib.suppress(RpcError, TimeoutError):
         async with asyncio.timeout(PROBE_TIMEOUT):
             selection = ChecksInStateRequest(
-                datacenter=datacenter, allow_stale=True, state="any", filter=f'Name == "{ALIVE_CHECK}"'
+                datacenter=datacenter,
+                allow_stale=True,
+                state="any",
+                filter=f'Name == "{ALIVE_CHECK}"',
+                namespace=ANY_NAMESPACE if namespaces.enabled else "",
             )
             checks = (await request.call("Health.ChecksInState", selection)).health_checks
-            for service in {check.service_name for check in checks or () if check.service_name}:
-                args = ServiceSpecificRequest(datacenter=datacenter, allow_stale=True, service_name=service)
-                agents += read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
+            for name, namespace in {(row.service_name, row.namespace) for row in checks or () if row.service_name}:
+                args = ServiceSpecificRequest(
+                    datacenter=datacenter, allow_stale=True, service_name=name, namespace=namespaces.named(namespace)
+                )
+                found = read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
+                agents += [row._replace(service=qualified(row.service, namespace)) for row in found]
     return agents
 
 

@@ -41,7 +41,7 @@ async def check_text(request: ApiRequest) -> Any:
     parse = PARSERS.get(request.param("language"))
     if parse is None:
         raise HttpError(400, f"language must be one of: {', '.join(PARSERS)}")
-    authz = await request.authorizer()
+    _, authz = await request.scope()
     if not any(authz.allowed_some(kind, "write") for kind in ("key", "service")) and not authz.allowed("mesh", "write"):
         raise PermissionDenied("this requires permission to write keys or configuration entries")
     body = await request.body(Text, limit=SMALL_BODY)
