@@ -120,7 +120,10 @@ class HostSidecarsSource:
             for key, (handle, _) in sorted(self._sidecars.items())
             if handle.snapshot is not None
         }
-        if not self._complete and len(available) < len(self._sidecars):
+        # The registrations of a deleted namespace stay on the agent, and must not hold up those of the others.
+        if not self._complete and not all(
+            handle.snapshot or handle.is_refused for handle, _ in self._sidecars.values()
+        ):
             return None  # A running Envoy would lose its resources for the other sidecars.
         self._complete = True
         allowed, denied = {}, None

@@ -26,6 +26,7 @@ from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
     AccessDenied,
     ClusterUnavailable,
+    NamespaceNotFound,
     NotReadyForConsistentReads,
     RateLimited,
     RpcError,
@@ -98,12 +99,21 @@ class ProxySnapshotHandle(ChangeCounter):
         """Called by the thread that has composed a large snapshot, so that dependent work is done there, too."""
         self.needs_thread = False
         """Whether composing is slow enough to need a thread."""
+        self.is_refused = False
+        """Whether it has no certificate because its namespace is gone, or its token there has no permission."""
+
+    def mark_refused(self) -> None:
+        """Tell the users not to wait for a snapshot."""
+        if not self.is_refused:
+            self.is_refused = True
+            for callback in self.on_change:
+                callback()
 
     def update(self, snapshot: Snapshot | None) -> None:
         """Replace the snapshot; None: the proxy is no longer registered."""
         if snapshot == self.snapshot:
             return
-        self.snapshot = snapshot
+        self.snapshot, self.is_refused = snapshot, False
         self.advance()
         for callback in self.on_change:
             callback()
@@ -314,12 +324,18 @@ class ProxySnapshots:
             answers |= new_answers
         if composition.snapshot is None:
             self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
+            if service.namespace and self._is_identity_refused(composition.dependencies, token):
+                handle.mark_refused()
             return  # The last snapshot stays valid until the next is complete.
         self._release_long_polls(proxy, {(dependency, token) for dependency in composition.dependencies})
         for problem in composition.snapshot.problems:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
         handle.update(composition.snapshot)
+
+    def _is_identity_refused(self, dependencies: Iterable[Dependency[Any]], token: str) -> bool:
+        polls = (self._long_polls.get((item, token)) for item in dependencies if isinstance(item, Identity))
+        return any(poll and isinstance(poll.long_poll.error, AccessDenied | NamespaceNotFound) for poll in polls)
 
     async def _follow_dependencies(
         self, proxy: _ProxyKey, dependencies: Iterable[Dependency[Any]], token: str

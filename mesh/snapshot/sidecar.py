@@ -240,7 +240,8 @@ class _TransparentListener:
 
         Envoy rejects the whole listener if two chains match the same address. An address that an operator or the
         catalog assigned to a service takes precedence over those reported by another service's instances. A canary's
-        instances have the address of its Service, which leads to that part only.
+        instances have the address of its Service, which leads to that part only. Other namespaces cannot contest
+        an address of the proxy's own.
         """
         result = {service: self._instances(service) for service in candidates}
         # Others may exist in configuration only.
@@ -253,6 +254,8 @@ class _TransparentListener:
             service: {*item.given, *({*item.virtual, *item.direct} - assigned)} - used
             for service, item in result.items()
         }
+        own = {address for service, items in claims.items() if self._is_near(service) for address in items}
+        claims = {service: items if self._is_near(service) else items - own for service, items in claims.items()}
         claim_counts = Counter(address for addresses in claims.values() for address in addresses)
         contested = tuple(sorted(address for address, claim_count in claim_counts.items() if claim_count > 1))
         if contested:
@@ -267,6 +270,10 @@ class _TransparentListener:
                 instances, virtual=virtual or manual.get(service, ()), direct=direct
             )
         return result, contested
+
+    def _is_near(self, service: _VirtualService) -> bool:
+        """Return whether a service is not in another namespace of this cluster."""
+        return bool(service.peer) or service.namespace == self._draft.namespace
 
     def _manual_addresses(self, service: _VirtualService) -> tuple[str, ...]:
         """Return the addresses that an operator assigned to a service, which only this cluster's own may have."""
@@ -315,14 +322,17 @@ class _TransparentListener:
     def _destination_chains(self, passes_through: bool) -> list[FilterChain]:
         """Return the chains for services outside the mesh, through terminating gateways.
 
-        For HTTP, unknown hosts are passed through if any connection is.
+        For HTTP, unknown hosts are passed through if any connection is. An address that several namespaces list
+        belongs to the proxy's own, else to `default`, else to the first by name.
         """
         draft, datacenter = self._draft, self._draft.datacenter
         chains: list[FilterChain] = []
         hosts: dict[int, list[VirtualHost]] = {}
         caller = draft.service.proxy.destination_service_name
         permitted = draft.require(IntentionDestinations(caller, datacenter, namespace=draft.namespace))
-        for service in permitted.services if permitted is not None else ():
+        services = permitted.services if permitted is not None else ()
+        owners: dict[tuple[str, int], str] = {}
+        for service in sorted(services, key=lambda item: (item.namespace != draft.namespace, item.namespace)):
             name, namespace = service.name, service.namespace
             defaults = draft.require(Defaults(name, datacenter, namespace=namespace))
             if defaults is None:
@@ -333,6 +343,8 @@ class _TransparentListener:
             gateways = draft.instances(Endpoints(name, datacenter, namespace=namespace)).endpoints
             identity = naming.service_uri(name, datacenter, self._trust_domain, namespace)
             for address in defaults.destination.addresses or ():
+                if owners.setdefault((address.lower(), port), namespace) != namespace:
+                    continue  # Envoy would reject the whole listener.
                 server_name = naming.destination_sni(name, address, datacenter, self._trust_domain, namespace)
                 tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
                 cluster = naming.destination_cluster(server_name)

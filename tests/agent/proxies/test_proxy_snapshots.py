@@ -10,15 +10,17 @@ from typing import Any
 import pytest
 
 from agent.proxies import snapshots as module
+from agent.proxies.snapshot_sources import HostSidecarsSource
 from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
 from agent.security.leaf_certificates import LeafCertificates
 from eventloop import fairness
 from eventloop.offload import BudgetExceeded
 from mesh.snapshot.dependencies import ImportedServices
 from mesh.snapshot.parts import Endpoint, Snapshot
+from model.acl.authorizer import ALLOW_ALL
 from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
-from model.errors import NoLeader, RpcError, classify
+from model.errors import NamespaceNotFound, NoLeader, RpcError, classify
 from model.go.time import GoTime
 from model.scoped_ids import ScopedID, service_key
 from model.structs.catalog import ConnectProxyConfig, NodeService
@@ -85,6 +87,23 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         agent.on_change[0](ScopedID("client-sidecar-proxy"))
         await until_async(lambda: kept.snapshot is None)
     assert not agent.snapshots._long_polls, "nobody needs anything any longer"
+    agent.snapshots.close()
+
+
+async def test_a_sidecar_of_a_deleted_namespace_does_not_hold_up_the_envoy_of_its_host() -> None:
+    agent = Agent()
+    await agent.create_namespaces("gone")
+    await agent.put("web", "10.0.0.1")
+    with agent.snapshots.track(ScopedID("web-sidecar-proxy")) as kept:
+        assert await kept.wait(0, 60)
+    agent.broken["ConnectCA.Sign"] = NamespaceNotFound.of("gone")
+    await agent.put("gone/web", "10.0.0.2")
+    changed = asyncio.Event()
+    source = HostSidecarsSource(agent.snapshots, agent, changed.set)
+    assert source.snapshots(ALLOW_ALL) is None
+    await asyncio.wait_for(changed.wait(), 60)
+    assert list(source.snapshots(ALLOW_ALL) or ()) == ["web-sidecar-proxy"]
+    source.close()
     agent.snapshots.close()
 
 

@@ -110,7 +110,6 @@ async def test_failover_and_mirrors_lead_into_the_namespace_that_they_name(world
 
 
 async def test_a_transparent_proxy_reaches_each_namesake_at_its_own_address(world: World) -> None:
-    world.default_allow = True
     snapshot = await world.compose(await world.sidecar("prod/web", "10.0.0.5", Mode="transparent"))
     by_cluster = {
         chain.proxy.clusters[0].cluster: chain.addresses
@@ -120,6 +119,17 @@ async def test_a_transparent_proxy_reaches_each_namesake_at_its_own_address(worl
     virtual = [by_cluster[sni(namespace)] for namespace in ADDRESSES]
     assert len(set(virtual)) == 3 and all(virtual)
     assert snapshot.problems == ()
+
+
+async def test_another_namespace_cannot_take_an_address_from_the_proxys_own(world: World) -> None:
+    for namespace in ("prod", "staging"):
+        destination = {"Addresses": ["192.0.2.1"], "Port": 443}
+        await world.write(Kind="service-defaults", Name="bank", Namespace=namespace, Destination=destination)
+        await world.sidecar(f"{namespace}/cache", "10.0.0.4", TransparentProxy={"DialedDirectly": True})
+    snapshot = await world.compose(await world.sidecar("staging/web", "10.0.0.5", Mode="transparent"))
+    for address, service in (("192.0.2.1", "bank"), ("10.0.0.4", "cache")):
+        chains = [chain for chain in listener(snapshot, "outbound_listener").chains if address in chain.addresses]
+        assert {chain.stat_prefix for chain in chains} == {f"upstream.{service}.staging.default.dc1"}
 
 
 async def test_an_extension_of_an_upstream_applies_only_to_that_namespace(world: World) -> None:
@@ -137,6 +147,15 @@ async def test_an_authorization_service_is_that_of_the_proxys_namespace(world: W
     extensions = [{"Name": "builtin/ext-authz", "Arguments": arguments}]
     proxy = await world.sidecar("prod/web", Upstreams=[upstream(2, "staging"), upstream(1)], EnvoyExtensions=extensions)
     assert [item.cluster for item in (await world.compose(proxy)).extensions] == [sni("prod")]
+
+
+async def test_a_prepared_query_leads_to_the_identity_of_its_services_namespace(world: World) -> None:
+    query = {"Name": "nearest", "Service": {"Service": "db", "Namespace": "staging"}}
+    await world.server.call_wire("PreparedQuery.Apply", {"Datacenter": "dc1", "Op": "create", "Query": query})
+    upstreams = [{"DestinationType": "prepared_query", "DestinationName": "nearest", "LocalBindPort": 1}]
+    snapshot = await world.compose(await world.sidecar("prod/web", Upstreams=upstreams))
+    tls = cluster(snapshot, sni("default", "nearest")).tls
+    assert tls is not None and tls.identities == (f"spiffe://{TRUST}/ns/staging/dc/dc1/svc/db",)
 
 
 async def test_a_mesh_gateway_routes_the_services_of_all_namespaces(world: World) -> None:
