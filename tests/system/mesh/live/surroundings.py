@@ -41,7 +41,8 @@ class Rights:
     def forbid_for_a_moment(self) -> None:
         """Revoke the token's permissions, and restore them once an Envoy has been denied."""
         refused = self._refusals()
-        self._allow('service_prefix "" { policy = "read" }')
+        read_only = 'service_prefix "" { policy = "read" }'
+        self._allow(f'{read_only} namespace_prefix "" {{ {read_only} }}')
         until(lambda: self._refusals() > refused)
         self._allow("")
 
