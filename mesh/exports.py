@@ -1,6 +1,7 @@
 """The services that are exported to peers, and how peers connect, from the configuration entries. Pure."""
 
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 
 import msgspec
 
@@ -15,7 +16,7 @@ WILDCARD = "*"
 NEVER_EXPORTED = frozenset((ServiceRef("consul"),))
 """Services that a wildcard does not cover."""
 
-Exports = dict[ServiceRef, set[ServiceConsumer]]
+Exports = dict[ServiceRef, frozenset[ServiceConsumer]]
 """The consumers of each exported service."""
 
 
@@ -46,22 +47,24 @@ def consuming_peers(entry: ExportedServicesConfigEntry | None, service: str, nam
 
 
 def resolve_exports(
-    entry: ExportedServicesConfigEntry | None, find_services: Callable[[str], Iterable[ServiceRef]]
+    entry: ExportedServicesConfigEntry | None, find_services: Callable[[str], Iterable[ServiceRef]], peer: str = ""
 ) -> Exports:
-    """Return the services that an entry exports, by namespace and name.
+    """Return the services that an entry exports, by namespace and name; with a `peer`, only the exports to it.
 
     `find_services` returns those for which a wildcard stands in a namespace, or in all for "*".
     """
     exports: Exports = {}
     for exported in (entry.services if entry is not None else None) or ():
-        namespace = stored(exported.namespace)
+        namespace, consumers = stored(exported.namespace), frozenset(exported.consumers or ())
+        if peer and ServiceConsumer(peer=peer) not in consumers:
+            continue
         if exported.name == WILDCARD:
             services = [service for service in find_services(namespace) if service not in NEVER_EXPORTED]
         else:
             services = [ServiceRef(exported.name, namespace)]
         for service in services:
-            exports.setdefault(service, set()).update(exported.consumers or ())
-    return dict(sorted(exports.items(), key=lambda item: (item[0].namespace, item[0].name)))
+            exports[service] = exports[service] | consumers if service in exports else consumers
+    return {service: exports[service] for service in sorted(exports, key=attrgetter("namespace", "name"))}
 
 
 def exported_to(exports: Exports, peer: str) -> list[ServiceRef]:

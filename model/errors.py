@@ -197,6 +197,10 @@ class NamespaceNotFound(KnownError):
 # Single endpoints
 
 
+class SamenessGroupNotFound(KnownError):
+    TEXT = "Sameness group not found"
+
+
 class ConnectDisabled(KnownError):
     TEXT = "Connect must be enabled in order to use this endpoint"
 

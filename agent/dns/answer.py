@@ -17,14 +17,27 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import Rotation, valid_ttl
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Record, Reply, labels_of, text_of
-from model.errors import InvalidNamespace, NoPathToDatacenter, PermissionDenied, QueryNotFound, RpcError
+from model.errors import (
+    InvalidNamespace,
+    NoPathToDatacenter,
+    PermissionDenied,
+    QueryNotFound,
+    RpcError,
+    SamenessGroupNotFound,
+)
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import ServiceKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled
 from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode
-from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest, QuerySource, ServiceSpecificRequest
+from model.structs.catalog_rpc import (
+    DEFAULT_GROUP,
+    DCSpecificRequest,
+    NodeSpecificRequest,
+    QuerySource,
+    ServiceSpecificRequest,
+)
 from model.structs.queries import PreparedQueryExecuteRequest
 from rpc.caller import Caller
 from rpc.replies import CachedReply, ReplyCache
@@ -126,10 +139,10 @@ class Resolver:
             self._sources.add(_UNWATCHED)
             log.warning("cannot answer a DNS query: name=%s error=%s", question.text, error.text)
             forwarded = None
-            no_such_datacenter = isinstance(error, NoPathToDatacenter)
+            is_unknown = isinstance(error, NoPathToDatacenter | SamenessGroupNotFound)
             reply.answers, reply.additional, reply.authority = [], [], []
-            reply.rcode = wire.NXDOMAIN if no_such_datacenter else wire.SERVFAIL
-            if no_such_datacenter:
+            reply.rcode = wire.NXDOMAIN if is_unknown else wire.SERVFAIL
+            if is_unknown:
                 reply.authority.append(self._soa_record(self._find_zone(question.name)))
         if forwarded is not None:
             return Resolution(forwarded)
@@ -212,7 +225,11 @@ class Resolver:
     # Names in a zone
 
     def _parse(self, ask: _Lookup) -> names.ParsedName:
-        labels, config = [label.decode("utf-8", "replace") for label in ask.name[: -len(ask.zone)]], self.config
+        labels = [label.decode("utf-8", "replace") for label in ask.name[: -len(ask.zone)]]
+        return names.parse_with_group(labels, self._parse_labels)
+
+    def _parse_labels(self, labels: list[str]) -> names.ParsedName:
+        config = self.config
         if not self._namespace:
             return names.parse(labels, config.datacenter)
         parsed = names.parse_with_namespaces(labels, config.datacenter, config.dns.prefer_namespace)
@@ -226,11 +243,9 @@ class Resolver:
             if not parsed.name:
                 reply.rcode = wire.SERVFAIL
                 return
-            rotation = self._find_rotation(await self._read_service(parsed), ask.kind, parsed.port)
-            if not rotation.exists and parsed.fallback_tag:
-                rotation = self._find_rotation(
-                    await self._read_service(parsed._replace(tag=parsed.fallback_tag)), ask.kind
-                )
+            rotation = await self._find_instances(parsed, ask.kind)
+            if not rotation.exists and parsed.kind == "service" and not (parsed.peer or parsed.sameness_group):
+                rotation = await self._find_instances(parsed._replace(sameness_group=DEFAULT_GROUP), ask.kind)
             if rotation.exists:
                 self._turns = max(self._turns, rotation.turns)
                 await self._add_instances(reply, ask, rotation.order(self._turn), self._service_ttl(parsed.name))
@@ -363,6 +378,13 @@ class Resolver:
 
     # Services
 
+    async def _find_instances(self, parsed: names.ParsedName, kind: int) -> Rotation:
+        """Return the healthy instances that a name stands for, for a query type."""
+        rotation = self._find_rotation(await self._read_service(parsed), kind, parsed.port)
+        if not rotation.exists and parsed.fallback_tag:
+            return self._find_rotation(await self._read_service(parsed._replace(tag=parsed.fallback_tag)), kind)
+        return rotation
+
     async def _read_service(self, parsed: names.ParsedName) -> CachedReply:
         """Read the instances of a service, or of its "connect" proxies, "ingress" or "api-gateway"s."""
         served_by, name = parsed.kind, parsed.name
@@ -380,6 +402,8 @@ class Resolver:
             allow_stale=self.config.dns.allow_stale,
             peer_name=parsed.peer,
             namespace=parsed.namespace,
+            sameness_group=parsed.sameness_group,
+            only_passing=self.config.dns.only_passing and bool(parsed.sameness_group),
         )
         return await (self._read if self._cache is None else self._read_cache)("Health.ServiceNodes", args)
 

@@ -11,8 +11,11 @@ virtual, a peer <peer>.peer.
 Once namespaces are enabled, these may follow service, connect, ingress, api-gateway and virtual:
 
 [.<namespace>.ns][.default.ap][.<dc>.dc|.<peer>.peer]         .<namespace>.<dc>, after virtual .<namespace>.<peer>
+
+After service, a sameness group is written <group>.sg, before or after the namespace and the partition.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from model.namespaces import DEFAULT_NAMESPACE, is_valid_name, partition_problem
@@ -20,6 +23,7 @@ from model.namespaces import DEFAULT_NAMESPACE, is_valid_name, partition_problem
 KINDS = ("service", "connect", "ingress", "api-gateway", "node", "query", "addr", "virtual")
 _NAMESPACED_KINDS = ("service", "connect", "ingress", "api-gateway", "virtual")
 _QUALIFIERS = ("ns", "ap", "dc", "peer")
+_GROUP = "sg"
 
 
 class ParsedName(NamedTuple):
@@ -38,6 +42,7 @@ class ParsedName(NamedTuple):
     """The same labels read as a tag, as Consul 1.16 does; used if no instance has that port."""
     namespace: str = ""
     """The namespace as spelled, if the name has one."""
+    sameness_group: str = ""
 
 
 def parse(labels: list[str], own_datacenter: str) -> ParsedName:
@@ -85,6 +90,18 @@ def parse_with_namespaces(labels: list[str], own_datacenter: str, prefer_namespa
     return _parse_kind(kind, labels[: end - 1], datacenter)._replace(peer=peer, namespace=namespace)
 
 
+def parse_with_group(labels: list[str], parse_rest: Callable[[list[str]], ParsedName]) -> ParsedName:
+    """Parse labels that may name a sameness group; `parse_rest` is given the others."""
+    end = len(labels)
+    while end > 3 and labels[end - 1].lower() in ("ns", "ap"):
+        end -= 2
+    if end > 3 and labels[end - 1].lower() == _GROUP and (group := labels[end - 2].lower()) not in KINDS:
+        parsed = parse_rest(labels[: end - 2] + labels[end:])
+        if parsed.kind == "service" and not parsed.peer and is_valid_name(group):
+            return parsed._replace(sameness_group=group)
+    return parse_rest(labels)
+
+
 def _split_qualifiers(lower: list[str], prefer_namespace: bool) -> tuple[int, dict[str, str]]:
     """Return the number of labels up to the kind, and what follows it; nothing if `parse` reads the name alone.
 
@@ -109,7 +126,7 @@ def service_suffix(namespace: str, datacenter: str) -> str:
     """Return what follows the name of a service in a spelled namespace; "" for a cluster without namespaces."""
     if not namespace:
         return f"service.{datacenter}"
-    is_ambiguous = namespace in KINDS or datacenter in (*KINDS, *_QUALIFIERS)
+    is_ambiguous = namespace in KINDS or datacenter in (*KINDS, *_QUALIFIERS, _GROUP)
     return f"service.{namespace}.ns.{datacenter}.dc" if is_ambiguous else f"service.{namespace}.{datacenter}"
 
 

@@ -28,6 +28,7 @@ from model.errors import (
     QuotaExceeded,
     RateLimited,
     RpcError,
+    SamenessGroupNotFound,
     TooManyReads,
     TooManyWrites,
 )
@@ -92,7 +93,7 @@ def rpc_error(error: RpcError) -> ApiResponse:
         status = 503
     elif isinstance(error, QuotaExceeded):
         status = 422  # Clients take 409 for the result of a transaction, and retry after 429.
-    elif isinstance(error, NamespaceNotFound):
+    elif isinstance(error, (NamespaceNotFound, SamenessGroupNotFound)):
         status = 404
     elif isinstance(error, (InvalidNamespace, NamespacesDisabled)):
         status = 400

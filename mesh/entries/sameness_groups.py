@@ -79,11 +79,6 @@ def find_group_references(entry: Any) -> Iterator[GroupReference]:
                     yield GroupReference(consumer.sameness_group, field, f": {ENTERPRISE_ONLY}")
 
 
-def describe_missing(group: str) -> str:
-    """Return the reason for refusing a reference to a group that does not exist."""
-    return f"sameness group {go_quote(group[:80])} does not exist"
-
-
 def check_group_links(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, entry: Any) -> None:
     """Raise RpcError if a change would leave a reference to a missing group, or two groups as the default.
 
@@ -91,7 +86,7 @@ def check_group_links(lookup: Lookup, entries: Iterable[Any], kind: str, name: s
     """
     for reference in find_group_references(entry):
         if lookup(EntryKind.SAMENESS_GROUP, reference.group) is None:
-            raise RpcError(f"{reference.field}: {describe_missing(reference.group)}")
+            raise RpcError(f"{reference.field}: sameness group {go_quote(reference.group[:80])} does not exist")
     if kind != EntryKind.SAMENESS_GROUP:
         return
     if entry is None:

@@ -32,6 +32,8 @@ MAX_INSTANCES = 10_000
 """Maximum instances of one service."""
 MAX_SERVICES = 10_000
 """Maximum services that a peer may export to us."""
+MAX_NAMESPACES = 10_000
+"""Maximum namespaces of a peer, including those that it no longer exports from: their tables stay until a restart."""
 CHUNK_SIZE = 500
 """Instances compared per loop iteration."""
 MAX_PORT = MAX_WEIGHT = 65535
@@ -65,6 +67,8 @@ def diff_service(
     if len(rows) > MAX_INSTANCES:
         raise InvalidExport(f"{name} has more than {MAX_INSTANCES} instances")
     identified = identify_service(name, rows)
+    if len(catalog.others) >= MAX_NAMESPACES and identified and identified.namespace not in ("", *catalog.others):
+        raise InvalidExport(f"the peer has sent services of more than {MAX_NAMESPACES} namespaces")
     for service in (identified,) if identified is not None else parse_stream_name(name):
         exported = set()
         for number, row in enumerate(rows, 1):

@@ -3,7 +3,7 @@
 Each resource is acknowledged once it is in our catalog. Consul peers send everything without waiting for
 acknowledgements, so reading pauses while enough messages are queued, and neither side can fill the other's memory.
 
-Services outside `default` pass only between clusters that both have namespaces: Consul without them would register
+Services outside `default` pass only between clusters that both have namespaces: one without them might register
 such instances under their bare names.
 """
 
@@ -21,7 +21,7 @@ import msgspec
 from eventloop.fairness import checkpoint
 from eventloop.offload import Unanswered, run_or_offload
 from eventloop.task_group import StaggeredTaskGroup
-from mesh.exports import exported_to, stream_name
+from mesh.exports import stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
 from model.codec.protobuf import ProtobufError
@@ -311,7 +311,7 @@ class PeerStream:
         sent: list[ServiceRef] | None = None
         while True:
             store, watch = self._context.fsm.store, Watch()
-            exported = exported_to(list_exports(store, watch)[0], self._peering.name)
+            exported = list(list_exports(store, watch, self._peering.name)[0])
             if exported == sent:
                 await watch.wait(store.watches, MAX_WATCH)
                 await asyncio.sleep(DEBOUNCE)

@@ -4,6 +4,7 @@ import random
 
 import msgspec
 
+from mesh.entries.sameness_groups import ENTERPRISE_ONLY
 from mesh.services.metadata import pairs_problem
 from model.commands import CommandType
 from model.errors import MalformedId, NamespacesDisabled, PermissionDenied, QueryNotFound, RpcError
@@ -28,6 +29,7 @@ from model.structs.queries import (
 )
 from server.endpoints.discovery.failover import execute_failover
 from server.endpoints.discovery.health import filter_visible
+from server.endpoints.discovery.sameness import expand_query, lacks_groups_and_namespaces, require_members
 from server.endpoints.mesh.gateways import connect_instances
 from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
@@ -69,6 +71,7 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
         if query.name or query.template.type:
             authz.require("query", "write", query.name)
         try:
+            _check_group(context.fsm.store, query.service)
             _check_definition(query)
             query = _assign_namespace(context, args, query)
         except RpcError as error:
@@ -96,8 +99,6 @@ def _check_definition(query: PreparedQuery) -> None:
     if query.token == REDACTED:
         raise RpcError(f"Bad Token '{REDACTED}', it looks like a query definition with a redacted token was submitted")
     service = query.service
-    if service.sameness_group:
-        raise RpcError("sameness-groups are an enterprise-only feature")
     if not service.service:
         raise RpcError("Must provide a Service name to query")
     failover = service.failover
@@ -115,6 +116,18 @@ def _check_definition(query: PreparedQuery) -> None:
             raise RpcError(f"Bad DNS TTL '{query.dns.ttl}': {error}") from None
         if ttl < 0:
             raise RpcError(f"DNS TTL '{ttl}', must be >=0")
+
+
+def _check_group(store: Store, service: ServiceQuery) -> None:
+    """Raise RpcError unless a query can use the sameness group that it names, if any."""
+    if not service.sameness_group:
+        return
+    if lacks_groups_and_namespaces(store):
+        raise RpcError(ENTERPRISE_ONLY)
+    failover = service.failover
+    if service.peer or failover.nearest_n or failover.datacenters or failover.targets:
+        raise RpcError("Service.SamenessGroup cannot be set with Service.Peer or Service.Failover")
+    require_members(store, service.sameness_group)
 
 
 def _assign_namespace(context: Context, args: PreparedQueryRequest, query: PreparedQuery) -> PreparedQuery:
@@ -208,7 +221,7 @@ def explain(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
 @read("PreparedQuery.Execute")
 def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | None) -> PreparedQueryExecuteResponse:
     """Return the local instances that a query matches, in random order or nearest first."""
-    query = _resolve(context, args)
+    query = expand_query(context.fsm.store, _resolve(context, args), context.datacenter)
     authz = authorizer(context, query if query.token else args)
     service = query.service
     if args.connect:
@@ -239,7 +252,7 @@ async def execute_with_failover(
     """Return the local result of a query, or that of its failover targets when it is empty."""
     if result.nodes:
         return result
-    query = _resolve(context, args)
+    query = expand_query(context.fsm.store, _resolve(context, args), context.datacenter)
 
     def find_here(peer: str, namespace: str) -> list[CheckServiceNode]:
         service = msgspec.structs.replace(

@@ -4,13 +4,15 @@ from collections.abc import Callable
 
 import msgspec
 
-from mesh.entries.sameness_groups import describe_missing
 from mesh.sameness import find_default_group, find_members
-from model.errors import RpcError
+from model.errors import RpcError, SamenessGroupNotFound
+from model.go.text import go_quote
 from model.kinds import CRITICAL, PASSING, EntryKind
+from model.namespaces import spelled
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DEFAULT_GROUP, IndexedCheckServiceNodes, ServiceSpecificRequest
+from model.structs.queries import PreparedQuery, QueryFailoverOptions, QueryFailoverTarget
 from server.query.reads import Refusal
 from server.query.selection import Selection
 from server.state.store import Store
@@ -22,11 +24,23 @@ def lacks_groups_and_namespaces(store: Store) -> bool:
 
 
 def require_members(store: Store, group: str, watch: Watch | None = None) -> list[str]:
-    """Return the members of a group in order. Raises RpcError if it does not exist."""
+    """Return the members of a group in order. Raises SamenessGroupNotFound."""
     members = find_members(store.config_entries.lookup(watch), group)
     if not members:
-        raise RpcError(describe_missing(group))
+        raise SamenessGroupNotFound(go_quote(group[:80]))
     return members
+
+
+def expand_query(store: Store, query: PreparedQuery, datacenter: str) -> PreparedQuery:
+    """Return a query for the first member of its group, which fails over to the others. Raises RpcError."""
+    service = query.service
+    if not service.sameness_group:
+        return query
+    first, *others = require_members(store, service.sameness_group)
+    namespace = spelled(service.namespace)
+    targets = [QueryFailoverTarget("" if peer else datacenter, peer, namespace) for peer in others]
+    service = msgspec.structs.replace(service, peer=first, failover=QueryFailoverOptions(targets=targets))
+    return msgspec.structs.replace(query, service=service)
 
 
 def find_in_group(

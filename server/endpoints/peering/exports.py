@@ -53,17 +53,19 @@ def effective_exports(store: Store, watch: Watch | None) -> tuple[ExportedServic
     return msgspec.structs.replace(entry, services=services), max(index, changed)
 
 
-def list_exports(store: Store, watch: Watch | None) -> tuple[Exports, int]:
-    """Return the exported services of all namespaces with their consumers, and the index to wait from."""
+def list_exports(store: Store, watch: Watch | None, peer: str = "") -> tuple[Exports, int]:
+    """Return the exports of all namespaces, or those to a `peer`, and the index to wait from."""
     entry, index = effective_exports(store, watch)
     indexes = [index, store.catalog.service_names(watch)[1]]
 
     def find_services(namespace: str) -> list[ServiceRef]:
         services, changed = _list_services(store, "", namespace, watch)
         indexes.append(changed)
-        return [service for service in services if not _is_being_deleted(store, service.namespace)]
+        return [
+            service for service in services if not (service.namespace and _is_being_deleted(store, service.namespace))
+        ]
 
-    exports = resolve_exports(entry, find_services)
+    exports = resolve_exports(entry, find_services, peer)
     return exports, max(indexes)
 
 
@@ -165,8 +167,8 @@ def exported_services(context: Context, args: ServiceDumpRequest, watch: Watch |
         raise RpcError("must provide PeerName")
     if store.peerings.find_by_name(args.peer_name, watch) is None:
         return IndexedServiceList(services=[])
-    exports, index = list_exports(store, watch)
-    seen, hidden = _select_readable(authz, namespace, exported_to(exports, args.peer_name))
+    exports, index = list_exports(store, watch, args.peer_name)
+    seen, hidden = _select_readable(authz, namespace, list(exports))
     return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=hidden)
 
 

@@ -10,11 +10,14 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns.grpc import _find_namespace
 from agent.dns.names import ParsedName, parse, parse_with_namespaces, service_suffix
 from agent.dns.packet_cache import PacketCache
+from model.commands import CommandType, encode_command
 from model.structs.catalog import NodeService
+from model.structs.catalog_rpc import RegisterRequest
 from model.structs.queries import PreparedQuery, QueryTemplateOptions, ServiceQuery
 from rpc.grpc.status import CallError
 from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
+from tests.server.endpoints.mesh.entries import put
 from tests.support.namespaces import create_command
 
 WEB = ParsedName("service", "web", "", "dc1", namespace="shop")
@@ -144,3 +147,25 @@ def test_a_grpc_caller_chooses_its_namespace_by_metadata() -> None:
     for metadata in ({"namespace": "*"}, {"partition": "other"}):
         with pytest.raises(CallError):
             find(**metadata)
+
+
+async def test_a_sameness_group_answers_by_its_name_or_as_the_default() -> None:
+    dns = Dns()
+    for namespace, address in (("", "10.0.1.1"), ("shop", "10.0.1.2")):
+        service = NodeService(id="web", service="web", address=address, namespace=namespace)
+        request = RegisterRequest(node="n", address="10.9.9.8", service=service, peer_name="east")
+        await dns.server.raft.propose(encode_command(CommandType.REGISTER, request))
+    assert await dns.ask("web.service.all.sg.consul") == "NXDOMAIN"
+    group = {"Kind": "sameness-group", "Name": "all", "IncludeLocal": True, "Members": [{"Peer": "east"}]}
+    await put(dns.server, **group)
+    assert (await dns.ask("web.service.All.SG.consul"), await dns.ask("web.service.consul")) == (
+        ["10.0.1.1"],
+        "NXDOMAIN",
+    )
+    await put(dns.server, **group, DefaultForFailover=True)
+    assert await dns.ask("web.service.consul") == ["10.0.1.1"]
+    await dns.register("", "10.0.0.1")
+    assert await dns.ask("web.service.consul") == await dns.ask("web.service.all.sg.consul") == ["10.0.0.1"]
+    await dns.server.raft.propose(create_command("shop"))
+    for name in ("shop.ns", "shop.ns.all.sg", "all.sg.shop.ns.default.ap"):
+        assert await dns.ask(f"web.service.{name}.consul") == ["10.0.1.2"]

@@ -6,7 +6,7 @@ from mesh.explain.explain import explain
 from mesh.explain.facts import Call
 from mesh.explain.findings import Explanation
 from model.errors import InvalidNamespace
-from model.structs.catalog import ServiceRef, Upstream
+from model.structs.catalog import PeeredDecisions, PeeringServiceMeta, ServiceConnect, ServiceRef, Upstream
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverRedirect
 from tests.mesh.explain.world import NOW, World, problems, said
 
@@ -83,3 +83,27 @@ def test_the_command_that_starts_a_proxy_names_its_namespace(world: World) -> No
 def test_an_invalid_namespace_or_another_partition_is_refused(world: World, name: str) -> None:
     with pytest.raises(InvalidNamespace):
         between(world, name, "db")
+
+
+@pytest.mark.parametrize(
+    ("meta", "expected"),
+    [
+        (PeeringServiceMeta(), {"peer-without-namespaces"}),
+        (PeeringServiceMeta(has_namespaces=True), set()),
+        (
+            PeeringServiceMeta(
+                has_namespaces=True, namespace_decisions=[PeeredDecisions(denied=["*"], source_namespace="*")]
+            ),
+            {"peer-denies"},
+        ),
+    ],
+)
+def test_a_peer_decides_about_the_namespace_of_a_caller(meta: PeeringServiceMeta, expected: set[str]) -> None:
+    world = World()
+    world.sidecar("db", 2, datacenter="east")
+    world.change("db-2-sidecar-proxy", connect=ServiceConnect(peer_meta=meta))
+    upstream = Upstream(
+        destination_name="db", destination_namespace="default", destination_peer="east", local_bind_port=1
+    )
+    world.sidecar("prod/web", 3, upstreams=[upstream])
+    assert problems(between(world, "prod/web", "db")) & {"peer-without-namespaces", "peer-denies"} == expected

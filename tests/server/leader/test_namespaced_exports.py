@@ -25,7 +25,7 @@ from model.structs.peer_stream import (
 from model.structs.peering import Peering, PeeringWrite, RemoteInfo, StreamStatus
 from rpc.grpc.status import CallError
 from server.endpoints.namespaces.obstacles import find_rule_changes
-from server.leader import peer_stream
+from server.leader import imports, peer_stream
 from server.leader.peer_stream import PeerStream
 from tests.server.certificate_authority.mesh_server import MeshServer
 from tests.server.endpoints.mesh.entries import put, refused
@@ -188,6 +188,17 @@ async def test_namespaces_of_consul_enterprise_are_imported_or_refused(namespace
     assert any(b"belongs to another service" in message for message in west.end.sent)
 
 
+async def test_a_peer_cannot_fill_the_memory_with_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(imports, "MAX_NAMESPACES", 1)
+    west = await cluster("shop")
+    async with connected(west, peering=ENTERPRISE) as (stream,):
+        send(stream, "list", ServiceNames(["p/a/web", "p/b/web"]))
+        for namespace, port in (("a", 1), ("b", 2), ("a", 3)):
+            send(stream, f"p/{namespace}/web", instances(namespace, port))
+        await until_async(lambda: west.imported() == {("a", "web"): 3})
+    assert any(b"more than 1 namespaces" in message for message in west.end.sent)
+
+
 async def test_a_peer_with_a_partition_is_sent_the_services_of_namespaces() -> None:
     east = await exporter()
     async with connected(east, peering=ENTERPRISE) as (stream,):
@@ -210,16 +221,16 @@ async def test_a_service_in_the_mesh_keeps_its_identity_and_reports_callers_by_n
         {"Name": "*", "Namespace": "*", "Peer": PEER.name, "Action": "deny"},
     ]
     await put(east, Kind="service-intentions", Name="web", Namespace="staging", Sources=sources)
-    imports = west.store.catalog.for_peer
+    for_peer = west.store.catalog.for_peer
     async with connected(east, west):
-        await until_async(lambda: imports(PEER.name).within("staging").connect_instances("web")[0])
-    (row,), _ = imports(PEER.name).within("staging").connect_instances("web")
+        await until_async(lambda: for_peer(PEER.name).within("staging").connect_instances("web")[0])
+    (row,), _ = for_peer(PEER.name).within("staging").connect_instances("web")
     meta, domain = row.service.connect.peer_meta, east.ca.trust_domain
     assert meta is not None and meta.has_namespaces and meta.sni == [f"web.staging.default.other.external.{domain}"]
     assert f"spiffe://{domain}/ns/staging/dc/dc1/svc/web" in (meta.spiffe_id or ())
     decisions = {item.source_namespace: (item.allowed, item.denied) for item in meta.namespace_decisions or ()}
     assert decisions == {"*": (None, ["*"]), "shop": (["cart"], ["*"])}
-    assert not imports(PEER.name).connect_instances("web")[0]
+    assert not for_peer(PEER.name).connect_instances("web")[0]
 
 
 async def test_the_namespace_of_an_export_has_no_effect_until_they_are_enabled() -> None:

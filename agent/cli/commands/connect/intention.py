@@ -146,10 +146,11 @@ def list_all(flags: Flags) -> int:
     rows = [["ID", "Source", "Action", "Destination", "Precedence"]]
     for intention in intentions:
         action = intention.get("Action") or f"{len(intention.get('Permissions') or [])} perms"
+        group = intention.get("SourceSamenessGroup")
         rows.append(
             [
                 intention.get("ID", ""),
-                _format_side(intention, "Source"),
+                _format_side(intention, "Source") + (f" (sameness group {group})" if group else ""),
                 action,
                 _format_side(intention, "Destination"),
                 str(intention["Precedence"]),
