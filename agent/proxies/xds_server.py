@@ -306,10 +306,8 @@ class DeltaXdsStream:
 
         Until namespaces are enabled it is ignored, as in Consul.
         """
-        namespace, problem = (
-            _declared_namespace(node),
-            partition_problem(node.metadata.fields["partition"].string_value),
-        )
+        namespace = _declared_namespace(node)
+        problem = partition_problem(node.metadata.fields["partition"].string_value)
         if not (namespace or problem) or not await self._xds_server.has_namespaces():
             return ""
         if problem:
@@ -324,9 +322,13 @@ class DeltaXdsStream:
         if fields[WHOLE_HOST].string_value:
             return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
         key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
-        if host and not snapshots.is_registered(key):
-            if not authorizer.within(namespace).allowed_some("service", "write"):
-                raise PermissionDenied("the token may not write any service")
+        is_remote = bool(host) and not snapshots.is_registered(key)
+        # In another namespace than the token's, the refusal must not depend on which proxies exist.
+        if (is_remote or namespace != authorizer.home) and not authorizer.within(namespace).allowed_some(
+            "service", "write"
+        ):
+            raise PermissionDenied("the token may not write any service")
+        if is_remote:
             self._xds_server.add_remote(self)
             stack = contextlib.ExitStack()
             key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token, namespace))

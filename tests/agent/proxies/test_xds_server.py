@@ -420,5 +420,6 @@ async def test_an_envoy_gets_the_proxy_of_the_namespace_in_its_metadata(agent: A
     assert await clusters(token, namespace="default") == ["local_app"]
     assert await clusters(token, namespace="prod") == grpc.StatusCode.PERMISSION_DENIED
     assert await clusters(token, "far-proxy", node="far", namespace="prod") == grpc.StatusCode.PERMISSION_DENIED
+    assert await clusters(token, "no-such-proxy", namespace="prod") == grpc.StatusCode.PERMISSION_DENIED
     assert await clusters(ROOT, namespace="*") == grpc.StatusCode.INVALID_ARGUMENT
     assert await clusters(ROOT, partition="other") == grpc.StatusCode.INVALID_ARGUMENT

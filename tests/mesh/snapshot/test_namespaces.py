@@ -1,10 +1,12 @@
 """Snapshots of proxies whose services have namesakes in other namespaces."""
 
+import re
 from typing import Any
 
 import msgspec
 import pytest
 
+from mesh.envoy.resource import CLUSTER
 from mesh.snapshot.compat import compose_document, parse_snapshot
 from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Chain, NamespacesEnabled
@@ -147,6 +149,25 @@ async def test_an_authorization_service_is_that_of_the_proxys_namespace(world: W
     extensions = [{"Name": "builtin/ext-authz", "Arguments": arguments}]
     proxy = await world.sidecar("prod/web", Upstreams=[upstream(2, "staging"), upstream(1)], EnvoyExtensions=extensions)
     assert [item.cluster for item in (await world.compose(proxy)).extensions] == [sni("prod")]
+
+
+async def test_a_patch_applies_only_to_the_service_of_the_namespace_that_it_names(world: World) -> None:
+    translate = pytest.importorskip("mesh.envoy.translate", reason="needs the extra `envoy`")
+    patches = [
+        {
+            "ResourceFilter": {"ResourceType": "cluster", "TrafficDirection": "outbound", "Services": [service]},
+            "Op": "add",
+            "Path": "/alt_stat_name",
+            "Value": mark,
+        }
+        for service, mark in (({"Name": "db"}, "own-mark"), ({"Name": "db", "Namespace": "default"}, "other-mark"))
+    ]
+    extensions = [{"Name": "builtin/property-override", "Arguments": {"Patches": patches}}]
+    upstreams = [upstream(port, namespace) for port, namespace in enumerate(ADDRESSES, 1)]
+    snapshot = await world.compose(await world.sidecar("prod/web", Upstreams=upstreams, EnvoyExtensions=extensions))
+    clusters = translate.translate_snapshot(snapshot, pytest.fail)[CLUSTER]
+    marks = {name: re.findall(rb"(?:own|other)-mark", clusters[sni(name)].encoded) for name in ADDRESSES}
+    assert marks == {"default": [b"other-mark"], "prod": [b"own-mark"], "staging": []}
 
 
 async def test_a_prepared_query_leads_to_the_identity_of_its_services_namespace(world: World) -> None:

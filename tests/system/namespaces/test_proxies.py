@@ -116,7 +116,7 @@ def test_a_token_shows_only_the_proxy_of_its_own_namespace(namesakes: Namesakes)
     for path in (
         "tap/staging/db?",
         "proxy-state/db-sidecar-proxy?ns=staging&",
-        "proxy-status/db-sidecar-proxy?ns=staging&",
+        "proxy-status/no-such-proxy?ns=staging&",
     ):
         assert agent.request("GET", f"/v1/agent/connect/{path}token={token}")[0] == 403
 

@@ -17,6 +17,7 @@ from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
+from model.errors import PermissionDenied
 from model.go.json import encode_json, to_json
 from model.load import USAGE
 from model.namespaces import spelled
@@ -172,6 +173,8 @@ async def _require_proxy_access(request: ApiRequest) -> ScopedID:
     """Return the key of the request's proxy. Raises RpcError unless the token may write the proxy's service."""
     namespace, authz = await request.scope()
     proxy_id = ScopedID(request.rest, namespace)
+    if namespace != authz.home and not authz.allowed_some("service", "write"):  # Whichever proxies exist there.
+        raise PermissionDenied("the token may not write any service")
     proxy = request.agent.local.services.get(proxy_id)
     if proxy is not None:
         authz.require("service", "write", proxy.proxy.destination_service_name or proxy.service)
