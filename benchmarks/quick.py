@@ -98,14 +98,17 @@ async def compare(name: str, measures: Sequence[Measure], turns: int, release: s
     return compare_figures(name, theirs * ratio, theirs, "us", release)
 
 
-async def run(full: bool) -> list[Figure]:
-    """Return the results; `full` runs three times as many rounds."""
+async def run(full: bool, prepare: Callable[[LictorCluster], None] = lambda cluster: None) -> list[Figure]:
+    """Return the results; `full` runs three times as many rounds. `prepare` fills each cluster of this tree."""
     commit, release = list(RELEASES.items())[-1]
     programs = (LictorCluster.program, program(checkout(commit)))
     with contextlib.ExitStack() as stack:
 
         def start(servers: int, clients: int, command: Sequence[str], **settings: str) -> LictorCluster:
-            return stack.enter_context(running(LictorCluster(servers, clients, command, **http.LIMITS, **settings)))
+            cluster = stack.enter_context(running(LictorCluster(servers, clients, command, **http.LIMITS, **settings)))
+            if command is programs[0]:
+                prepare(cluster)
+            return cluster
 
         _, port = stack.enter_context(http.counterpart("bare"))
         resting = [rest.Rest(start(1, 1, command, retry_interval=rest.RETRY_INTERVAL), port) for command in programs]

@@ -22,8 +22,8 @@ from model.methods import METHODS
 from model.structs.base import Query
 from rpc.pool import Pool
 from server.query.registry import READS
-from tests.support.large_state import archive
 from tests.support.process import Agent
+from tests.system.http.large_state import archive
 from tests.system.http.stalling_agent import REPORTS, STALL
 
 ATTEMPTS = 3

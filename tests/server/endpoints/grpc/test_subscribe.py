@@ -1,8 +1,6 @@
 """Instance subscriptions as Consul's client agents make them: gRPC's own client, after byte 8 on the server port."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,6 +9,7 @@ import pytest
 
 from server.endpoints.grpc.peering import SERVICE as PEERING
 from server.endpoints.grpc.subscribe import METHOD
+from tests.server.endpoints.grpc.channel import rpc_port_channel
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.protobuf import field, fields
 
@@ -39,26 +38,6 @@ def request(service: str, topic: int = 1, since: int = 0, datacenter: str = "") 
     return field(1, topic) + field(4, since) + field(5, datacenter) + subject
 
 
-@asynccontextmanager
-async def channel(port: int) -> AsyncIterator[grpc.aio.Channel]:
-    """A channel to a server's port, each of whose connections begins with the byte that announces gRPC."""
-
-    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(65536):
-            writer.write(data)
-        writer.close()
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        there, to = await asyncio.open_connection("127.0.0.1", port)
-        to.write(b"\x08")
-        await asyncio.gather(pump(reader, to), pump(there, writer), return_exceptions=True)
-
-    relay = await asyncio.start_server(serve, "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{relay.sockets[0].getsockname()[1]}") as made:
-        yield made
-    relay.close()
-
-
 async def register(agent: Agent, node: str, **service: Any) -> None:
     body = {"Node": node, "Address": "10.0.0.1", "Service": {"ID": f"web-{node}", "Service": "web", **service}}
     await asyncio.to_thread(agent.json, "PUT", "/v1/catalog/register", body)
@@ -67,7 +46,7 @@ async def register(agent: Agent, node: str, **service: Any) -> None:
 async def test_a_view_follows_a_service(tmp_path: Path) -> None:
     with dev_agent(tmp_path) as agent:
         await register(agent, "a", Port=80, Meta={"a": "b"}, Proxy={"Config": {"x": [1, None, True, {"y": "z"}]}})
-        async with channel(agent.ports["server"]) as made, asyncio.timeout(120):
+        async with rpc_port_channel(agent.ports["server"]) as made, asyncio.timeout(120):
             call = made.unary_stream(METHOD)(request("web"))
             first = heard(await call.read())
             assert first.instances == {"web-a": True}
@@ -86,7 +65,7 @@ async def test_a_view_follows_a_service(tmp_path: Path) -> None:
 
 
 async def test_one_connection_has_all_subscriptions_of_an_agent(server_port: int) -> None:
-    async with channel(server_port) as made, asyncio.timeout(120):
+    async with rpc_port_channel(server_port) as made, asyncio.timeout(120):
         calls = [made.unary_stream(METHOD)(request(f"service-{number}")) for number in range(300)]
         for call in calls:
             assert heard(await call.read()).kind == 2
@@ -112,13 +91,13 @@ async def test_one_connection_has_all_subscriptions_of_an_agent(server_port: int
 async def test_invalid_subscriptions_are_rejected(
     server_port: int, method: str, message: bytes, code: grpc.StatusCode
 ) -> None:
-    async with channel(server_port) as made, asyncio.timeout(120):
+    async with rpc_port_channel(server_port) as made, asyncio.timeout(120):
         assert await made.unary_stream(method)(message).code() is code
 
 
 async def test_client_agents_read_peerings_and_wait_for_changes(tmp_path: Path) -> None:
     with dev_agent(tmp_path, ports={"grpc_tls": free_ports(1)[0]}) as agent:
-        async with channel(agent.ports["server"]) as made, asyncio.timeout(120):
+        async with rpc_port_channel(agent.ports["server"]) as made, asyncio.timeout(120):
 
             async def ask(name: str, message: bytes = b"", since: int = 0) -> dict[int, Any]:
                 options = (("min-query-index", str(since)), ("max-query-time", "1m0s"), ("allow-stale", "true"))
