@@ -98,6 +98,19 @@ READERS: tuple[tuple[Page, ...], ...] = (
         Page(_ACL, blocks=1),
         Page("docs/acl-login.md", {"lictor acl binding-rule create -method=k8s": Skip("needs a Kubernetes cluster")}),
     ),
+    (
+        Page(_ACL, blocks=1),
+        Page(
+            "docs/namespaces.md",
+            {
+                "lictor kv put": See("localhost\ndb.example.com\n"),
+                "lictor acl set-agent-token": See("10.0.2.5"),
+                "lictor intention create": See("Allowed\nDenied\nas intended"),
+                "lictor namespace update": See("KeyBytes"),
+                "lictor namespace delete": See("db.example.com"),
+            },
+        ),
+    ),
 )
 
 
