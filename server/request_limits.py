@@ -35,6 +35,14 @@ _EXEMPT_PREFIXES = ("Status.",)
 """The methods with which servers and operators find out a server's status."""
 
 
+HasAccess = Callable[[str], bool]
+"""Returns whether a call's token has any permission in a namespace that it names. If not, it counts for its own."""
+
+
+def _always(namespace: str) -> bool:
+    return True
+
+
 class EntryLimit:
     """This server's share of a `rate-limit` entry; `now` returns seconds on a single clock."""
 
@@ -56,7 +64,7 @@ class EntryLimit:
         end = self.entry.expiration_time
         return end is not None and (end.seconds, end.nanoseconds) <= divmod(time_of_day, SECOND)
 
-    def concerns(self, method: str, args: Any, is_read: bool, home: str) -> bool:
+    def concerns(self, method: str, args: Any, is_read: bool, home: str, has_access: HasAccess = _always) -> bool:
         """Return whether the limit applies to such calls with a token of the namespace `home`, whatever the caller."""
         match, method = self.match, method.removesuffix("Expiring")  # A write of a key, with or without a TTL.
         return (
@@ -65,7 +73,10 @@ class EntryLimit:
             and match.method in ("", method, method.partition(".")[0])
             and (
                 not (match.namespace or match.key or match.service)
-                or any(self._concerns_part(method, part, named, home) for part, named in split_call(args))
+                or any(
+                    self._concerns_part(method, part, named if has_access(named) else "", home)
+                    for part, named in split_call(args)
+                )
             )
         )
 
@@ -161,7 +172,14 @@ class RequestLimits:
             raise TooManyWrites() if is_leader and not is_read else TooManyReads()
 
     def count_request(
-        self, method: str, args: Any, is_read: bool, accessor: Callable[[], str], address: str, home: str = ""
+        self,
+        method: str,
+        args: Any,
+        is_read: bool,
+        accessor: Callable[[], str],
+        address: str,
+        home: str = "",
+        has_access: HasAccess = _always,
     ) -> None:
         """Count a client's request against each entry that applies. Raises RpcError if there were too many.
 
@@ -171,7 +189,7 @@ class RequestLimits:
             return
         for limit in self.entries:
             if (
-                limit.concerns(method, args, is_read, home)
+                limit.concerns(method, args, is_read, home, has_access)
                 and limit.concerns_caller(accessor(), address)
                 and not limit.has_expired(self._time_of_day())
                 and (seconds := limit.acquire(is_read))

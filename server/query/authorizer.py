@@ -4,7 +4,7 @@ from typing import NamedTuple, Protocol
 
 from model.acl.authorizer import ALLOW_ALL, Authorizer
 from model.errors import NamespacesDisabled, RpcError
-from model.namespaces import check_name, stored
+from model.namespaces import ANY_NAMESPACE, check_name, stored
 from server.query.context import Context
 
 __all__ = ["Authorizer", "CallArgs", "Scope", "authorizer", "find_home", "is_foreign", "scope"]
@@ -25,6 +25,16 @@ def authorizer(context: Context, args: CallArgs) -> Authorizer:
     """
     resolver = context.acl
     return resolver.authorizer(args.token) if resolver.settings.enabled else ALLOW_ALL
+
+
+def has_access(context: Context, secret: str, named: str) -> bool:
+    """Return whether a token has any permission in a namespace that its call names, for accounting."""
+    if named in ("", ANY_NAMESPACE) or not context.acl.enabled:
+        return True
+    try:
+        return context.acl.authorizer(secret).allowed("namespace", "read", named)
+    except RpcError:
+        return False
 
 
 def find_home(context: Context, secret: str) -> str:

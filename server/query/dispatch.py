@@ -19,7 +19,7 @@ from model.targets import describe_namespace, describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from rpc.replies import AT_FOLLOWER, FORWARD, ReadRoute
-from server.query.authorizer import find_home
+from server.query.authorizer import find_home, has_access
 from server.query.context import Context
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
@@ -102,7 +102,13 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
         usage.name(method, describe_target(args), token, describe_namespace(args, home))
         if context.request_limits.entries and passed == NOT_FORWARDED:
             context.request_limits.count_request(
-                method, args, method not in WRITES, lambda: context.acl.find_accessor(token), usage.address, home
+                method,
+                args,
+                method not in WRITES,
+                lambda: context.acl.find_accessor(token),
+                usage.address,
+                home,
+                functools.partial(has_access, context, token),
             )
     context.request_limits.count_call(method, method not in WRITES, context.raft.is_leader)
     datacenter = getattr(args, "datacenter", "")

@@ -212,6 +212,8 @@ async def test_a_call_without_a_namespace_is_counted_and_limited_for_that_of_its
     assert 'the limit "slow"' in await refused(read(secret))
     assert 'the limit "slow"' in await refused(read(ROOT, "shop"))
     assert (await read(ROOT)).namespace == ""
+    await read("", "shop")  # A stranger does not use up the team's rate.
+    assert 'the limit "slow"' in await refused(read(secret, "default"))
     server.request_limits.apply_entries([])
     LOAD.add_usage(await read(secret))
     report = await server.call("Operator.Load", token=ROOT)
