@@ -244,8 +244,6 @@ class Resolver:
                 reply.rcode = wire.SERVFAIL
                 return
             rotation = await self._find_instances(parsed, ask.kind)
-            if not rotation.exists and parsed.kind == "service" and not (parsed.peer or parsed.sameness_group):
-                rotation = await self._find_instances(parsed._replace(sameness_group=DEFAULT_GROUP), ask.kind)
             if rotation.exists:
                 self._turns = max(self._turns, rotation.turns)
                 await self._add_instances(reply, ask, rotation.order(self._turn), self._service_ttl(parsed.name))
@@ -380,9 +378,12 @@ class Resolver:
 
     async def _find_instances(self, parsed: names.ParsedName, kind: int) -> Rotation:
         """Return the healthy instances that a name stands for, for a query type."""
-        rotation = self._find_rotation(await self._read_service(parsed), kind, parsed.port)
+        service = await self._read_service(parsed)
+        rotation = self._find_rotation(service, kind, parsed.port)
         if not rotation.exists and parsed.fallback_tag:
-            return self._find_rotation(await self._read_service(parsed._replace(tag=parsed.fallback_tag)), kind)
+            rotation = self._find_rotation(await self._read_service(parsed._replace(tag=parsed.fallback_tag)), kind)
+        if not rotation.exists and service.value.has_default_group and not parsed.sameness_group:
+            return await self._find_instances(parsed._replace(sameness_group=DEFAULT_GROUP), kind)
         return rotation
 
     async def _read_service(self, parsed: names.ParsedName) -> CachedReply:

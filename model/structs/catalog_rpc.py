@@ -84,7 +84,7 @@ class NodeSpecificRequest(Query, frozen=True):
 
 
 DEFAULT_GROUP = "*"
-"""Stands for the sameness group with `DefaultForFailover`, which has no members if there is none."""
+"""Stands for the sameness group that is the default for failover, which has no members if there is none."""
 
 
 class ServiceSpecificRequest(Query, frozen=True):
@@ -195,6 +195,8 @@ class IndexedCheckServiceNodes(Meta, frozen=True):
     """Reply of `Health.ServiceNodes`, `Internal.ServiceGateways`."""
 
     nodes: list[CheckServiceNode] | None = None
+    has_default_group: Annotated[bool, WIRE_OMIT] = False
+    """Whether `DEFAULT_GROUP` has members, so that it may have the service if this cluster has not."""
 
 
 class DatacenterIndexedCheckServiceNodes(Meta, frozen=True):

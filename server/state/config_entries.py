@@ -196,6 +196,12 @@ class ConfigEntries:
         name = namespace_prefix(namespace) + INDEX
         return self._indexes.get(name) or self._indexes.get(NAMESPACE_EXTINCTION)
 
+    def rows_of_kind(self, kind: str, watch: Watch | None) -> list[Any]:
+        """Return the entries of a kind that only `default` has, for a reply that does not take the entries' index."""
+        if watch is not None:
+            watch.track(topics.entries_of_kind(kind))
+        return self._by_kind.find(kind)
+
     def list_kind(self, kind: str = "", watch: Watch | None = None, namespace: str = "") -> tuple[list[Any], int]:
         """Return the entries of a kind, or of all kinds, in a namespace or in all, and the index to wait from."""
         if watch is not None:

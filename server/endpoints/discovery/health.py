@@ -17,7 +17,7 @@ from model.structs.catalog_rpc import (
     ServiceSpecificRequest,
 )
 from server.endpoints.discovery.health_filter import filter_by_health
-from server.endpoints.discovery.sameness import find_in_group
+from server.endpoints.discovery.sameness import default_group_index, find_in_group
 from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
 from server.query.authorizer import Authorizer
 from server.query.context import Context
@@ -119,6 +119,7 @@ def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Wat
     if (args.ingress or args.connect) and not authz.service_read(args.service_name):
         return Refusal(IndexedCheckServiceNodes(nodes=[]))
     rows: list[Instance]
+    group_index = 0
     if args.ingress and args.peer_name:
         # Peers export no gateways. The name is not folded: with capitals, the index is that of an unknown service.
         rows, index = [], catalog.service_index(cast(ServiceName, args.service_name))
@@ -129,6 +130,8 @@ def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Wat
         rows, index = connect_instances(store, args.service_name, watch, args.peer_name, catalog.namespace)
     else:
         rows, index = catalog.service_instances(args.service_name, watch)
+        group_index = 0 if args.peer_name else default_group_index(store, watch)
+        index = max(index, group_index)
     if args.merge_central_config:
         index = max(index, central_defaults_index(store, catalog.namespace, (row.service for row in rows)))
     tags = [] if args.ingress or args.connect else requested_tags(args)
@@ -143,7 +146,10 @@ def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Wat
         rows,
         instance_read_check(authz),
         lambda selected, hidden: IndexedCheckServiceNodes(
-            nodes=selected or ([] if hidden else None), index=index, results_filtered_by_acls=hidden
+            nodes=selected or ([] if hidden else None),
+            has_default_group=group_index > 0,
+            index=index,
+            results_filtered_by_acls=hidden,
         ),
         is_requested=lambda row: (
             matches_tags(row.service.tags, tags) and node_matches_meta(catalog, row.node, args.node_meta_filters)

@@ -31,6 +31,12 @@ def require_members(store: Store, group: str, watch: Watch | None = None) -> lis
     return members
 
 
+def default_group_index(store: Store, watch: Watch | None) -> int:
+    """Return when the group to which services fail over by default was written; 0 if there is none."""
+    groups = store.config_entries.rows_of_kind(EntryKind.SAMENESS_GROUP, watch)
+    return max((group.modify_index for group in groups if group.default_for_failover), default=0)
+
+
 def expand_query(store: Store, query: PreparedQuery, datacenter: str) -> PreparedQuery:
     """Return a query for the first member of its group, which fails over to the others. Raises RpcError."""
     service = query.service
