@@ -103,9 +103,9 @@ READERS: tuple[tuple[Page, ...], ...] = (
         Page(
             "docs/namespaces.md",
             {
-                "lictor kv put": See("localhost\ndb.example.com\n"),
+                "lictor kv put": See('in namespace "prod"'),
                 "lictor acl set-agent-token": See("10.0.2.5"),
-                "lictor intention create": See("Allowed\nDenied\nas intended"),
+                "lictor intention create": See("Denied\nas intended"),
                 "lictor namespace update": See("KeyBytes"),
                 "lictor namespace delete": See("db.example.com"),
             },

@@ -82,7 +82,7 @@ def api(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("keyring -list -local-only -relay-factor=3", "GET /v1/operator/keyring?relay-factor=3&local-only=true"),
         ("config read -kind=mesh -name=mesh", "GET /v1/config/mesh/mesh"),
         ("config delete -kind=mesh -name=mesh -cas -modify-index=4", "DELETE /v1/config/mesh/mesh?cas=4"),
-        ("intention check default/a b", "GET /v1/connect/intentions/check?source=a&destination=b"),
+        ("intention check default/a b", "GET /v1/connect/intentions/check?source=default%2Fa&destination=b"),
         ("intention match -source a", "GET /v1/connect/intentions/match?by=source&name=a"),
         ("snapshot save -stale x.snap", "GET /v1/snapshot?stale="),
         ("watch -type=checks -state=warning", "GET /v1/health/state/warning"),
