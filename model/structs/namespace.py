@@ -14,6 +14,11 @@ class NamespaceACLConfig(Wire, frozen=True):
     policy_defaults: list[ACLLink] | None = None
     role_defaults: list[ACLLink] | None = None
 
+    @property
+    def has_links(self) -> bool:
+        """Whether there is any policy or role."""
+        return bool(self.policy_defaults or self.role_defaults)
+
 
 class NamespaceQuotas(Wire, frozen=True):
     """The most that a namespace may have in each datacenter; 0 is no limit. `key_bytes` counts names and values."""
@@ -37,6 +42,7 @@ class Namespace(Wire, frozen=True):
     name: str = ""
     description: Annotated[str, OMIT] = ""
     acls: Annotated[NamespaceACLConfig | None, OMIT] = None
+    """Stays once it was written, even without links: Terraform's provider crashes if it is missing."""
     meta: Annotated[dict[str, str] | None, OMIT] = None
     quotas: Annotated[NamespaceQuotas | None, OMIT] = None
     """A write without them keeps them, since Consul's clients lack the field."""

@@ -173,7 +173,7 @@ class Acl:
     def namespace_defaults(self, namespace: str) -> ACLToken:
         """Return the default policies and roles of a namespace, as the links of a token in `default`."""
         row = self._namespaces.rows.get(spelled(namespace))
-        if row is None or row.acls is None:
+        if row is None or row.acls is None or not row.acls.has_links:
             return _NO_DEFAULTS
         return self._resolve_links(ACLToken(policies=row.acls.policy_defaults, roles=row.acls.role_defaults))
 

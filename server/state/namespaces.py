@@ -11,10 +11,10 @@ from model.store import topics
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.acl import ACLPolicy
-from model.structs.namespace import Namespace, NamespaceRequest
+from model.structs.namespace import Namespace, NamespaceACLConfig, NamespaceRequest
 
 INDEX = "namespaces"
-BUILTIN = Namespace(name=DEFAULT_NAMESPACE, description="Builtin Default Namespace")
+BUILTIN = Namespace(name=DEFAULT_NAMESPACE, description="Builtin Default Namespace", acls=NamespaceACLConfig())
 
 Purge = Callable[[int, str, int], int]
 """Deletes rows of a namespace, given the index, the namespace and a limit; returns how many, 0 if none are left."""

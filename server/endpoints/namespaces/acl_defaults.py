@@ -18,11 +18,14 @@ MAX_LINKS = 64
 def normalize_defaults(
     wanted: NamespaceACLConfig | None, current: NamespaceACLConfig | None, acl: Acl, authz: Authorizer
 ) -> NamespaceACLConfig | None:
-    """Return the defaults to store: by ID, and None without any. Raises RpcError.
+    """Return the defaults to store: by ID, and None if none were ever written. Raises RpcError.
 
     Changing them needs `acl:write` in `default`; that is checked before any name is looked up.
     """
-    wanted, shown = wanted or NamespaceACLConfig(), _with_names(current or NamespaceACLConfig(), acl)
+    if wanted is None and current is None:
+        return None
+    wanted, current = wanted or NamespaceACLConfig(), current or NamespaceACLConfig()
+    shown = _with_names(current, acl)
     if _are_same(wanted.policy_defaults, shown.policy_defaults) and _are_same(
         wanted.role_defaults, shown.role_defaults
     ):
@@ -30,7 +33,7 @@ def normalize_defaults(
     authz.require("acl", "write")
     policies = _normalize(wanted.policy_defaults or [], acl, "policy")
     roles = _normalize(wanted.role_defaults or [], acl, "role")
-    return NamespaceACLConfig(policies, roles) if policies or roles else None
+    return NamespaceACLConfig(policies, roles)
 
 
 def _are_same(wanted: Sequence[ACLLink] | None, shown: Sequence[ACLLink] | None) -> bool:
@@ -51,17 +54,10 @@ def _normalize(links: Sequence[ACLLink], acl: Acl, kind: str) -> list[ACLLink] |
 
 def with_link_names(rows: list[Namespace], acl: Acl, watch: Watch | None = None) -> tuple[list[Namespace], int]:
     """Return namespaces with the current names in their links, and the index at which those can have last changed."""
-    if not any(row.acls for row in rows):
-        return rows, 0
-    index = max(acl.policy("", watch)[1], acl.role("", watch)[1])
-    return [_with_shown_defaults(row, acl) for row in rows], index
-
-
-def _with_shown_defaults(row: Namespace, acl: Acl) -> Namespace:
-    if row.acls is None:
-        return row
-    shown = _with_names(row.acls, acl)
-    return msgspec.structs.replace(row, acls=shown if shown.policy_defaults or shown.role_defaults else None)
+    shown = [msgspec.structs.replace(row, acls=_with_names(row.acls, acl)) if row.acls else row for row in rows]
+    if not any(row.acls and row.acls.has_links for row in rows):
+        return shown, 0
+    return shown, max(acl.policy("", watch)[1], acl.role("", watch)[1])
 
 
 def _with_names(defaults: NamespaceACLConfig, acl: Acl) -> NamespaceACLConfig:

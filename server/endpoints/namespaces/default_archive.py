@@ -78,7 +78,8 @@ class _Selection:
         """Return the record to write in place of one; None to leave it out."""
         if kind == CommandType.NAMESPACE:
             namespace = from_wire(Namespace, value)
-            if namespace.name == DEFAULT_NAMESPACE and namespace.acls and self._default_allow:
+            has_defaults = namespace.acls is not None and namespace.acls.has_links
+            if namespace.name == DEFAULT_NAMESPACE and has_defaults and self._default_allow:
                 self.refused.append("the default policies and roles of default, which may deny something")
             return None
         if kind == CommandType.INDEX:

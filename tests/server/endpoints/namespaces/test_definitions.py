@@ -67,12 +67,20 @@ async def test_a_new_namespace_gets_its_policy_in_the_same_command_and_only_once
 async def test_links_show_current_names_and_vanish_with_their_policy() -> None:
     server = await acl_server()
     policy = await server.policy("discover", "")
-    assert (await write(server, "shop", acls=NamespaceACLConfig([], []))).acls is None
     await write(server, "shop", acls=defaults("discover"))
     await server.policy("renamed", "", id=policy.id)
     assert (await read(server, "shop")).acls.policy_defaults == [ACLLink(policy.id, "renamed")]
     await server.call("ACL.PolicyDelete", policy_id=policy.id, token=ROOT)
-    assert (await read(server, "shop")).acls is None
+    assert (await read(server, "shop")).acls == NamespaceACLConfig([], [])
+
+
+async def test_acls_are_shown_once_written_even_if_empty() -> None:
+    server, empty = await acl_server(), NamespaceACLConfig([], [])
+    assert (await read(server, "default")).acls == empty
+    assert (await write(server, "shop")).acls is None
+    assert (await write(server, "shop", acls=empty)).acls == empty
+    await write(server, "shop", description="changed")
+    assert (await read(server, "shop")).acls == (await read(server, "default")).acls == empty
 
 
 async def test_a_token_sees_only_the_namespaces_in_which_it_has_any_access() -> None:
