@@ -64,6 +64,8 @@ OWN_NAMESPACE = Marker("OWN_NAMESPACE")
 """The namespace that a row is in; see `model.namespaces` for its JSON. Omitted on the wire while it is empty."""
 NAMESPACE_REFERENCE = Marker("NAMESPACE_REFERENCE")
 """The same for a namespace that a row refers to. If empty it means the row's own, and so is never shown."""
+OWN_PARTITION = Marker("OWN_PARTITION")
+"""The partition of a row that is in no namespace: `default` in JSON while namespaces are enabled, and stored empty."""
 FLOAT32 = Marker("FLOAT32")
 """A single-precision number on the wire."""
 
@@ -75,6 +77,7 @@ ReadableDuration = Annotated[int, READABLE_DURATION]
 Float32 = Annotated[float, FLOAT32]
 OwnNamespace = Annotated[str, OWN_NAMESPACE, OMIT, WIRE_OMIT]
 NamespaceReference = Annotated[str, NAMESPACE_REFERENCE, OMIT, WIRE_OMIT]
+OwnPartition = Annotated[str, OWN_PARTITION, OMIT]
 RequestNamespace = Annotated[str, HIDDEN, WIRE_OMIT]
 """The namespace that a call names, from `?ns=` or the header; if empty, the servers take that of its token."""
 
@@ -111,7 +114,7 @@ class Field:
 
     __slots__ = (
         *("attribute", "hidden", "kind", "marker", "name", "never_null", "omit", "omit_zero_struct", "optional"),
-        *("namespace_marker", "unshown", "wire_omit"),
+        *("is_partition", "namespace_marker", "unshown", "wire_omit"),
     )
 
     def __init__(self, attribute: str, annotation: Any) -> None:
@@ -127,6 +130,7 @@ class Field:
         self.unshown = INPUT_ONLY in markers
         self.never_null = NEVER_NULL in markers
         self.wire_omit = WIRE_OMIT in markers
+        self.is_partition = OWN_PARTITION in markers
         self.namespace_marker = next((m for m in (OWN_NAMESPACE, NAMESPACE_REFERENCE) if m in markers), None)
         self.marker = next((m for m in (DURATION, READABLE_DURATION, FLOAT32) if m in markers), None)
 

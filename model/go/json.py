@@ -117,6 +117,9 @@ def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
         if field.namespace_marker is OWN_NAMESPACE:
             shown = f"{{{field.name!r}: {value} or {DEFAULT_NAMESPACE!r}, 'Partition': {DEFAULT_PARTITION!r}}}"
             parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
+        elif field.is_partition:
+            shown = f"{{{field.name!r}: {value} or {DEFAULT_PARTITION!r}}}"
+            parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
         elif field.omit:
             parts.append(f"**({{{item}}} if {_omit_test(field, value, names)} else {_EMPTY})")
         else:
@@ -279,19 +282,23 @@ _IGNORES = {
     ),
 }
 """Fields that every endpoint accepts and ignores, by struct."""
+_WITH_PARTITION = frozenset(("CoordinateUpdateRequest",))
+"""Structs without a namespace that accept `Partition` while namespaces are enabled."""
 
 
 class _StructFields:
     """The fields of a struct, indexed for lookups that ignore case."""
 
-    __slots__ = ("agent_aliases", "agent_ignores", "by_fold", "by_name", "cls", "has_namespace", "ignores")
+    __slots__ = ("agent_aliases", "agent_ignores", "by_fold", "by_name", "cls", "has_partition", "ignores")
 
     def __init__(self, cls: type[Wire]) -> None:
         self.cls = cls
         visible = [field for field in fields_of(cls) if not field.hidden]
         self.by_name = {field.name: field for field in visible}
         self.by_fold = {field.name.lower(): field for field in visible}
-        self.has_namespace = any(field.namespace_marker for field in visible)
+        self.has_partition = cls.__name__ in _WITH_PARTITION or any(
+            field.namespace_marker or field.is_partition for field in visible
+        )
         self.agent_aliases = _AGENT_ALIASES.get(cls.__name__, {})
         self.ignores = _IGNORES.get(cls.__name__, frozenset())
         self.agent_ignores = self.ignores | _AGENT_IGNORES.get(cls.__name__, frozenset())
@@ -350,8 +357,10 @@ def fields_from_json(cls: type[W], value: Any, *, unknown: Literal["error", "ign
             field = None
             if item and item != DEFAULT_NAMESPACE:
                 unknown = "error"  # If it were ignored, the request would be about `default`.
+        elif field is not None and field.is_partition and NAMESPACES_IN_JSON.get():
+            field = None
         if field is None:
-            if reader.has_namespace and key.lower() == "partition" and NAMESPACES_IN_JSON.get() is not False:
+            if reader.has_partition and key.lower() == "partition" and NAMESPACES_IN_JSON.get() is not False:
                 if problem := partition_problem(item):
                     raise JsonError(problem)
                 continue

@@ -11,6 +11,7 @@ from model.codec.wire import (
     WIRE_OMIT,
     Name,
     OwnNamespace,
+    OwnPartition,
     ReadableDuration,
     Wire,
 )
@@ -262,7 +263,7 @@ class Node(Wire, frozen=True):
     locality: Annotated[Locality | None, OMIT, WIRE_OMIT] = None
     meta: dict[str, str] | None = None
     node: str = ""
-    partition: Annotated[str, OMIT] = ""
+    partition: OwnPartition = ""
     peer_name: Annotated[str, OMIT] = ""
     tagged_addresses: dict[str, str] | None = None
     create_index: int = 0
@@ -411,7 +412,7 @@ class NodeInfo(Wire, frozen=True):
     id: str = ""
     meta: dict[str, str] | None = None
     node: str = ""
-    partition: Annotated[str, OMIT] = ""
+    partition: OwnPartition = ""
     peer_name: Annotated[str, OMIT] = ""
     services: list[NodeService] | None = None
     tagged_addresses: dict[str, str] | None = None

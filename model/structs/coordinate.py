@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, Wire
+from model.codec.wire import HIDDEN, OwnPartition, Wire
 from model.structs.base import Meta
 
 
@@ -31,7 +31,7 @@ class Coordinate(Wire, frozen=True):
 
     coord: CoordinateVector | None = None
     node: str = ""
-    partition: Annotated[str, OMIT] = ""
+    partition: OwnPartition = ""
     segment: str = ""
 
 

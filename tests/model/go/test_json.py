@@ -12,9 +12,9 @@ from model.codec.wire import pack, unpack
 from model.go.durations import DurationError, format_duration, parse_duration
 from model.go.json import JsonError, decode_json, encode_json, from_json, to_json
 from model.go.time import ZERO_TIME, GoTime
-from model.structs.catalog import CheckServiceNode, HealthCheckDefinition, NodeService, ServiceDefinition
+from model.structs.catalog import CheckServiceNode, HealthCheckDefinition, Node, NodeService, ServiceDefinition
 from model.structs.catalog_rpc import RegisterRequest
-from model.structs.coordinate import Coordinate
+from model.structs.coordinate import Coordinate, CoordinateUpdateRequest
 from model.structs.intentions import Intention
 from model.structs.kv import DirEntry
 from model.structs.routing import ServiceSplit
@@ -179,6 +179,19 @@ def test_rows_show_the_default_namespace_only_while_namespaces_are_enabled() -> 
         assert from_json(NodeService, to_json(NodeService())).namespace == "default"
         with pytest.raises(JsonError, match='partitions are not supported: "other"'):
             from_json(NodeService, {"Partition": "other"}, unknown="ignore")
+
+
+def test_nodes_and_coordinates_have_a_partition_only_while_namespaces_are_enabled() -> None:
+    with namespaces_in_json(False):
+        assert "Partition" not in to_json(Node())
+        with pytest.raises(JsonError, match='unknown field "Partition"'):
+            from_json(CoordinateUpdateRequest, {"Partition": "default"})
+    with namespaces_in_json(True):
+        assert to_json(Node())["Partition"] == to_json(Coordinate())["Partition"] == "default"
+        for cls in (Node, CoordinateUpdateRequest):
+            assert from_json(cls, {"Partition": "default"}) == cls()
+            with pytest.raises(JsonError, match='partitions are not supported: "other"'):
+                from_json(cls, {"Partition": "other"})
 
 
 @pytest.mark.parametrize(
