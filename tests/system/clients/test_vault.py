@@ -8,8 +8,12 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from tests.support.process import dev_agent, free_ports
+import pytest
+
+from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
+
+MANAGEMENT = "10000000-0000-4000-8000-000000000001"
 
 
 def call(port: int, method: str, path: str, body: Any = None, token: str = "") -> Any:
@@ -20,12 +24,24 @@ def call(port: int, method: str, path: str, body: Any = None, token: str = "") -
         return json.loads(response.read() or b"null")
 
 
-def test_secrets_survive_a_vault_restart(tmp_path: Path) -> None:
+def create_namespace_token(agent: Agent, namespace: str) -> str:
+    """Create a namespace, and return the secret of a token that manages it."""
+    root = f"token={MANAGEMENT}"
+    agent.until(lambda: agent.json("PUT", f"/v1/namespace?{root}", {"Name": namespace}))
+    token = {"Namespace": namespace, "Policies": [{"Name": "namespace-management"}]}
+    return agent.json("PUT", f"/v1/acl/token?{root}", token)["SecretID"]
+
+
+@pytest.mark.parametrize("namespace", ["", "secrets"])
+def test_secrets_survive_a_vault_restart(tmp_path: Path, namespace: str) -> None:
+    """Vault is not configured with the namespace: its token alone puts its keys, lock and service there."""
     program = need_program("vault")
     port, cluster = free_ports(2)
     config, log = tmp_path / "vault.json", tmp_path / "vault.log"
-    with dev_agent(tmp_path / "agent") as agent:
-        consul = {"address": f"127.0.0.1:{agent.ports['http']}"}
+    acl = {"enabled": bool(namespace), "tokens": {"initial_management": MANAGEMENT}}
+    with dev_agent(tmp_path / "agent", acl=acl) as agent:
+        token = create_namespace_token(agent, namespace) if namespace else ""
+        consul = {"address": f"127.0.0.1:{agent.ports['http']}", "token": token}
         listener = {"address": f"127.0.0.1:{port}", "cluster_address": f"127.0.0.1:{cluster}", "tls_disable": True}
         settings = {
             "storage": {"consul": {**consul, "path": "vault/"}},
@@ -42,7 +58,7 @@ def test_secrets_survive_a_vault_restart(tmp_path: Path) -> None:
 
         def unseal(key: str) -> None:
             call(port, "PUT", "sys/unseal", {"key": key})
-            agent.until(lambda: agent.json("GET", "/v1/health/service/vault?passing&tag=active"))
+            agent.until(lambda: agent.json("GET", f"/v1/health/service/vault?passing&tag=active&ns={namespace}"))
 
         vault = start()
         try:
@@ -51,11 +67,13 @@ def test_secrets_survive_a_vault_restart(tmp_path: Path) -> None:
             unseal(made["keys"][0])
             call(port, "POST", "sys/mounts/kv", {"type": "kv"}, made["root_token"])
             call(port, "PUT", "kv/greeting", {"text": "hello"}, made["root_token"])
-            (lock,) = agent.json("GET", "/v1/kv/vault/core/lock")
-            assert lock["Session"] in {session["ID"] for session in agent.json("GET", "/v1/session/list")}
+            (lock,) = agent.json("GET", f"/v1/kv/vault/core/lock?ns={namespace}")
+            assert lock["Session"] in {
+                session["ID"] for session in agent.json("GET", f"/v1/session/list?ns={namespace}")
+            }
             vault.kill()
             vault.wait()
-            agent.json("PUT", f"/v1/session/destroy/{lock['Session']}")  # Avoids waiting for the TTL.
+            agent.json("PUT", f"/v1/session/destroy/{lock['Session']}?ns={namespace}")  # Avoids waiting for the TTL.
 
             vault = start()
             agent.until(lambda: call(port, "GET", "sys/seal-status")["sealed"])
