@@ -21,6 +21,8 @@ from model.structs.kv import DirEntry
 
 TOMBSTONES = "tombstones"
 KEYS = "kvs"
+_PURGED = "kvs_purged"
+"""The index of the last step that deleted keys along with their namespace; it stands in for their tombstones."""
 _PRUNE_DELAYS_AT = 1024
 _MAX_SINGLE_WAKEUPS = 1000
 """Up to this many deleted keys, only the watches on those keys are woken."""
@@ -148,6 +150,8 @@ class KvTable:
                 watch.track(topics.within(self.namespace, topics.prefix("")))
             return entries, self.index
         index = max(entry.modify_index for entry in entries)
+        if self.namespace:
+            index = max(index, self.indexes.get(_PURGED))
         return entries, max(index, max((row.modify_index for row in deleted), default=0))
 
     # Operations; each returns the result of KVS.Apply
@@ -226,7 +230,7 @@ class KvTable:
         for key in keys:
             self._update_expiries(table.delete(key))
         if keys:
-            self.indexes.set(index, KEYS)
+            self.indexes.set(index, KEYS, _PURGED)
             self._touch(topics.tree(""))
         return len(keys)
 

@@ -5,10 +5,10 @@ from functools import partial
 from itertools import chain
 
 from kv.history import KvHistory
-from kv.keys import TOMBSTONES, KvTable
+from kv.keys import KEYS, TOMBSTONES, KvTable
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.store.tables import Indexes, Journal, TableSnapshot
+from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, TableSnapshot
 from model.structs.kv import Author, DirEntry, ExpireKeysRequest, KVSRequest, TombstoneRequest
 
 
@@ -101,11 +101,15 @@ class KvStore(KvTable):
             remaining -= table.delete_expired(index, request.time.seconds, remaining)
 
     def purge(self, index: int, namespace: str, limit: int) -> int:
-        """Delete some keys or tombstones of a namespace, or else its history and its table; return how many."""
-        count = self.within(namespace).delete_some(index, limit)
+        """Delete some keys or tombstones of a namespace, or else its history, or else its table; return how many."""
+        keys = self.within(namespace)
+        count = keys.delete_some(index, limit)
+        if not count and (count := self.history.purge(namespace)):
+            keys.indexes.set(index, KEYS)
         if not count and (table := self._tables.pop(namespace, None)) is not None:
             self._journal.undo.append((self._tables.__setitem__, namespace, table))
-        return count or self.history.purge(namespace)
+            self.indexes.set(index, NAMESPACE_EXTINCTION)  # Lists across namespaces no longer have the table's index.
+        return count
 
     # What the leader has to do
 
