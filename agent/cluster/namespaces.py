@@ -37,7 +37,7 @@ class NamespaceSwitch:
         if self.enabled:
             return True
         try:
-            status = await self._delegate.call("Namespace.Status", NamespaceQuery())
+            status = await self._delegate.call("Namespace.Status", NamespaceQuery(require_consistent=True))
         except ClusterUnavailable:
             raise
         except RpcError:

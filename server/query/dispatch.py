@@ -10,7 +10,17 @@ import msgspec
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from model.codec.wire import Wire
-from model.errors import FORWARDED, ConnectDisabled, NoLeader, NoPathToDatacenter, RpcError, UnknownMethod, WriteFailed
+from model.errors import (
+    FORWARDED,
+    ConnectDisabled,
+    NamespaceNotFound,
+    NamespacesDisabled,
+    NoLeader,
+    NoPathToDatacenter,
+    RpcError,
+    UnknownMethod,
+    WriteFailed,
+)
 from model.load import USAGE
 from model.metrics import METRICS
 from model.structs.acl import ACLTokenDeleteRequest, ACLTokenSetRequest
@@ -25,6 +35,7 @@ from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
 from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
 from server.query.routing import route_read
+from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 
 _WRITE_TIMES = {
@@ -254,7 +265,14 @@ async def _run_on_leader(
             started = time.perf_counter()
             try:
                 if (write := WRITES.get(method)) is not None:
-                    return await write(context, args)
+                    applied = raft.applied_index
+                    try:
+                        return await write(context, args)
+                    except (NamespaceNotFound, NamespacesDisabled):
+                        # Unless the log has refused it, this server may be behind, or deposed.
+                        if raft.applied_index != applied or await confirm_namespaces(context):
+                            raise
+                        continue
                 assert isinstance(args, Query)
                 route = route_read(method, args, True, context.reader.follower)
                 return await _execute_read(context, route, method, args, finish)

@@ -36,6 +36,13 @@ async def confirm_leadership(context: Context) -> None:
         raise NoLeader() from None
 
 
+async def confirm_namespaces(context: Context) -> bool:
+    """Return whether a refusal for lack of a namespace was based on the latest ones. Raises NotLeader, RpcError."""
+    index = context.fsm.store.namespaces.index
+    await confirm_leadership(context)
+    return context.fsm.store.namespaces.index == index
+
+
 C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
 
 

@@ -54,6 +54,11 @@ class Namespaces:
         return DEFAULT_NAMESPACE in self.rows
 
     @property
+    def index(self) -> int:
+        """The index of the last change of any definition."""
+        return self._indexes.get(INDEX)
+
+    @property
     def has_quotas(self) -> bool:
         """Whether any namespace has a quota."""
         return bool(self._limited.keys)

@@ -7,7 +7,7 @@ from itertools import islice
 import msgspec
 
 from model.commands import CommandType
-from model.errors import RpcError, StaleCommand
+from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError, StaleCommand
 from model.store.watches import Watch
 from model.structs.txn import (
     TxnError,
@@ -40,7 +40,7 @@ from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.reads import Refusal
 from server.query.registry import read, write
-from server.query.writes import propose
+from server.query.writes import confirm_namespaces, propose
 from server.state import txn
 from server.state.store import Store
 
@@ -206,6 +206,9 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
     ops, errors = _prepare_all(context, args, authz)
     errors = errors or _check_tree_reads(context, ops)
     if errors:
+        lacks_namespace = any(row.what.startswith((NamespaceNotFound.TEXT, NamespacesDisabled.TEXT)) for row in errors)
+        if lacks_namespace and not await confirm_namespaces(context):
+            raise StaleCommand("the namespaces have changed in the meantime")
         return TxnResponse(errors=errors)
     author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
     command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged, namespace="")

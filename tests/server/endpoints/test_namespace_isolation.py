@@ -2,12 +2,13 @@
 
 import io
 import random
+from itertools import pairwise
 
 import msgspec
 import pytest
 
 from model.commands import CommandType
-from model.errors import InvalidNamespace, NamespaceNotFound, NamespacesDisabled, RpcError
+from model.errors import InvalidNamespace, NamespaceNotFound, NamespacesDisabled, NoLeader, RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.methods import METHODS
@@ -21,6 +22,7 @@ from model.structs.txn import TxnKVOp, TxnOp
 from server.fsm import Fsm
 from server.query.registry import READS
 from server.query.writes import propose
+from server.raft.errors import LeadershipLost
 from tests.server.endpoints.fake import FakeServer
 from tests.support.namespaces import create_command, mark_command, purge_command
 
@@ -280,3 +282,51 @@ async def test_a_gateway_links_to_the_services_of_the_namespaces_that_it_names()
     for namespace, expected in (("prod", ["gw"]), ("staging", [])):
         reply = await server.call("Health.ServiceNodes", service_name="web", connect=True, namespace=namespace)
         assert [row.service.id for row in reply.nodes or ()] == expected
+
+
+@pytest.mark.parametrize(
+    ("method", "namespace"), [("KVS.List", "prod"), ("KVS.List", "*"), ("KVS.History", "prod")], ids=str
+)
+async def test_the_index_rises_with_each_visible_step_of_a_deletion(method, namespace):
+    server = await make_server()
+    server.store.kv.history.configure(1, Retention(key_history_bytes=1 << 20))
+    for key in ("a/1", "a/2", "a/3"):
+        await put(server, "prod", key)
+
+    async def read():
+        fields = {"recurse": True} if method == "KVS.History" else {}
+        reply = await server.call(method, key="a/", namespace=namespace, **fields)
+        return reply.changes if fields else reply.entries, reply.index
+
+    await server.raft.propose(mark_command("prod"))
+    seen = [await read()]
+    while await server.raft.propose(purge_command("prod", 1)) is not None:
+        seen.append(await read())
+    assert seen[0][0] and not seen[-1][0]
+    for (rows, index), (next_rows, next_index) in pairwise(seen):
+        assert next_index > index or (next_index == index and next_rows == rows)
+
+
+@pytest.mark.parametrize("is_enabled", [False, True])
+@pytest.mark.parametrize("method", ["KVS.Apply", "Txn.Apply"])
+async def test_only_a_leader_with_the_latest_state_says_that_a_namespace_is_missing(method, is_enabled, monkeypatch):
+    server = await make_server() if is_enabled else FakeServer()
+    entry = DirEntry(key="k", namespace="new")
+    fields = (
+        {"op": "set", "dir_ent": entry}
+        if method == "KVS.Apply"
+        else {"ops": [TxnOp(kv=TxnKVOp(verb="set", dir_ent=entry))]}
+    )
+
+    async def find_no_majority(timeout):
+        raise LeadershipLost
+
+    async def catch_up(timeout):
+        await server.raft.propose(create_command("new"))
+
+    monkeypatch.setattr(server.raft, "read_barrier", find_no_majority)
+    with pytest.raises(NoLeader):
+        await server.call(method, **fields)
+    monkeypatch.setattr(server.raft, "read_barrier", catch_up)
+    await server.call(method, **fields)
+    assert server.store.kv.within("new").get("k")[0] is not None
