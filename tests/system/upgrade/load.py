@@ -16,15 +16,17 @@ class Load:
     """Threads that send requests to one agent and never retry.
 
     `others` are further actions for each round, by name; each raises OSError or AssertionError when it fails.
+    Keys are written below `prefix`.
     """
 
-    def __init__(self, agent: Agent, others: dict[str, Callable[[], None]] | None = None) -> None:
+    def __init__(self, agent: Agent, others: dict[str, Callable[[], None]] | None = None, prefix: str = "load") -> None:
         self.written: dict[str, bytes] = {}
         self.failed: list[str] = []
         self.counts: Counter[str] = Counter()
         """Attempts, by what was done."""
         self.longest = 0.0
         self._agent = agent
+        self._prefix = prefix
         self._others = others or {}
         self._ending = threading.Event()
         self._threads = [threading.Thread(target=self._run, args=(number,)) for number in range(3)]
@@ -33,7 +35,7 @@ class Load:
         number = 0
         while not self._ending.wait(0.1):
             number += 1
-            key, value = f"load/{self._agent.folder.name}/{thread}/{number}", b"%d" % number
+            key, value = f"{self._prefix}/{self._agent.folder.name}/{thread}/{number}", b"%d" % number
             if self._try("write", lambda: self._ask("PUT", f"/v1/kv/{key}", value, b"true")):  # noqa: B023
                 self.written[key] = value
                 self._try("read", lambda: self._ask("GET", f"/v1/kv/{key}?raw&consistent", None, value))  # noqa: B023

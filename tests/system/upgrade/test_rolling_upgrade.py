@@ -1,10 +1,12 @@
 """A cluster is upgraded agent by agent while it is in use, from each release and from this very version to the next.
 
 Three servers and two client agents have TLS, access control that denies by default, and a gossip key. One client has
-services with proxies, which keep running the old program; the other gets requests all the time.
+services with proxies, which keep running the old program; the other gets requests all the time. From the last
+release without namespaces, an operator tries to create the first one at each stage.
 """
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +15,12 @@ import pytest
 from agent.config.version import PACKAGES, VERSION
 from mesh.identity.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
-from tests.support.cluster import three_servers
+from tests.support.cluster import start_all, three_servers
 from tests.support.process import Agent
 from tests.support.tools import ROOT
 from tests.system.upgrade.load import Load, look_up
 from tests.system.upgrade.mesh import Mesh, mesh
+from tests.system.upgrade.namespaces import LAST_WITHOUT_NAMESPACES, check_namespace, check_refusal, create_namespace
 from tests.system.upgrade.releases import RELEASES, checkout, program
 
 *EARLIER, LATEST = RELEASES
@@ -71,13 +74,16 @@ def replace(agent: Agent, new: tuple[str, ...]) -> None:
     agent.start()
 
 
-def upgrade_servers(servers: list[Agent], new: tuple[str, ...], client: Agent, load: Load) -> None:
-    """One after the other, the leader last."""
+def upgrade_servers(
+    servers: list[Agent], new: tuple[str, ...], client: Agent, load: Load, check_stage: Callable[[], None]
+) -> None:
+    """One after the other, the leader last; `check_stage` is called after each."""
     leader = client.json("GET", "/v1/status/leader").rpartition(":")[0]
     for server in sorted(servers, key=lambda server: server.host == leader):
         others = [one for one in servers if one is not server]
         replace(server, new)
         server.until(lambda server=server, others=others: caught_up(server, others))
+        check_stage()
         load.go_on()
 
 
@@ -101,6 +107,29 @@ def mix_proxies(services: Mesh, old: tuple[str, ...], new: tuple[str, ...]) -> N
     services.intend("allow")
 
 
+def begin_to_use_namespaces(servers: list[Agent], host: Agent, client: Agent, services: Mesh) -> Load:
+    """Replace the last old proxy, create a namespace under load, and restart everything; return the load."""
+    agents = [*servers, host, client]
+    load = Load(client, {"DNS": lambda: look_up(client, "consul.service.consul")}, prefix="load/namespaces")
+    with load.running():
+        load.go_on()
+        check_refusal(agents, [], f"caller-sidecar-proxy on {host.folder.name}")
+        services.run_proxy("caller", host.program)
+        host.until(services.is_open)
+        create_namespace(agents)
+        load.go_on()
+    services.intend("deny")
+    services.intend("allow")
+    for agent in reversed(agents):
+        assert agent.stop() == 0
+    start_all(servers)
+    for agent in (host, client):
+        agent.start()
+    check_namespace(agents)
+    host.until(services.is_open)
+    return load
+
+
 @pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke), "this"])
 def test_a_cluster_keeps_working_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
@@ -121,6 +150,14 @@ def test_a_cluster_keeps_working_while_it_is_upgraded(
                 Agent(folder, [], {**settings, **SECURED, "tls": tls(authority, "client")}, host=f"127.0.74.{number}")
             )
         host, client = clients
+        agents = [*servers, *clients]
+        tries_namespaces = RELEASES.get(release) == LAST_WITHOUT_NAMESPACES
+
+        def check_stage() -> None:
+            if tries_namespaces:
+                older = [one for one in agents if one.program == old]
+                check_refusal([one for one in agents if one not in older], older)
+
         try:
             for one in clients:
                 one.program = old
@@ -133,9 +170,10 @@ def test_a_cluster_keeps_working_while_it_is_upgraded(
                 load = Load(client, through)
                 with load.running():
                     load.go_on()
-                    upgrade_servers(servers, new, client, load)
+                    upgrade_servers(servers, new, client, load, check_stage)
                     replace(host, new)
                     host.until(lambda: len(host.json("GET", "/v1/catalog/nodes")) == 5)
+                    check_stage()
                     load.go_on()
                 check_proxies(services, host)
                 mix_proxies(services, old, new)
@@ -145,14 +183,17 @@ def test_a_cluster_keeps_working_while_it_is_upgraded(
                     replace(client, new)
                     client.until(lambda: len(client.json("GET", "/v1/catalog/nodes")) == 5)
                     last.go_on()
+                loads = [load, last]
+                if tries_namespaces:
+                    loads.append(begin_to_use_namespaces(servers, host, client, services))
             with capsys.disabled():
-                print(f"\nupgrade from {release}: {load}; {last}")
-            failed = [one for one in (*load.failed, *last.failed) if release != "69b4e61" or CUT_OFF not in one]
+                print(f"\nupgrade from {release}: {'; '.join(map(str, loads))}")
+            failed = [one for each in loads for one in each.failed if release != "69b4e61" or CUT_OFF not in one]
             assert not failed, "\n".join(failed[:20])
-            written = {**load.written, **last.written}
+            written = {key for each in loads for key in each.written}
             for server in servers:
                 held = {row["Key"] for row in server.json("GET", "/v1/kv/load/?recurse&stale")}
-                assert held >= written.keys()
+                assert held >= written
         finally:
             for one in clients:
                 if one.process is not None:

@@ -4,6 +4,7 @@ import msgspec
 
 from agent.http.descriptions import READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
+from gossip.consul import find_without_namespaces
 from model.errors import NamespaceNotFound, NamespacesDisabled, UnknownMethod
 from model.go.text import go_quote
 from model.namespaces import DEFAULT_PARTITION, partition_problem
@@ -92,7 +93,9 @@ async def _write(request: ApiRequest, row: Namespace) -> Namespace:
     try:
         return _with_partition(await request.call("Namespace.Write", args))
     except UnknownMethod:
-        raise NamespacesDisabled("a server is older than lictor 0.7: upgrade all agents first") from None
+        older = ", ".join(sorted(row.name for row in find_without_namespaces(request.agent.delegate.gossip.servers())))
+        where = older or "the primary datacenter has some"
+        raise NamespacesDisabled(f"servers are older than lictor 0.7 ({where}): upgrade all agents first") from None
 
 
 def _with_partition(row: Namespace) -> Namespace:
