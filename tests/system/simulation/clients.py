@@ -17,6 +17,7 @@ from tests.system.simulation.machines import Machine, ServerMachine
 from tests.system.simulation.model import Key, Session
 from tests.system.simulation.network import CAUSE
 from tests.system.simulation.reads import Read
+from tests.system.simulation.scope import DENIED
 from tests.system.simulation.writes import Write
 
 MAX_STALE = 0.5
@@ -61,7 +62,10 @@ class Clients:
             return None
         finally:
             CAUSE.reset(cause)
-        assert response.status in (200, 404, 409, 500), (write.request, response.body)
+        assert response.status in (200, 404, 409, 500) or (response.status in DENIED and self.datacenter.has_acls), (
+            write.request,
+            response.body,
+        )
         operation.ended, operation.outcome = self._loop.now, write.read_outcome(response)
         return operation.outcome
 
@@ -72,9 +76,7 @@ class Clients:
         agent, request = agent or self.choose_agent(), read.request
         options = [*([mode] if mode and mode != "dns" else ()), *([f"index={index}&wait={wait}s"] if index else ())]
         if options:
-            request = request._replace(
-                target=f"{request.target}{'&' if '?' in request.target else '?'}{'&'.join(options)}"
-            )
+            request = request.with_parameters(*options)
         if mode == "cached" and not read.blocks:
             request = request._replace(cache_control="max-age=1")
         began = self._loop.now
@@ -87,9 +89,8 @@ class Clients:
         if response.status in (410, 500):
             return None
         max_age = self._find_max_age(read, mode, agent, response, began)
-        seen = Observation(
-            read, mode, agent.name, began, self._loop.now, response, read.view(response), max_age, index, wait
-        )
+        view = None if response.status in DENIED else read.view(response)
+        seen = Observation(read, mode, agent.name, began, self._loop.now, response, view, max_age, index, wait)
         self.history.observations.append(seen)
         return seen
 
@@ -100,6 +101,8 @@ class Clients:
         age = (int(contact) + 1) / 1000 if contact else math.inf
         if mode in ("", "consistent"):
             return 0.0
+        if response.status in DENIED:
+            return math.inf  # An error does not tell its age.
         if mode == "dns":
             age = math.inf if dns.use_cache else dns.max_stale if dns.allow_stale else 0.0
         elif mode == "cached":
@@ -130,7 +133,7 @@ class Clients:
             self.last_seen[number] = seen
             if seen.response.index <= index:
                 await asyncio.sleep(0.2)
-            index = seen.response.index if seen.response.index >= index else 0
+            index = seen.response.index if seen.response.index >= index and not seen.is_denied else 0
 
 
 class Holder:

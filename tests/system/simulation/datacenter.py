@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from agent.config.settings import DnsConfig
 from gossip.core import Member, Status
+from model.commands import CommandType
 from model.go.durations import SECOND
 from model.structs.operator import AutopilotConfig
 from server.raft.node_config import RaftConfig, Server
@@ -24,6 +25,7 @@ TIMEOUT = 45.0
 
 Longer than a leader waits for a lost snapshot chunk, shorter than an agent's cache waits for a change.
 """
+_IN_NAMESPACE = bytes((CommandType.IN_NAMESPACE,))
 
 
 class Wrong(AssertionError):
@@ -46,6 +48,18 @@ class Entry:
     time_of_day: float
     is_void: bool = False
     """Whether it was validated against a state that had changed, so that the leader had to validate it again."""
+    has_result: bool = False
+    """Whether applying it returned something; the last step of a namespace's deletion does not."""
+
+    @property
+    def kind(self) -> int:
+        """The type of the command."""
+        return self.command.removeprefix(_IN_NAMESPACE)[0]
+
+    @property
+    def arguments(self) -> bytes:
+        """The rest of the command."""
+        return self.command.removeprefix(_IN_NAMESPACE)[1:]
 
 
 class Log:
@@ -90,11 +104,15 @@ class Datacenter:
         upgrade_version_tag="lictor-version",
     )
 
-    def __init__(self, loop: VirtualLoop, dice: random.Random, raft: RaftConfig, dns: DnsConfig) -> None:
+    def __init__(
+        self, loop: VirtualLoop, dice: random.Random, raft: RaftConfig, dns: DnsConfig, has_acls: bool
+    ) -> None:
         self.loop = loop
         self.dice = dice
         self.raft = raft
         self.dns = dns
+        self.has_acls = has_acls
+        """Whether there are tokens; everything is allowed by default."""
         self.network = Network(loop, dice)
         self.log = Log(loop)
         self.machines: dict[str, Machine] = {}

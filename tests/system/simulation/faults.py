@@ -16,7 +16,7 @@ from server.raft.engine import SERVER_TIMEOUT
 from server.raft.errors import CorruptLog, RaftError
 from tests.system.simulation import writes
 from tests.system.simulation.clients import Clients
-from tests.system.simulation.machines import Machine, ServerMachine
+from tests.system.simulation.machines import MANAGEMENT_TOKEN, Machine, ServerMachine
 from tests.system.simulation.network import OUTSIDE, Link, Work
 
 WEIGHTS = {
@@ -277,7 +277,7 @@ class Faults:
 
     async def _snapshot(self, operation: int, archive: IO[bytes]) -> IO[bytes] | None:
         leader = self._datacenter.leader
-        request = SnapshotRequest(op=operation)
+        request = SnapshotRequest(op=operation, token=MANAGEMENT_TOKEN)
         result = leader and await self._operate(leader, lambda: handle_snapshot(leader.server, request, archive))
         return result[1] if result else None
 

@@ -2,16 +2,19 @@
 
 import bisect
 import math
+from collections import defaultdict
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
 
 from model.codec.wire import unpack
 from model.commands import CommandType
 from model.structs.kv import ExpireKeysRequest
 from tests.system.simulation.datacenter import Entry, Log
-from tests.system.simulation.interfaces import Response
+from tests.system.simulation.interfaces import Request, Response
 from tests.system.simulation.model import Check, Instance, Refused, Row, State
 from tests.system.simulation.reads import Read
+from tests.system.simulation.scope import DENIED
 from tests.system.simulation.writes import Write, decode
 
 
@@ -27,8 +30,7 @@ class Operation:
     positions: list[int] = field(default_factory=list)
 
     def __str__(self) -> str:
-        method, target, body, _ = self.write.request
-        return f"{self.began:.3f}-{self.ended:.3f} {self.agent} {method} {target} {body.decode()} -> {self.outcome}"
+        return f"{self.began:.3f}-{self.ended:.3f} {self.agent} {self.write.request} -> {self.outcome}"
 
 
 @dataclass(eq=False)
@@ -46,8 +48,13 @@ class Observation:
     asked: int = 0
     wait: float = 0.0
 
+    @property
+    def is_denied(self) -> bool:
+        """Whether the response says that namespaces are disabled, or that the token is unknown."""
+        return self.response.status in DENIED
+
     def __str__(self) -> str:
-        request = f"{self.agent} {self.read.request.target} {self.mode} index={self.asked} wait={self.wait}"
+        request = f"{self.agent} {self.read.request} {self.mode} index={self.asked} wait={self.wait}"
         return f"{self.began:.3f}-{self.ended:.3f} {request} -> {self.response} = {self.view}"
 
 
@@ -78,7 +85,7 @@ class History:
         """The positions at which the leader ended a session by itself, and its ID."""
         self.calm_until = 0.0
         """The time until which there was no fault."""
-        self._views: dict[tuple[int, str], Any] = {}
+        self._views: dict[tuple[int, Request], Any] = {}
 
     @property
     def latest(self) -> State:
@@ -109,12 +116,16 @@ class History:
 
     def _apply_own_command(self, state: State, entry: Entry) -> State:
         """Apply what the leader has written by itself, or for an operator."""
-        match entry.command[0]:
+        match entry.kind:
             case CommandType.SESSION:
                 self.expiries.append((len(self.states), session := decode(entry)["Session"]["ID"]))
-                state.end_session(session)
+                for part in state.parts.values():
+                    part.end_session(session)
             case CommandType.KV_EXPIRY:
-                state.expire_keys(unpack(ExpireKeysRequest, entry.command[1:]).time.seconds)
+                for part in state.parts.values():
+                    part.expire_keys(unpack(ExpireKeysRequest, entry.arguments).time.seconds)
+            case CommandType.NAMESPACE:
+                state.purge(decode(entry)["Row"]["Name"], is_last_step=not entry.has_result)
             case CommandType.REGISTER:
                 member = decode(entry)
                 node, check = member["Node"], member["Check"]
@@ -129,9 +140,20 @@ class History:
             case CommandType.RESTORE:
                 self.restores.append(len(self.states))
                 saved = self.states[self.position_of(int.from_bytes(entry.command[1:9]))]
-                history, state = state.history, saved.next(entry.index, entry.applied_at)
-                state.history, state.delays = history, {}
+                before, state = state, saved.next(entry.index, entry.applied_at)
+                for name, part in state.parts.items():
+                    part.history, part.delays = before.within(name).history, {}
         return state
+
+    def list_deletions(self) -> list[set[int]]:
+        """Return, for each deletion of a namespace that has ended, the terms of its entries."""
+        deletions, terms = [], defaultdict[str, set[int]](set)
+        for entry, (before, state) in zip(self.entries, pairwise(self.states), strict=False):
+            for name in filter(before.is_marked, before.others):
+                terms[name].add(entry.term)
+                if not state.is_marked(name):
+                    deletions.append(terms.pop(name))
+        return deletions
 
     def position_of(self, index: int) -> int:
         """Return the position of the state at an index of the log."""
@@ -142,9 +164,15 @@ class History:
         return bisect.bisect_right(self.states, time, key=lambda state: state.now) - 1
 
     def was_so(self, observation: Observation, position: int) -> bool:
-        """Return whether a response shows the state at a position."""
+        """Return whether a response is the one for the state at a position."""
+        if not observation.read.scope.is_open(self.states[position]):
+            return observation.is_denied
+        return not observation.is_denied and self.has_rows_of(observation, position)
+
+    def has_rows_of(self, observation: Observation, position: int) -> bool:
+        """Return whether a response has the rows at a position, even if they could not be read then."""
         read = observation.read
-        name = position, read.request.target
+        name = position, read.request
         if name not in self._views:
             self._views[name] = read.expect(self.states[position])
         return read.agrees(self._views[name], observation.view)

@@ -1,6 +1,7 @@
 """Checks a history against the guarantees of `docs/consistency.md`. Each check raises `Wrong` with its name."""
 
 from collections.abc import Iterator
+from itertools import pairwise
 
 from tests.system.simulation.datacenter import Entry, Wrong
 from tests.system.simulation.history import History, Observation, Operation
@@ -18,7 +19,7 @@ class HistoryChecker:
 
     def __init__(self, history: History, floor: int, slack: float, skew: float) -> None:
         self._history = history
-        self._last = history.latest
+        history.catch_up()
         self._floor = floor
         self._slack = slack
         self._skew = skew
@@ -46,6 +47,10 @@ class HistoryChecker:
         history = self._history
         if len(operation.positions) > 1:
             raise Wrong("at most once", f"{operation} is in the log {len(operation.positions)} times")
+        if operation.positions and operation.write.scope.by == "token":
+            states = history.states[history.position_at(operation.began) : operation.positions[0]]
+            if not any(map(operation.write.scope.is_open, states)):
+                raise Wrong("outcome", f"{operation} is in the log, though there was no such token")
         if operation.outcome is None:
             return
         if operation.positions:
@@ -63,7 +68,9 @@ class HistoryChecker:
             return False  # Something was created.
         states = history.states[: history.position_at(operation.ended) + 1]
         # Servers count a lock delay from when they learn of it, so it may be longer.
-        if not operation.outcome and any(key in state.delays for key in operation.write.locks for state in states):
+        write = operation.write
+        parts = (state.within(write.scope.namespace) for state in states)
+        if not operation.outcome and any(key in part.delays for key in write.locks for part in parts):
             return True
         for state in states[history.position_at(operation.began) :]:
             after, outcome = history.try_out(state, Entry(state.index + 1, 0, b"", state.now, operation, 0.0))
@@ -77,26 +84,25 @@ class HistoryChecker:
         """A session lasts for its TTL from when its creation or any successful renewal was requested."""
         history = self._history
         for position, name in history.expiries:
-            session, ended = history.states[position - 1].sessions.get(name), history.states[position].now
-            ttl = session.ttl if session is not None else 0.0
+            parts, ended = history.states[position - 1].parts.values(), history.states[position].now
+            ttl = next((part.sessions[name].ttl for part in parts if name in part.sessions), 0.0)
             for operation in history.operations:
-                is_renewal = operation.outcome is True and operation.write.request.target.endswith(f"renew/{name}")
+                is_renewal = operation.outcome is True and f"renew/{name}" in operation.write.request.target
                 if (is_renewal or operation.outcome == name) and operation.began < ended < operation.began + ttl:
                     raise Wrong("session TTL", f"the session expired at {ended:.3f}, after {operation}")
 
     def _check_key_ttls(self) -> None:
-        history = self._history
-        for index, name, change, _ in self._last.history:
-            if change == "expire":
-                position = history.position_of(index)
-                expires, now = history.states[position - 1].keys[name].expires, history.states[position].now
-                if EPOCH + now + self._skew < expires:
-                    raise Wrong("key TTL", f"{name} was deleted at {now:.3f}, before {expires - EPOCH}")
+        for before, state in pairwise(self._history.states):
+            for namespace, part in state.parts.items():
+                earlier = before.within(namespace)
+                for _, name, change, _ in part.history[len(earlier.history) :]:
+                    if change == "expire" and EPOCH + state.now + self._skew < (expires := earlier.keys[name].expires):
+                        raise Wrong("key TTL", f"{name} was deleted at {state.now:.3f}, before {expires - EPOCH}")
 
     def _check_lock_delays(self) -> None:
-        for state in self._history.states:
-            for key in state.early_locks:
-                raise Wrong("lock delay", f"{key} was locked at {state.now:.3f}, before {state.delays[key]:.3f}")
+        for part in (part for state in self._history.states for part in state.parts.values()):
+            for key in part.early_locks:
+                raise Wrong("lock delay", f"{key} was locked at {part.now:.3f}, before {part.delays[key]:.3f}")
 
     def _check_holders(self) -> None:
         """No more clients believe they are holders than allowed, unless a restore has undone their locks."""
@@ -119,7 +125,7 @@ class HistoryChecker:
             is_real = True
             if self._is_recent(observation, position):
                 is_recent = True
-                if not observation.read.blocks or self._has_right_index(observation, position):
+                if not observation.read.blocks or observation.is_denied or self._has_right_index(observation, position):
                     break
         else:
             if is_recent:
@@ -129,7 +135,7 @@ class HistoryChecker:
             if any(history.was_so(observation, position) for position in range(self._floor)):
                 raise Wrong("never emptier", f"from before the first services were registered: {observation}")
             raise Wrong("state", f"this was never so: {observation}")
-        if observation.asked:
+        if observation.asked and not observation.is_denied:
             self._check_waiting(observation)
 
     def _find_positions(self, observation: Observation) -> Iterator[int]:
@@ -157,7 +163,7 @@ class HistoryChecker:
         if index > history.states[position].index:
             return False
         since = max((history.position_of(index), *(restore for restore in history.restores if restore <= position)))
-        return all(history.was_so(observation, earlier) for earlier in range(since, position))
+        return all(history.has_rows_of(observation, earlier) for earlier in range(since, position))
 
     def _check_waiting(self, observation: Observation) -> None:
         history, index = self._history, observation.response.index

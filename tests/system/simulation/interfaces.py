@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from multidict import CIMultiDict
 
 from agent.cluster.cache import Cache
+from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
 from agent.dns.packet_cache import PacketCache
 from agent.http.server import HttpServer
@@ -30,6 +31,14 @@ class Request(NamedTuple):
     target: str
     body: bytes = b""
     cache_control: str = ""
+    headers: tuple[tuple[str, str], ...] = ()
+
+    def with_parameters(self, *parameters: str) -> "Request":
+        """Return the request with more parameters, such as "stale"."""
+        return self._replace(target=f"{self.target}{'&' if '?' in self.target else '?'}{'&'.join(parameters)}")
+
+    def __str__(self) -> str:
+        return " ".join((self.method, self.target, *map(": ".join, self.headers), self.body.decode())).strip()
 
 
 class Response(NamedTuple):
@@ -62,25 +71,32 @@ class Interfaces:
             Cache(delegate.call, time.monotonic, last_write=lambda: getattr(delegate, "last_write", 0.0))
             for _ in range(2)
         )
+        namespaces = NamespaceSwitch(delegate)
         agent: Any = SimpleNamespace(
             config=config,
             delegate=delegate,
             cache=self.cache,
+            namespaces=namespaces,
             tokens=AgentTokens(config.acl, None),
-            access=SimpleNamespace(authorizer=_allow_all),
+            access=SimpleNamespace(authorizer=_allow_all, is_enabled=True),
             explain_unavailability=lambda may_name: "",
         )
         self._http = HttpServer(agent, reader)
-        self._dns = PacketCache(reader or self.cache, delegate, lambda: "", config, dns_cache)
+        if self._http.responses is not None:
+            delegate.on_namespaces_switched.append(self._http.responses.clear)
+        self._dns = PacketCache(
+            reader or self.cache, delegate, lambda: "", config, dns_cache, lambda: namespaces.enabled
+        )
 
     async def respond(self, request: Request) -> Response:
         """Respond to a client, by the fast path if possible."""
-        method, target, body, cache_control = request
+        method, target, body, cache_control, more = request
         if method == "DNS":
             return await self._resolve(target)
         if method == "GET" and not cache_control and self._http.responses is not None:
             connection: Any = _Connection()
-            if self._http.responses.respond(connection, f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode()):
+            lines = (f"GET {target} HTTP/1.1", "Host: x", *map(": ".join, more), "", "")
+            if self._http.responses.respond(connection, "\r\n".join(lines).encode()):
                 try:
                     return _parse(await connection.response)
                 finally:
@@ -91,6 +107,7 @@ class Interfaces:
             return body
 
         headers = CIMultiDict({"Host": "x", "Content-Length": str(len(body)), "Cache-Control": cache_control})
+        headers.extend(more)
         response = encode_response(await self._http.respond(Incoming(method, target, headers, "", read_body)))
         return _parse(opening(response.status) + response.rest)
 

@@ -9,6 +9,7 @@ from unittest.mock import patch
 from agent.cluster import client
 from agent.cluster.client import Client, ClientConfig
 from agent.config.settings import Config
+from agent.config.version import VERSION
 from gossip.consul import RELEASE_PREFIX, SERVER_ROLE, client_tags, parse_server, server_tags
 from gossip.core import EventKind, Member, MemberEvent, Status
 from model.codec.wire import Wire
@@ -17,6 +18,7 @@ from model.structs.base import Query
 from rpc.caller import Finish
 from rpc.dial import Dialer
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
+from server.acl.settings import AclSettings
 from server.bootstrap import Bootstrap
 from server.leader.loop import LeaderLoop
 from server.query.context import Limits
@@ -37,6 +39,9 @@ if TYPE_CHECKING:
 
 HOLD = 2.0
 """Seconds for which a call waits for a leader."""
+MANAGEMENT_TOKEN = "00000000-0000-4000-8000-00000000ad00"
+TAG_DELAY = 0.2
+"""The most seconds that gossip takes to spread a changed tag."""
 _EVENTS = {Status.ALIVE: EventKind.JOIN, Status.FAILED: EventKind.FAILED, Status.LEFT: EventKind.LEAVE}
 
 
@@ -63,12 +68,12 @@ class Machine:
 
     def tags(self) -> dict[str, str]:
         """Return the agent's tags in the gossip pool."""
-        return client_tags(self.id, "dc1", "1.16.4")
+        return client_tags(self.id, "dc1", f"1.16.4:{RELEASE_PREFIX}{VERSION}")
 
     async def start(self) -> None:
         """Start the agent. Raises CorruptLog."""
         process = self._add_process(self.name)
-        self.gossip = SimulatedGossip()
+        self.gossip = SimulatedGossip(self)
         delegate = await process.spawn(self._start_delegate())
         config = Config(self.name, dns=self.datacenter.dns)
         self.interfaces = process.context.run(Interfaces, delegate, config, getattr(delegate, "reader", None))
@@ -117,7 +122,8 @@ class ServerMachine(Machine):
         self.snapshots = MemorySnapshots()
 
     def tags(self) -> dict[str, str]:
-        return server_tags(self.id, "dc1", f"1.16.4:{RELEASE_PREFIX}{self.release}", 8300, -1, False, 0)
+        tags = server_tags(self.id, "dc1", f"1.16.4:{RELEASE_PREFIX}{self.release}", 8300, -1, False, 0)
+        return tags | self.gossip.own_tags
 
     async def _start_delegate(self) -> Any:
         self.server = SimulatedServer(self)
@@ -167,8 +173,9 @@ class SimulatedServer(Server):
     def __init__(self, machine: ServerMachine) -> None:
         limits = Limits(hold_timeout=HOLD, min_session_ttl=0.1)
         autopilot = machine.datacenter.autopilot
+        acl = AclSettings(enabled=machine.datacenter.has_acls, initial_management=MANAGEMENT_TOKEN)
         super().__init__(
-            ServerConfig(machine.name, machine.id, limits=limits, connect_enabled=False, autopilot=autopilot)
+            ServerConfig(machine.name, machine.id, limits=limits, connect_enabled=False, autopilot=autopilot, acl=acl)
         )
         self._machine = machine
         self.pool = SimulatedPool(machine)  # type: ignore[assignment]
@@ -186,22 +193,25 @@ class SimulatedServer(Server):
         def record_and_apply(index: int, term: int, command: bytes) -> Any:
             entry = log.record(index, term, command)
             try:
-                return apply(index, term, command)
+                result = apply(index, term, command)
             except StaleCommand:
                 entry.is_void = True
                 raise
+            entry.has_result = result is not None
+            return result
 
         async def record_and_propose(command: bytes, timeout: float = 30.0) -> Any:
             log.note_proposal(command)
             return await propose(command, timeout)
 
         self.fsm.apply, raft.propose = record_and_apply, record_and_propose  # type: ignore[method-assign]
-        self._leader_loop = LeaderLoop(self, raft, self._list_members)
+        self._leader_loop = LeaderLoop(self, raft, self.lan_members)
         raft.on_leadership(self._leader_loop.on_leadership_change)
         await raft.start()
         self._serving.set()
         self._bootstrap = Bootstrap(raft, 0, self, self.servers) if log.entries else None
         machine.gossip.on_event(self._on_gossip_event)
+        self.spawn("advertising namespaces", lambda: self._advertise_namespaces({}))
 
     def uuid(self) -> str:
         return str(uuid.UUID(int=random.getrandbits(128)))
@@ -268,7 +278,10 @@ class SimulatedGossip:
 
     is_started = True
 
-    def __init__(self) -> None:
+    def __init__(self, machine: Machine) -> None:
+        self.own_tags: dict[str, str] = {}
+        """The tags that the agent has added since it started."""
+        self._machine = machine
         self._members: dict[str, Member] = {}
         self._callbacks: list[Callable[[Any], None]] = []
 
@@ -280,6 +293,10 @@ class SimulatedGossip:
 
     def on_event(self, callback: Callable[[Any], None]) -> None:
         self._callbacks.append(callback)
+
+    def set_tags(self, tags: dict[str, str]) -> None:
+        self.own_tags, datacenter = tags, self._machine.datacenter
+        datacenter.loop.call_later(TAG_DELAY * datacenter.dice.random(), datacenter.join, self._machine)
 
     def update(self, members: list[Member]) -> None:
         """Learn the state of some members."""

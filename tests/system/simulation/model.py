@@ -57,12 +57,27 @@ class PreparedQuery(NamedTuple):
     session: str = ""
 
 
-class State:
-    """The state after the entry at `index`, which was applied at the time `now`."""
+class Definition(NamedTuple):
+    description: str
+    is_marked: bool = False
+    """Whether the namespace is being deleted."""
 
-    TABLES = ("keys", "sessions", "nodes", "instances", "checks", "settings", "queries")
+
+class State:
+    """The state after the entry at `index`, which was applied at the time `now`.
+
+    It is also the namespace `default`. Each other one is a state `within` it, and shares its nodes and their checks.
+    """
+
+    TABLES = ("keys", "sessions", "nodes", "instances", "checks", "settings", "queries", "definitions", "acl")
 
     def __init__(self) -> None:
+        self.default = self
+        self.others: dict[str, State] = {}
+        self.definitions: dict[str, Row] = {}
+        """Those of all namespaces; empty until they are enabled."""
+        self.acl: set[str] = set()
+        """Which of "token" and "policy" a namespace has."""
         self.index = 0
         self.now = 0.0
         self.keys: dict[str, Key] = {}
@@ -88,11 +103,75 @@ class State:
         state.index, state.now, state.early_locks = index, now, ()
         for name in self.TABLES:
             setattr(state, name, getattr(self, name).copy())
+        state.default = state
+        state.others = {name: state._adopt(other.next(index, now)) for name, other in self.others.items()}
         return state
+
+    def _adopt(self, other: State) -> State:
+        other.default, other.nodes, other.index, other.now = self, self.nodes, self.index, self.now
+        return other
 
     def has_same_rows(self, other: State) -> bool:
         """Return whether no read could tell two states apart."""
-        return all(getattr(self, name) == getattr(other, name) for name in self.TABLES)
+        return all(getattr(self, name) == getattr(other, name) for name in self.TABLES) and all(
+            part.has_same_rows(other.within(name)) for name, part in self.others.items()
+        )
+
+    # Namespaces; "" is `default`
+
+    @property
+    def parts(self) -> dict[str, State]:
+        """All namespaces by name."""
+        return {"": self, **self.others}
+
+    def within(self, namespace: str) -> State:
+        """Return a namespace; an unknown one is empty."""
+        return (self.others.get(namespace) or self._adopt(State())) if namespace else self
+
+    def is_marked(self, namespace: str) -> bool:
+        """Return whether a namespace is being deleted."""
+        return namespace in self.definitions and self.definitions[namespace].content.is_marked
+
+    def is_writable(self, namespace: str) -> bool:
+        """Return whether a namespace exists, and is not being deleted."""
+        return namespace in self.parts and not self.is_marked(namespace)
+
+    def writable(self, namespace: str) -> State:
+        """Return a namespace for a write."""
+        if not self.is_writable(namespace):
+            raise Refused
+        return self.within(namespace)
+
+    def put_namespace(self, namespace: str, description: str, has_policy: bool) -> bool:
+        """Create a namespace, which enables them, or change its description."""
+        if self.is_marked(namespace):
+            raise Refused
+        self.put(self.definitions, "default", Definition("Builtin Default Namespace"))
+        if namespace not in self.others:
+            self.others[namespace] = self.within(namespace)
+            self.others[namespace].acl = {"policy"} if has_policy else set()
+        return self.put(self.definitions, namespace, Definition(description))
+
+    def mark_namespace(self, namespace: str) -> bool:
+        """Begin to delete a namespace; one that is missing counts as deleted."""
+        row = self.definitions.get(namespace)
+        return row is None or self.put(self.definitions, namespace, row.content._replace(is_marked=True))
+
+    def purge(self, namespace: str, is_last_step: bool) -> None:
+        """Delete one row of a marked namespace, or the namespace itself. Some steps delete what no read shows."""
+        if not self.is_marked(namespace):
+            return
+        part = self.others[namespace]
+        if is_last_step:
+            del self.others[namespace], self.definitions[namespace]
+        elif part.acl:
+            part.acl.remove("token" if "token" in part.acl else "policy")
+        elif part.sessions:
+            part.end_session(min(part.sessions))
+        elif part.instances:
+            part.delete_instance(*min(part.instances))
+        elif part.keys:
+            del part.keys[min(part.keys)]
 
     # Keys
 
@@ -150,7 +229,7 @@ class State:
 
     def create_session(self, session_id: str, session: Session) -> bool:
         """Create a session on a node whose named checks are not critical."""
-        checks = [self.checks.get((session.node, name)) for name in session.checks]
+        checks = [self.default.checks.get((session.node, name)) for name in session.checks]
         if session.node not in self.nodes or any(row is None or row.content.status == "critical" for row in checks):
             raise Refused
         self.sessions[session_id] = session
@@ -172,9 +251,10 @@ class State:
         return True
 
     def _end_sessions(self, node: str, check: str | None = None) -> None:
-        for session_id, session in list(self.sessions.items()):
-            if session.node == node and (check is None or check in session.checks):
-                self.end_session(session_id)
+        for part in self.parts.values():
+            for session_id, session in list(part.sessions.items()):
+                if session.node == node and (check is None or check in session.checks):
+                    part.end_session(session_id)
 
     # The catalog
 
@@ -197,9 +277,10 @@ class State:
         """Write a check; sessions that depend on it end when it is critical."""
         if node not in self.nodes or (check.service and (node, check.service) not in self.instances):
             raise Refused
-        is_written = self.put(self.checks, (node, name), check, cas)
+        owner = self if check.service else self.default
+        is_written = self.put(owner.checks, (node, name), check, cas)
         if is_written and check.status == "critical":
-            self._end_sessions(node, name)
+            owner._end_sessions(node, name)
         return is_written
 
     def delete_check(self, node: str, name: str) -> bool:
@@ -219,16 +300,22 @@ class State:
     def delete_node(self, node: str) -> bool:
         """Delete a node with all that is on it."""
         self.nodes.pop(node, None)
-        self.instances = {name: row for name, row in self.instances.items() if name[0] != node}
-        self.checks = {name: row for name, row in self.checks.items() if name[0] != node}
+        for part in self.parts.values():
+            part.instances = {name: row for name, row in part.instances.items() if name[0] != node}
+            part.checks = {name: row for name, row in part.checks.items() if name[0] != node}
         self._end_sessions(node)
         return True
+
+    @property
+    def visible_checks(self) -> dict[tuple[str, str], Row]:
+        """The checks of a namespace's instances, and those of the nodes."""
+        return {name: row for name, row in self.default.checks.items() if not row.content.service} | self.checks
 
     def checks_of(self, node: str, instance: str) -> dict[str, str]:
         """Return the statuses of the checks of an instance and of its node."""
         return {
             name: row.content.status
-            for (host, name), row in self.checks.items()
+            for (host, name), row in self.visible_checks.items()
             if host == node and row.content.service in ("", instance)
         }
 

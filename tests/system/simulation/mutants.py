@@ -10,15 +10,18 @@ from typing import Any, NamedTuple
 from agent.cluster.cache import Cache, _Entry
 from agent.cluster.stale_reads import StaleReads
 from agent.dns.answer import Resolver
+from agent.http.transport.response_cache import ResponseCache
 from kv.client import _SessionLock
 from kv.history import KvHistory
 from kv.keys import KvTable
 from kv.session_ttl import SessionTimers
+from kv.store import KvStore
 from rpc.long_poll import LongPoll
 from rpc.router import is_retryable
 from server.endpoints.kv import sessions
 from server.fsm import Fsm
 from server.leader.housekeeping import Housekeeping
+from server.leader.namespace_deletion import NamespaceDeletion
 from server.query import writes
 from server.query.follower_reads import FollowerReads
 from server.query.reader import Reader
@@ -28,6 +31,7 @@ from server.raft.driver import RaftNode
 from server.raft.protocol.core import Raft
 from server.state import txn
 from server.state.config_entries import ConfigEntries
+from server.state.namespaces import Namespaces
 from server.state.prepared_queries import Queries
 from server.state.small_tables import Autopilot
 
@@ -148,5 +152,22 @@ MUTANTS = {
         "self.invalidate()\n        self.followed =",
         "self.followed = self.followed if self.reply else",
         "DNS",
+    ),
+    # Namespaces
+    "write-during-deletion": Mutant(
+        "outcome", Namespaces.is_writable, "row.deleted_at is None", "True", "keys in namespaces"
+    ),
+    "new-leader-forgets-deletion": Mutant(
+        "deletion ends",
+        NamespaceDeletion.run,
+        "while True:",
+        "store.namespaces.list_marked(watch := Watch())\n    await watch.wait(store.watches, PERIOD)\n    while True:",
+        "keys in namespaces",
+    ),
+    "successor-inherits-history": Mutant(
+        "age", KvStore.purge, "self.history.purge(namespace)", "0", "expiring keys in namespaces"
+    ),
+    "namespaces-share-responses": Mutant(
+        "state", ResponseCache._parse_request, "tuple(keyed_headers),", "", "locks in namespaces", "none"
     ),
 }

@@ -3,12 +3,13 @@
 import base64
 import json
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from model.feature_gates import LOCALIZED_DNS
 from tests.system.simulation.interfaces import Request, Response
 from tests.system.simulation.model import State
+from tests.system.simulation.scope import Scope
 
 
 class Read(NamedTuple):
@@ -20,6 +21,24 @@ class Read(NamedTuple):
     blocks: bool = True
     is_cacheable: bool = False
     agrees: Callable[[Any, Any], bool] = operator.eq
+    scope: Scope = Scope()
+
+    def within(self, scope: Scope) -> "Read":
+        """Return the read for a namespace."""
+        if not scope.namespace:
+            return self
+
+        def expect(state: State) -> Any:
+            # The deletion of a namespace is not recorded in its history, which may be anything meanwhile.
+            return (
+                None
+                if self is HISTORY and state.is_marked(scope.namespace)
+                else self.expect(state.within(scope.namespace))
+            )
+
+        return self._replace(
+            request=scope.apply(self.request), expect=expect, scope=Scope() if self.request.method == "DNS" else scope
+        )
 
     def view(self, response: Response) -> Any:
         """Return the relevant part of a response."""
@@ -70,7 +89,7 @@ def keys_at(past: State, index: int) -> Read:
 
 def _has_changes(expected: Any, parsed: Any) -> bool:
     oldest, changes = parsed
-    return bool(
+    return expected is None or bool(
         sorted(change for change in expected if change[0] > oldest) == [row for row in changes if row[0] > oldest]
     )
 
@@ -117,7 +136,7 @@ def _checks(target: str, is_wanted: Callable[[str, str], bool]) -> Read:
         target,
         lambda rows: {(row["Node"], row["CheckID"]): (row["Status"], row["ServiceID"], row["Output"]) for row in rows},
         lambda state: {
-            name: row.content for name, row in state.checks.items() if is_wanted(name[0], row.content.status)
+            name: row.content for name, row in state.visible_checks.items() if is_wanted(name[0], row.content.status)
         },
     )
 
@@ -142,6 +161,15 @@ HEALTH = _get(
     },
     is_cacheable=True,
 )
+OF_NODES = (
+    _get(
+        "/v1/catalog/nodes",
+        lambda rows: {row["Node"]: row["Address"] for row in rows},
+        lambda state: {name: row.content for name, row in state.nodes.items()},
+    ),
+    _name("n1.node.consul", lambda state: [state.nodes["n1"].content] if "n1" in state.nodes else []),
+)
+"""The reads of the catalog that are the same in every namespace."""
 DISCOVERY = (
     HEALTH,
     _get(
@@ -162,11 +190,7 @@ DISCOVERY = (
         lambda state: {row.content.name for row in state.instances.values()},
         is_cacheable=True,
     ),
-    _get(
-        "/v1/catalog/nodes",
-        lambda rows: {row["Node"]: row["Address"] for row in rows},
-        lambda state: {name: row.content for name, row in state.nodes.items()},
-    ),
+    OF_NODES[0],
     _get(
         "/v1/catalog/node-services/n1",
         lambda body: {row["ID"] for row in (body or {}).get("Services") or ()},
@@ -177,7 +201,7 @@ DISCOVERY = (
 )
 NAMES = (
     _name("web.service.consul", lambda state: state.addresses("web")),
-    _name("n1.node.consul", lambda state: [state.nodes["n1"].content] if "n1" in state.nodes else []),
+    OF_NODES[1],
     _name("q.query.consul", lambda state: state.execute("q") or []),
 )
 QUERIES = (
@@ -193,6 +217,44 @@ QUERIES = (
         blocks=False,
         is_cacheable=True,
     ),
+)
+
+
+def _everywhere(target: str, parse: Callable[[Any], Any], list_rows: Callable[[State], Iterable[Any]]) -> Read:
+    """Return a list across all namespaces; `parse` takes one row."""
+    scope = Scope("*")
+    return Read(
+        scope.apply(Request("GET", target)),
+        lambda rows: {(row.get("Namespace", "default"), parse(row)) for row in rows or ()},
+        lambda state: {(name or "default", row) for name, part in state.parts.items() for row in list_rows(part)},
+        scope=scope,
+    )
+
+
+ALL_KEYS = _everywhere(
+    "/v1/kv/dir/?recurse",
+    operator.itemgetter("Key", "ModifyIndex"),
+    lambda part: ((name, key.modified) for name, key in part.keys.items() if name.startswith("dir/")),
+)
+ALL_SESSIONS = _everywhere("/v1/session/list", operator.itemgetter("ID"), lambda part: part.sessions)
+ALL_CHECKS = _everywhere(
+    "/v1/health/state/any",
+    operator.itemgetter("Node", "CheckID", "ModifyIndex"),
+    lambda part: ((*name, row.modified) for name, row in part.checks.items()),
+)
+
+
+def _parse_definition(row: Any) -> Any:
+    return (row["Description"], "DeletedAt" in row), row["ModifyIndex"]
+
+
+NAMESPACES = (
+    _get(
+        "/v1/namespaces",
+        lambda rows: {row["Name"]: _parse_definition(row) for row in rows if row.get("ModifyIndex")},
+        lambda state: state.definitions,
+    ),
+    _get("/v1/namespace/shop", lambda row: row and _parse_definition(row), lambda state: state.definitions.get("shop")),
 )
 
 

@@ -2,7 +2,7 @@
 
 In a sequence, clients write, read and wait while a fault or two are injected and healed; then the datacenter must
 settle. Most stories have one workload and quick elections. Every `LONG_EVERY`th has all workloads and Raft's default
-timing.
+timing. Two of three stories use several namespaces, if their workload can.
 """
 
 import asyncio
@@ -11,9 +11,12 @@ from collections import Counter
 from collections.abc import Coroutine
 from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 from agent.config.settings import DnsConfig
 from model.commands import CommandType
+from server.leader import namespace_deletion
+from server.leader.loop import LEADER_TASKS
 from server.raft.node_config import RaftConfig
 from server.server_config import raft_timing
 from tests.system.simulation import reads, writes
@@ -25,7 +28,7 @@ from tests.system.simulation.history_checker import HistoryChecker
 from tests.system.simulation.model import Key
 from tests.system.simulation.reads import Read
 from tests.system.simulation.virtual_time import EPOCH, VirtualLoop, virtual_clocks
-from tests.system.simulation.workloads import WORKLOADS, Workload, Writer
+from tests.system.simulation.workloads import IN_DEFAULT, WORKLOADS, Workload, Writer
 from tests.system.simulation.writes import Write
 
 SEQUENCES = 10
@@ -40,14 +43,25 @@ CALM = "none"
 _FIRST_FAULTS = {**WEIGHTS, **LONE_WEIGHTS, CALM: 2}
 
 
+class SlowDeletion(namespace_deletion.NamespaceDeletion):
+    """Deletes the few rows of a namespace as if they were many, so that requests and faults come between the steps."""
+
+    async def _step(self, name: str) -> None:
+        await asyncio.sleep(0.1 * random.random())
+        await super()._step(name)
+
+
 class Story:
     """The story of a seed; `workload` and `fault` take the place of those that it would choose."""
 
     def __init__(self, seed: int, workload: str = "", fault: str = "") -> None:
         self.dice = dice = random.Random(seed)
         self.is_long = seed % LONG_EVERY == 0
-        chosen = dice.choice(list(WORKLOADS))
-        self.workload_names = [workload] if workload else list(WORKLOADS) if self.is_long else [chosen]
+        chosen = dice.choice(list(IN_DEFAULT))
+        names = list(IN_DEFAULT) if self.is_long else [chosen]
+        if seed % 3:
+            names = [moved if (moved := f"{name} in namespaces") in WORKLOADS else name for name in names]
+        self.workload_names = [workload] if workload else names
         self._workloads = [WORKLOADS[name] for name in self.workload_names]
         self._fault = fault
         self._pace = 3.0 if self.is_long else 1.0
@@ -63,7 +77,10 @@ class Story:
             trailing_bytes=0,
             lease_reads=dice.random() < 0.15,
         )
-        self.datacenter = Datacenter(self.loop, dice, raft, dice.choice(DNS_SETTINGS))
+        has_namespaces = any(workload.has_namespaces for workload in self._workloads)
+        self._namespaces_from = dice.choice((1, 1, 2, 4)) if has_namespaces else 0
+        """The sequence from which clients create namespaces."""
+        self.datacenter = Datacenter(self.loop, dice, raft, dice.choice(DNS_SETTINGS), has_acls=has_namespaces)
         self._clients = Clients(self.datacenter)
         self.history = self._clients.history
         self._writer = Writer(dice, self.history)
@@ -77,7 +94,11 @@ class Story:
     def play(self) -> None:
         """Run the story, then check its history. Raises Wrong."""
         random.seed(self.dice.getrandbits(64))  # Seeds the agents' own random choices.
-        with virtual_clocks(self.loop):
+        with (
+            virtual_clocks(self.loop),
+            patch.dict(LEADER_TASKS, {"deletion of namespaces": SlowDeletion}),
+            patch.object(namespace_deletion, "STEP", 1),
+        ):
             self.loop.run(self._play())
 
     def _spawn(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
@@ -121,6 +142,7 @@ class Story:
     async def _play_sequence(self) -> None:
         clients, dice = self._clients, self.dice
         self.datacenter.note(f"sequence {self._sequences}")
+        self._writer.may_enable_namespaces = self._sequences >= self._namespaces_from
         workers, watchers = [], []
         for workload in self._workloads:
             if workload.write is not None:
@@ -162,7 +184,9 @@ class Story:
 
     async def _write(self, write: Write, workload: Workload) -> None:
         """Make a write; sometimes a lagging watcher then reads at once, before all followers have the write."""
-        await self._clients.write(write)
+        if await self._clients.write(write) and write.request.target == "/v1/namespace":
+            for _ in range(4):  # Before new rows hide what is left of an earlier one.
+                self._send_read(workload)
         if (choices := [read for read in workload.reads if read.blocks]) and self.dice.random() < 0.2:
             await self._clients.read(self.dice.choice(choices), "", index=1, wait=0.1)
 
@@ -211,20 +235,24 @@ class Story:
                 mode = "dns" if read.request.method == "DNS" else "cached" if read.is_cacheable else "stale"
                 while not self._is_latest(seen := await self._clients.read(read, mode, agent)):
                     if self.loop.now > deadline:
-                        raise Wrong("catches up", f"{agent.name} stays behind with {read.request.target}: {seen}")
+                        raise Wrong("catches up", f"{agent.name} stays behind with {read.request}: {seen}")
                     await asyncio.sleep(0.3)
 
     def _is_latest(self, seen: Observation | None) -> bool:
-        return seen is not None and seen.read.agrees(seen.read.expect(self.history.latest), seen.view)
+        self.history.catch_up()
+        return seen is not None and self.history.was_so(seen, len(self.history.states) - 1)
 
     def _find_overdue(self) -> Wrong | None:
         state = self.history.latest
-        for name, session in state.sessions.items():
-            if session.ttl:
-                return Wrong("session expires", f"{name} is not renewed, and stays")
-        for name, key in state.keys.items():
-            if 0 < key.expires < EPOCH + self.loop.now:
-                return Wrong("key expires", f"{name} stays after {key.expires - EPOCH}")
+        for namespace, part in state.parts.items():
+            if state.is_marked(namespace):
+                return Wrong("deletion ends", f"the namespace {namespace} is marked as deleted, and stays")
+            for name, session in part.sessions.items():
+                if session.ttl:
+                    return Wrong("session expires", f"{name} is not renewed, and stays")
+            for name, key in part.keys.items():
+                if 0 < key.expires < EPOCH + self.loop.now:
+                    return Wrong("key expires", f"{name} stays after {key.expires - EPOCH}")
         return None
 
     def _find_unaware(self) -> Wrong | None:
@@ -243,13 +271,14 @@ class Story:
         events += [(row.began, f"    {row}") for row in history.operations]
         events += [(row.began, f"    {row}") for row in history.observations]
         for entry, outcome in zip(history.entries, history.outcomes[1:], strict=True):
-            cause = entry.cause or CommandType(entry.command[0] & 127).name
+            cause = entry.cause or CommandType(entry.kind & 127).name
             events.append((entry.applied_at, f"  entry {entry.index} of term {entry.term}: {cause} = {outcome}"))
         return [f"{time:8.3f} {text}" for time, text in sorted(events, key=lambda event: event[0])]
 
     def count(self) -> dict[str, float]:
         """Return counts of what happened."""
         history = self.history
+        deletions = history.list_deletions()
         return {
             "stories": 1,
             "long ones": self.is_long,
@@ -260,4 +289,6 @@ class Story:
             "writes without": sum(operation.outcome is None for operation in history.operations),
             "tenures of locks": len(history.tenures),
             "changes of leader": len({entry.term for entry in history.entries}) - 1,
+            "deletions of namespaces": len(deletions),
+            "of them under several leaders": sum(len(terms) > 1 for terms in deletions),
         }

@@ -8,14 +8,17 @@ from tests.system.simulation import reads, writes
 from tests.system.simulation.history import History
 from tests.system.simulation.model import Check, Instance, Key, PreparedQuery, Session, State
 from tests.system.simulation.reads import Read
-from tests.system.simulation.writes import Write
+from tests.system.simulation.scope import NAMING, Scope
+from tests.system.simulation.writes import NODE_CHECK, Write
 
 FIRST_WRITES = (
     writes.register("n0", "10.0.0.1", ("web-0", Instance("web", "10.0.0.2"))),
-    writes.register("n1", "10.0.0.3", ("web-1", Instance("web", "10.0.0.4")), ("node", Check("passing"))),
+    writes.register("n1", "10.0.0.3", ("web-1", Instance("web", "10.0.0.4")), (NODE_CHECK, Check("passing"))),
 )
 """Made before any fault. n0 is never changed, so no response about `web` may ever be empty."""
 SESSION_TTL = 0.3
+NAMESPACES = ("shop", "shop", "shop", "test", "")
+"""Those that clients choose from; most requests go to one, so that they interact."""
 
 
 class Writer:
@@ -25,6 +28,9 @@ class Writer:
         self._dice = dice
         self._history = history
         self._count = 0
+        self._namespace = ""
+        """The namespace whose rows the current writes are based on."""
+        self.may_enable_namespaces = False
 
     def _number(self) -> int:
         self._count += 1
@@ -39,7 +45,8 @@ class Writer:
     def _known_state(self) -> State:
         """Return the state that a client has read last, which may be out of date."""
         latest = self._history.latest
-        return latest if self._dice.random() < 0.8 else self._dice.choice(self._history.states[-4:])
+        state = latest if self._dice.random() < 0.8 else self._dice.choice(self._history.states[-4:])
+        return state.within(self._namespace)
 
     def _index(self, table: str, name: Any) -> int:
         row = getattr(self._known_state(), table).get(name)
@@ -80,8 +87,8 @@ class Writer:
         dice, state = self._dice, self._known_state()
         sessions = [name for name, session in state.sessions.items() if session.node == "n1"]
         if not sessions or (len(sessions) < 3 and dice.random() < 0.8 - 0.2 * len(sessions)):
-            if "n1" not in state.nodes or state.checks_of("n1", "").get("node") != "passing":
-                return [writes.register("n1", self._address(), check=("node", Check("passing")))]
+            if "n1" not in state.nodes or state.checks_of("n1", "").get(NODE_CHECK) != "passing":
+                return [writes.register("n1", self._address(), check=(NODE_CHECK, Check("passing")))]
             return [self._create_session() for _ in range(2)]
         holder = state.keys["a"].session if "a" in state.keys and state.keys["a"].session else dice.choice(sessions)
 
@@ -95,7 +102,7 @@ class Writer:
             guard = writes.key_step(dice.choice(("check-session", "unlock")), "a", self._key(holder), 0)
             return dice.choice(
                 (
-                    writes.register("n1", self._address(), check=("node", Check("critical"))),
+                    writes.register("n1", self._address(), check=(NODE_CHECK, Check("critical"))),
                     writes.put_key("a", self._key(holder), verb="release"),
                     writes.transaction(guard, writes.key_step("set", "b", self._key(), 0)),
                     writes.put_key("a", self._key()),
@@ -115,7 +122,7 @@ class Writer:
         choose = self._dice.choice
         session = Session(
             "n1",
-            choose(((), ("node",))),
+            choose(((), (NODE_CHECK,))),
             choose(("release", "delete")),
             choose((0.0, 0.3, 2.0)),
             choose((0.0, SESSION_TTL)),
@@ -127,7 +134,7 @@ class Writer:
         dice = self._dice
         node, name = dice.choice(("n1", "n1", "n2")), dice.choice(("web-1", "web-1", "web-2", "db-1"))
         service = dice.choice(("", name))
-        check_id = service or "node"
+        check_id = service or NODE_CHECK
 
         def instance() -> Instance:
             return Instance(name.partition("-")[0], self._address())
@@ -145,7 +152,9 @@ class Writer:
                     lambda: writes.instance_step(
                         verb(), node, name, instance(), self._index("instances", (node, name))
                     ),
-                    lambda: writes.check_step(verb(), node, check_id, check(), self._index("checks", (node, check_id))),
+                    lambda: writes.check_step(
+                        verb(), node, check_id, check(), self._index("visible_checks", (node, check_id))
+                    ),
                 )
             )
             return self._pick(lambda: writes.transaction(step()))
@@ -195,6 +204,32 @@ class Writer:
 
         return self._pick(put, put, lambda: writes.delete_entry(index) if name == "entry" else put())
 
+    def in_namespace(self, generate: "Callable[[Writer], list[Write]]") -> list[Write]:
+        """Return the writes of `generate` for a namespace, which need not exist, and some that create or delete it."""
+        dice, state = self._dice, self._history.latest
+        namespace = dice.choice(NAMESPACES)
+        has_token = "token" in state.within(namespace).acl
+        scope = Scope(namespace, "token" if has_token and dice.random() < 0.3 else dice.choice(NAMING))
+        # Sometimes with the indexes and sessions of another namespace.
+        self._namespace = namespace if dice.random() < 0.9 else dice.choice(NAMESPACES)
+        generated = [write.within(scope) for write in generate(self)]
+        self._namespace = ""
+        if not namespace or not self.may_enable_namespaces:
+            return generated
+        if dice.random() < (0.05 if state.is_writable(namespace) else 0.7):
+            generated.append(writes.put_namespace(namespace, f"d{self._number()}"))
+        elif dice.random() < 0.12:
+            generated.append(writes.delete_namespace(namespace))
+        elif not has_token and dice.random() < 0.6:
+            generated.append(writes.create_token(namespace))
+        return dice.sample(generated, len(generated))
+
+    def keys_across_namespaces(self) -> list[Write]:
+        """Return writes of keys, or a transaction that sets one in two namespaces."""
+        if self._dice.random() < 0.85:
+            return self.keys()
+        return [writes.transaction(*(writes.key_step("set", "a", self._key(), 0, name) for name in ("shop", "test")))]
+
 
 class Workload(NamedTuple):
     """Writes, reads, what has to be written first, and how many clients hold a lock or semaphore with that `limit`."""
@@ -204,10 +239,24 @@ class Workload(NamedTuple):
     first_writes: tuple[Write, ...] = FIRST_WRITES[:1]
     holders: int = 0
     limit: int = 1
+    has_namespaces: bool = False
+
+
+def _in_namespaces(workload: Workload, *more: Read) -> Workload:
+    """Return a workload with the same names in several namespaces, and `more` reads that are about all of them."""
+    generate = workload.write
+    assert generate is not None
+    scopes = [*(Scope("shop", by) for by in NAMING), Scope("test"), Scope()]
+    own = [read for read in workload.reads if read not in reads.OF_NODES]
+    return workload._replace(
+        write=lambda writer: writer.in_namespace(generate),
+        reads=(*(read.within(scope) for read in own for scope in scopes), *more, *more, *reads.NAMESPACES),
+        has_namespaces=True,
+    )
 
 
 _KEEP_HISTORY = writes.put_setting("retention", 1_000_000)
-WORKLOADS = {
+IN_DEFAULT = {
     "keys": Workload(Writer.keys, reads.KEYS),
     "expiring keys": Workload(Writer.expiring_keys, (*reads.KEYS[:5], *[reads.HISTORY] * 3), (_KEEP_HISTORY,)),
     "locks": Workload(Writer.locks, (reads.KEYS[0], *reads.SESSIONS), FIRST_WRITES),
@@ -217,4 +266,11 @@ WORKLOADS = {
     "DNS": Workload(Writer.catalog, (reads.HEALTH, reads.NAMES[0], *reads.NAMES[:2]), FIRST_WRITES),
     "queries": Workload(Writer.queries, (*reads.QUERIES, reads.QUERIES[1], reads.NAMES[2]), FIRST_WRITES),
     "settings": Workload(Writer.settings, reads.SETTINGS),
+}
+WORKLOADS = IN_DEFAULT | {
+    "keys in namespaces": _in_namespaces(Workload(Writer.keys_across_namespaces, reads.KEYS), reads.ALL_KEYS),
+    "expiring keys in namespaces": _in_namespaces(IN_DEFAULT["expiring keys"], reads.ALL_KEYS),
+    "locks in namespaces": _in_namespaces(IN_DEFAULT["locks"], reads.ALL_SESSIONS),
+    "discovery in namespaces": _in_namespaces(IN_DEFAULT["discovery"], reads.ALL_CHECKS),
+    "DNS in namespaces": _in_namespaces(IN_DEFAULT["DNS"]),
 }

@@ -11,7 +11,12 @@ import msgpack
 from model.feature_gates import LOCALIZED_DNS
 from tests.system.simulation.datacenter import Entry
 from tests.system.simulation.interfaces import Request, Response
+from tests.system.simulation.machines import MANAGEMENT_TOKEN
 from tests.system.simulation.model import Check, Instance, Key, PreparedQuery, Refused, Row, Session, State
+from tests.system.simulation.scope import Scope
+
+NODE_CHECK = "node"
+"""The ID of the one check that clients give to a node itself."""
 
 
 def _read_boolean(response: Response) -> Any:
@@ -29,19 +34,44 @@ class Write(NamedTuple):
     read_outcome: Callable[[Response], Any] = _read_boolean
     locks: tuple[str, ...] = ()
     has_command: bool = True
+    is_shared: bool = False
+    """Whether it is about nodes, which are in no namespace."""
+    is_removal: bool = False
+    """Whether it takes effect even if the deletion of its namespace overtakes it on the way into the log."""
+    scope: Scope = Scope()
+
+    def within(self, scope: Scope) -> "Write":
+        """Return the write for a namespace. If that is unknown or being deleted, the outcome is False."""
+        if self.is_shared or not scope.namespace:
+            return self
+
+        def effect(state: State, entry: Entry) -> Any:
+            is_exempt = not self.has_command or (self.is_removal and entry.command)
+            return self.effect(state.within(scope.namespace) if is_exempt else state.writable(scope.namespace), entry)
+
+        return self._replace(
+            request=scope.apply(self.request),
+            effect=effect,
+            read_outcome=lambda response: False if response.status in (400, 404) else self.read_outcome(response),
+            scope=scope,
+        )
 
 
 class Step(NamedTuple):
-    """An operation of a transaction; `key` is the one whose row it returns."""
+    """An operation of a transaction; `key` is the one whose row it returns. For the rest, see `Write`."""
 
     body: dict[str, Any]
     effect: Callable[[State], bool]
     key: str = ""
+    is_shared: bool = False
+    is_removal: bool = False
+    namespace: str = ""
+    """The namespace that its body names."""
 
 
 def decode(entry: Entry) -> dict[str, Any]:
     """Return the arguments of a command."""
-    arguments: dict[str, Any] = msgpack.unpackb(entry.command[1:], unicode_errors="surrogateescape")
+    arguments: dict[str, Any] = msgpack.unpackb(entry.arguments, unicode_errors="surrogateescape")
     return arguments
 
 
@@ -92,11 +122,12 @@ def create_session(session: Session, name: str) -> Write:
         "LockDelay": f"{session.lock_delay}s",
         "TTL": f"{session.ttl}s" if session.ttl else "",
     }
-    return Write(
-        _request("PUT", "/v1/session/create", body),
-        lambda state, entry: state.create_session(created := decode(entry)["Session"]["ID"], session) and created,
-        _read_id,
-    )
+
+    def effect(state: State, entry: Entry) -> Any:
+        created = decode(entry)["Session"]["ID"] if entry.command else "new"
+        return state.create_session(created, session) and created
+
+    return Write(_request("PUT", "/v1/session/create", body), effect, _read_id)
 
 
 def _read_id(response: Response) -> Any:
@@ -105,7 +136,8 @@ def _read_id(response: Response) -> Any:
 
 def destroy_session(session: str) -> Write:
     """End a session."""
-    return Write(_request("PUT", f"/v1/session/destroy/{session}"), lambda state, _: state.end_session(session))
+    request = _request("PUT", f"/v1/session/destroy/{session}")
+    return Write(request, lambda state, _: state.end_session(session), is_removal=True)
 
 
 def renew_session(session: str) -> Write:
@@ -151,7 +183,11 @@ def register(
             state.put(state.nodes, node, address)
         return (not instance or state.put_instance(node, *instance)) and (not check or state.put_check(node, *check))
 
-    return Write(_request("PUT", "/v1/catalog/register", body), effect)
+    return Write(
+        _request("PUT", "/v1/catalog/register", body),
+        effect,
+        is_shared=not instance and not (check and check[1].service),
+    )
 
 
 def set_zone(node: str, node_id: str, address: str, zone: str) -> Write:
@@ -168,9 +204,8 @@ def deregister(node: str, instance: str = "", check: str = "") -> Write:
             return state.delete_instance(node, instance)
         return state.delete_check(node, check) if check else state.delete_node(node)
 
-    return Write(
-        _request("PUT", "/v1/catalog/deregister", {"Node": node, "ServiceID": instance, "CheckID": check}), effect
-    )
+    request = _request("PUT", "/v1/catalog/deregister", {"Node": node, "ServiceID": instance, "CheckID": check})
+    return Write(request, effect, is_shared=not instance and check in ("", NODE_CHECK), is_removal=True)
 
 
 def put_query(query: PreparedQuery) -> Write:
@@ -254,24 +289,32 @@ def transaction(*steps: Step) -> Write:
     def effect(state: State, entry: Entry) -> list[tuple[str, int]]:
         results = []
         for step in steps:
-            if not step.effect(state):
+            part = state.writable(step.namespace)
+            if not step.effect(part):
                 raise Refused
             if step.key:
-                results.append((step.key, state.keys[step.key].modified))
+                results.append((step.key, part.keys[step.key].modified))
         return results
 
     def read_outcome(response: Response) -> Any:
         if response.status != 200:
-            return False if response.status == 409 else None
+            return False if response.status in (400, 409) else None
         return [
             (row["KV"]["Key"], row["KV"]["ModifyIndex"]) for row in json.loads(response.body)["Results"] if "KV" in row
         ]
 
     locks = tuple(step.key for step in steps if step.body.get("KV", {}).get("Verb") == "lock")
-    return Write(_request("PUT", "/v1/txn", [step.body for step in steps]), effect, read_outcome, locks)
+    return Write(
+        _request("PUT", "/v1/txn", [step.body for step in steps]),
+        effect,
+        read_outcome,
+        locks,
+        is_shared=all(step.is_shared or step.namespace for step in steps),
+        is_removal=all(step.is_removal for step in steps),
+    )
 
 
-def key_step(verb: str, name: str, key: Key, index: int) -> Step:
+def key_step(verb: str, name: str, key: Key, index: int, namespace: str = "") -> Step:
     """Return an operation on a key."""
     unlocked = key._replace(session="")
     effects: dict[str, Callable[[State], bool]] = {
@@ -288,7 +331,10 @@ def key_step(verb: str, name: str, key: Key, index: int) -> Step:
     }
     value = base64.b64encode(key.value.encode()).decode()
     body = {"Verb": verb, "Key": name, "Value": value, "Index": index, "Session": key.session}
-    return Step({"KV": body}, effects[verb], "" if verb.startswith("delete") or verb == "check-not-exists" else name)
+    if namespace:
+        body["Namespace"] = namespace
+    returned = "" if verb.startswith("delete") or verb == "check-not-exists" else name
+    return Step({"KV": body}, effects[verb], returned, namespace=namespace)
 
 
 def _has_index(row: Row | None, index: int) -> bool:
@@ -303,7 +349,11 @@ def node_step(verb: str, node: str, address: str, index: int) -> Step:
             return state.put(state.nodes, node, address, index)
         return _has_index(state.nodes.get(node), index) and state.delete_node(node)
 
-    return Step({"Node": {"Verb": verb, "Node": {"Node": node, "Address": address, "ModifyIndex": index}}}, effect)
+    return Step(
+        {"Node": {"Verb": verb, "Node": {"Node": node, "Address": address, "ModifyIndex": index}}},
+        effect,
+        is_shared=True,
+    )
 
 
 def instance_step(verb: str, node: str, name: str, instance: Instance, index: int) -> Step:
@@ -315,7 +365,7 @@ def instance_step(verb: str, node: str, name: str, instance: Instance, index: in
         return _has_index(state.instances.get((node, name)), index) and state.delete_instance(node, name)
 
     service = {**_instance_body(name, instance), "ModifyIndex": index}
-    return Step({"Service": {"Verb": verb, "Node": node, "Service": service}}, effect)
+    return Step({"Service": {"Verb": verb, "Node": node, "Service": service}}, effect, is_removal=verb != "cas")
 
 
 def check_step(verb: str, node: str, name: str, check: Check, index: int) -> Step:
@@ -326,4 +376,39 @@ def check_step(verb: str, node: str, name: str, check: Check, index: int) -> Ste
             return state.put_check(node, name, check, index)
         return _has_index(state.checks.get((node, name)), index) and state.delete_check(node, name)
 
-    return Step({"Check": {"Verb": verb, "Check": {**_check_body(node, name, check), "ModifyIndex": index}}}, effect)
+    body = {"Check": {"Verb": verb, "Check": {**_check_body(node, name, check), "ModifyIndex": index}}}
+    return Step(body, effect, is_shared=not check.service, is_removal=verb != "cas")
+
+
+# Namespaces
+
+
+def put_namespace(name: str, description: str) -> Write:
+    """Create a namespace, or change its description."""
+
+    def effect(state: State, entry: Entry) -> bool:
+        return state.put_namespace(name, description, bool(entry.command and decode(entry).get("Policy")))
+
+    request = _request("PUT", "/v1/namespace", {"Name": name, "Description": description})
+    return Write(_as_manager(request), effect, lambda response: {200: True, 404: False}.get(response.status))
+
+
+def delete_namespace(name: str) -> Write:
+    """Begin to delete a namespace."""
+    return Write(_as_manager(_request("DELETE", f"/v1/namespace/{name}")), lambda state, _: state.mark_namespace(name))
+
+
+def create_token(namespace: str) -> Write:
+    """Create the token of a namespace. It has no rules, and the same IDs each time."""
+
+    def effect(state: State, entry: Entry) -> bool:
+        state.acl.add("token")
+        return True
+
+    scope = Scope(namespace)
+    body = {"SecretID": scope.secret, "AccessorID": f"a{scope.secret[1:]}"}
+    return Write(_as_manager(_request("PUT", "/v1/acl/token", body)), effect).within(scope)
+
+
+def _as_manager(request: Request) -> Request:
+    return request._replace(headers=(("X-Consul-Token", MANAGEMENT_TOKEN),))
