@@ -1,14 +1,12 @@
 """Registers and deregisters nodes, services and checks, and marks what each change affects."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from typing import cast
 
 import msgspec
 
-from kv.sessions import Sessions
-from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import CRITICAL, SERF_HEALTH
@@ -26,6 +24,8 @@ from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, S
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from server.compat.releases import FIRST_VERSION, VERSION, Release
 from server.state.all_namespaces import AllNamespaces
+from server.state.catalog_hooks import CatalogHooks
+from server.state.catalog_records import CapturedCatalog, to_registration
 from server.state.catalog_tables import (
     ANY_CHANGE,
     LOCAL,
@@ -43,24 +43,6 @@ from server.state.virtual_ips import VirtualIps
 
 _PURGE_COST = 20
 """How many keys can be deleted in the time that one instance with its checks takes."""
-
-
-class CatalogHooks:
-    """What other parts of the state do when the catalog changes; shared by its namespaces."""
-
-    def __init__(self) -> None:
-        self.sessions: Sessions | None = None
-        self.require_namespace: Callable[[str], None] = lambda namespace: None
-        """Raises RpcError unless a namespace may be written."""
-        self.on_node_deleted: list[Callable[[int, str], None]] = []
-        self.on_service_change: list[Callable[[int, ServiceRef], None]] = []
-        """Called with the index when a plain service appears or vanishes, or enters the mesh or leaves it."""
-        self.on_server_change: list[Callable[[int], None]] = []
-        """Called with the index when an instance of the servers' own service changes."""
-        self.service_transforms: list[Callable[[int, NodeService], NodeService]] = []
-        """Functions that return an instance as it is to be stored."""
-        self.needs_virtual_ip: list[Callable[[ServiceRef], bool]] = []
-        """Functions that return whether a service keeps its virtual address without instances in the mesh."""
 
 
 class Catalog(CatalogTables):
@@ -535,7 +517,10 @@ class Catalog(CatalogTables):
 
     def records(self) -> list[Record]:
         """Each node, followed by a record for each of its services and checks."""
-        return [Record(CommandType.REGISTER, RegisterRequest, lambda: _Captured(self), self._load, _to_registration)]
+        return [Record(CommandType.REGISTER, RegisterRequest, self._capture, self._load, to_registration)]
+
+    def _capture(self) -> CapturedCatalog:
+        return CapturedCatalog([*(imported for _, imported in sorted(self.imported.items())), self])
 
     def _load(self, request: RegisterRequest) -> None:
         if request.peer_name != self.peer:
@@ -584,47 +569,3 @@ def _to_node(request: RegisterRequest) -> Node:
 
 def _list_checks(request: RegisterRequest) -> list[HealthCheck]:
     return [*([request.check] if request.check else ()), *(request.checks or ())]
-
-
-class _Captured:
-    """The rows of a catalog and of its imports. They are put in order when they are read, which may be in a thread."""
-
-    def __init__(self, catalog: Catalog) -> None:
-        self._imported = [_Captured(imported) for _, imported in sorted(catalog.imported.items())]
-        self._nodes = catalog.nodes.snapshot()
-        parts = [catalog, *(part for _, part in sorted(catalog.others.items()))]
-        self._instances = [part.instances.snapshot() for part in parts]
-        self._checks = [part.checks.snapshot() for part in parts]
-
-    def __iter__(self) -> Iterator[tuple[Node, NodeService | None, HealthCheck | None]]:
-        for imported in self._imported:
-            yield from imported
-        parts: dict[NodeName, list[tuple[NodeService | None, HealthCheck | None]]] = {}
-        for instance in chain.from_iterable(self._instances):
-            parts.setdefault(NodeName(instance.node), []).append((instance.service, None))
-        for check in chain.from_iterable(self._checks):
-            parts.setdefault(NodeName(check.node), []).append((None, check))
-        for node in self._nodes:
-            yield node, None, None
-            for service, node_check in parts.pop(NodeName(node.node), ()):
-                yield node, service, node_check
-
-
-def _to_registration(row: tuple[Node, NodeService | None, HealthCheck | None]) -> object:
-    node, service, check = row
-    return to_wire(
-        RegisterRequest(
-            id=node.id,
-            node=node.node,
-            datacenter=node.datacenter,
-            address=node.address,
-            tagged_addresses=node.tagged_addresses,
-            node_meta=node.meta,
-            locality=node.locality,
-            peer_name=node.peer_name,
-            service=service,
-            check=check,
-            create_index=node.create_index,
-            modify_index=node.modify_index,
-        )
-    )
