@@ -6,6 +6,9 @@ it, including those for all sources and all services.
 
 Manual intentions are kept, and no document overrides them: a manual denial takes precedence over what documents allow,
 and deny-only documents leave everything else as it would be without them.
+
+Rules name only services in `default`. Callers in other namespaces are "everybody else": one intention from `*/*` has
+the rules for them.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -41,6 +44,13 @@ class AccessRule(NamedTuple):
     sources: tuple[str, ...]
     requests: tuple[IntentionPermission, ...] = ()
     excepted: tuple[str, ...] = ()
+    is_for_anyone: bool = False
+    """Whether it allows callers whoever they are, and so those of other namespaces too."""
+
+    @property
+    def covers_other_namespaces(self) -> bool:
+        """Whether it applies to the callers outside `default`. When in doubt, a denial does."""
+        return self.applies_to(WILDCARD) and (self.is_for_anyone or not self.allows)
 
     def applies_to(self, source: str) -> bool:
         """Return whether it applies to a caller; `*` stands for those that no rule names, or for all."""
@@ -59,7 +69,7 @@ DENY_ALL, ALLOW_NOTHING = AccessRule(False, (WILDCARD,)), AccessRule(True, ())
 
 
 class Origin(NamedTuple):
-    """Where the callers of an intention are. Access rules cover only `HERE`: this cluster's `default`."""
+    """Where the callers of an intention are. Access rules name only those `HERE`: in this cluster's `default`."""
 
     peer: str = ""
     sameness_group: str = ""
@@ -92,15 +102,16 @@ class Baseline(NamedTuple):
     """Why conditions on requests cannot be stored for some services, by their names."""
     for_all_namespaces: Sequence[SourceIntention] = ()
     """The intentions whose destination is `*/*`."""
+    has_namespaces: bool = False
+
+    def list_sources(self, service: str) -> Sequence[SourceIntention]:
+        """Return the manual intentions for a service."""
+        entry = self.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
+        return (entry.sources if entry is not None else None) or ()
 
     def sources_of(self, service: str, origin: Origin = HERE) -> dict[str, SourceIntention]:
         """Return the manual intentions for a service's callers of one origin."""
-        entry = self.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
-        return {
-            source.name: source
-            for source in (entry.sources if entry is not None else None) or ()
-            if origin_of(source) == origin
-        }
+        return {source.name: source for source in self.list_sources(service) if origin_of(source) == origin}
 
     def inherited_by(self, service: str, with_own: bool) -> dict[str, SourceIntention]:
         """Return the intentions for many destinations that decide about a service's callers in `default`, by name.
@@ -116,6 +127,22 @@ class Baseline(NamedTuple):
         for sources in (*common, *widest):
             if WILDCARD not in result:
                 result = sources | result
+        return result
+
+    def inherited_elsewhere(self, service: str) -> list[SourceIntention]:
+        """Return the intentions for many destinations that decide about a service's callers in other namespaces."""
+        decided = {(source.name, origin_of(source)) for source in self.list_sources(service)}
+        result = []
+        for sources in (self.list_sources(WILDCARD), self.for_all_namespaces):
+            inherited = [
+                SourceIntention(name=source.name, namespace=source.namespace, action=source.action)
+                for source in sources
+                if (origin := origin_of(source)).namespace
+                and not (origin.peer or origin.sameness_group)
+                and decided.isdisjoint([(source.name, origin), (WILDCARD, origin), (WILDCARD, ANYWHERE)])
+            ]
+            decided.update((source.name, origin_of(source)) for source in inherited)
+            result += inherited
         return result
 
 
@@ -168,17 +195,46 @@ def compose_intentions(
     else:
         denials = _merge_denying(rules, sources_named, manual, common, baseline.default_allow, bool(tokens))
         merged = MergedIntentions(_compose_entry(service, denials))
-    if tokens:
-        sources = [refuse_invalid_tokens(item, tokens, baseline.default_allow) for item in merged.entry.sources or ()]
-        merged = merged._replace(entry=_compose_entry(service, sources))
-    present = baseline.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service))
-    if present is None:
-        return merged
-    others = [item for item in present.sources or () if origin_of(item) != HERE]  # Documents do not cover them.
+    others = [_restrict(item, rules) for item in baseline.list_sources(service) if origin_of(item) != HERE]
+    denies_others = any(rule.applies_to(WILDCARD) for rule in rules)
+    kept = [
+        Caller(item.name, origin_of(item))
+        for item in others
+        if (allows or (denies_others and item.peer)) and not _denies_all(item)
+    ]
     sources = [*(merged.entry.sources or ()), *others]
-    is_for_all = any(rule.allows or rule.applies_to(WILDCARD) for rule in rules)
-    kept = [Caller(item.name, origin_of(item)) for item in others if is_for_all and not _denies_all(item)]
-    return merged._replace(entry=msgspec.structs.replace(present, sources=sources), kept=(*merged.kept, *kept))
+    if baseline.has_namespaces and (allows or denies_others or tokens):
+        sources += _compose_for_other_namespaces(service, rules, baseline)
+    if tokens:
+        default = baseline.default_allow
+        sources = [item if item.peer else refuse_invalid_tokens(item, tokens, default) for item in sources]
+    entry = baseline.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, service)) or merged.entry
+    return merged._replace(entry=msgspec.structs.replace(entry, sources=sources), kept=(*merged.kept, *kept))
+
+
+def _compose_for_other_namespaces(
+    service: str, rules: Sequence[AccessRule], baseline: Baseline
+) -> list[SourceIntention]:
+    """Compose the intention from `*/*`, unless there is a manual one, and repeat those that it would override."""
+    if baseline.sources_of(service, ANYWHERE):
+        return []
+    inherited = baseline.inherited_elsewhere(service)
+    if any(rule.allows for rule in rules):
+        rest = _compose_source(WILDCARD, [rule for rule in rules if rule.covers_other_namespaces])
+        denials = [item for item in inherited if _denies_all(item) and origin_of(item) != ANYWHERE]
+        return [*(() if _denies_all(rest) else denials), msgspec.structs.replace(rest, namespace=ANY_NAMESPACE)]
+    if ANYWHERE not in map(origin_of, inherited):
+        action = "allow" if baseline.default_allow else "deny"
+        inherited.append(SourceIntention(name=WILDCARD, namespace=ANY_NAMESPACE, action=action))
+    return [_restrict(item, rules) for item in inherited]
+
+
+def _restrict(source: SourceIntention, rules: Sequence[AccessRule]) -> SourceIntention:
+    """Return an intention with the denials for its callers. A sameness group may include this cluster, a peer not."""
+    if source.peer:
+        return source
+    name = WILDCARD if stored(source.namespace) else source.name
+    return _apply_denials(source, [rule for rule in rules if rule.applies_to(name)])
 
 
 def _compose_entry(service: str, sources: Sequence[SourceIntention]) -> ServiceIntentionsConfigEntry:
@@ -209,18 +265,13 @@ def without_requests(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsCo
 def add_denials(entry: ServiceIntentionsConfigEntry, rules: Sequence[AccessRule]) -> ServiceIntentionsConfigEntry:
     """Return an entry with denials applied to the callers that it covers."""
     sources = {(source.name, origin_of(source)): source for source in entry.sources or ()}
-    if (others := sources.get((WILDCARD, HERE))) is not None and not _denies_all(others):
+    others = sources.get((WILDCARD, HERE)) or sources.get((WILDCARD, ANYWHERE))
+    if others is not None and not _denies_all(others):
         for name in sorted({name for rule in rules for name in (*rule.sources, *rule.excepted)}):
             sources.setdefault(
                 (name, HERE), SourceIntention(name=name, action=others.action, permissions=others.permissions)
             )
-    restricted = [
-        source
-        if origin_of(source) != HERE
-        else _apply_denials(source, [rule for rule in rules if rule.applies_to(source.name)])
-        for source in sources.values()
-    ]
-    return msgspec.structs.replace(entry, sources=restricted)
+    return msgspec.structs.replace(entry, sources=[_restrict(source, rules) for source in sources.values()])
 
 
 def _merge_allowing(

@@ -115,7 +115,10 @@ class _Compilation:
 
     @property
     def _baseline(self) -> Baseline:
-        return Baseline(self._manual, self._state.default_allow, self._unusable, self._state.for_all_namespaces)
+        state = self._state
+        return Baseline(
+            self._manual, state.default_allow, self._unusable, state.for_all_namespaces, state.has_namespaces
+        )
 
     def _comparable(self, entry: Any) -> Any:
         """Return `entry_plan.strip_server_fields`, cached for each entry: there may be thousands."""

@@ -109,6 +109,8 @@ def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
         rules = permissions if permissions and isinstance(permissions, list) else [source]
         if spec.get("jwt") or any(not isinstance(rule, dict) or rule.get("action") != "allow" for rule in rules):
             name = source.get("name")
+            if NAMESPACES_IN_JSON.get() and names_other_namespace(source):  # Only `*` reaches there.
+                name = WILDCARD
             names.append(name if isinstance(name, str) and name and WILDCARD not in name else WILDCARD)
     return list(dict.fromkeys(names))
 

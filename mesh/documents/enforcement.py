@@ -134,7 +134,10 @@ class Enforcement:
     def _finish_rules(self, service: str) -> None:
         """Compose the intentions of a service, which repeat the rules for all services. Raises DocumentRefused."""
         common = self._state.rules.get(WILDCARD, []) if service != WILDCARD else []
-        listed, tokens = _intersect_partial(service, self._state.rules[service] + common), self._tokens_of(service)
+        listed = self._state.rules[service] + common
+        if not self._baseline.has_namespaces:  # Rules that differ only for other namespaces are equal then.
+            listed = [item._replace(rule=item.rule._replace(is_for_anyone=False)) for item in listed]
+        listed, tokens = _intersect_partial(service, listed), self._tokens_of(service)
         documents = list(dict.fromkeys([*(item.document for item in listed), *(origin for _, origin in tokens)]))
         rules = [item.rule for item in listed]
         if not self._has_plain_callers(service):

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.documents.access import ANYWHERE, WILDCARD, Baseline
 from mesh.documents.document import Reference
 from mesh.documents.draft import PARTIAL_KINDS
 from mesh.documents.manual_changes import extract_manual_part, find_revoked
@@ -29,6 +30,7 @@ ORIGIN, MADE_IN, MADE_OF = "external-source", "external-k8s-cluster", "external-
 """The metadata keys on entries from documents in Kubernetes: "kubernetes", the cluster, and the documents."""
 MAX_MARK_LENGTH = 512
 """Maximum length of a value of metadata."""
+_INTENTION_KINDS = ("ServiceIntentions", EntryKind.SERVICE_INTENTIONS)
 
 DocumentId = tuple[str, Reference]
 """A document: its source, and its reference there."""
@@ -75,6 +77,7 @@ class State(NamedTuple):
     default_allow: bool = True
     datacenter: str = "dc1"
     for_all_namespaces: Sequence[SourceIntention] = ()
+    has_namespaces: bool = False
 
 
 class Submission(NamedTuple):
@@ -160,9 +163,29 @@ def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip
 def _find_revoked(state: State, record: Record, present: Any) -> list[SourceIntention]:
     """Return the denials for intentions of documents that were removed manually."""
     common = state.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, "*")) if present.name != "*" else None
-    return find_revoked(
+    denials = find_revoked(
         record.by_hand, record.made, present, [common] if common is not None else [], state.default_allow
     )
+    # A snapshot that was reduced to `default` has lost the other sources, but not their records.
+    return [denial for denial in denials if state.has_namespaces or not denial.namespace]
+
+
+def find_narrow_policies(state: State) -> set[str]:
+    """Return the services whose intention from `*` comes from policies, while they have none from `*/*`.
+
+    Policies mean the callers of all namespaces by it. Intentions do not, whether they are manual or in a document.
+    """
+    present = Baseline(state.entries)
+    manual = Baseline(extract_manual_entries(state))
+    return {
+        key.name
+        for key, record in state.records.items()
+        if key.kind == EntryKind.SERVICE_INTENTIONS
+        and WILDCARD in present.sources_of(key.name)
+        and WILDCARD not in manual.sources_of(key.name)
+        and not present.sources_of(key.name, ANYWHERE)
+        and all(reference.kind not in _INTENTION_KINDS for _, reference in record.documents)
+    }
 
 
 def find_removed_documents(state: State) -> set[DocumentId]:

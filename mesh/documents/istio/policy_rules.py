@@ -84,6 +84,7 @@ class _RuleBuilder:
         self._is_for_requests = any(item.attribute in _REQUEST_ATTRIBUTES for item in conditions)
         self._sources = [WILDCARD]
         self._excepted: list[str] = []
+        self._is_for_anyone = allows
         self._matches = [_Match()]
 
     def build(self) -> AccessRule | None:
@@ -103,7 +104,7 @@ class _RuleBuilder:
             return None
         is_for_connections = _Match() in self._matches and not (self._allows and self._is_for_requests)
         permissions = () if is_for_connections else tuple(map(self._compose_permission, self._matches))
-        return AccessRule(self._allows, tuple(self._sources), permissions, tuple(self._excepted))
+        return AccessRule(self._allows, tuple(self._sources), permissions, tuple(self._excepted), self._is_for_anyone)
 
     def _compose_permission(self, match: _Match) -> IntentionPermission:
         fields = dict(match.http)
@@ -202,6 +203,7 @@ class _RuleBuilder:
         patterns = [item for value in condition.values if (item := _identity_pattern(condition, value, namespace))]
         if any(pattern in _ANY_IDENTITY for pattern in patterns):
             return [WILDCARD]
+        self._is_for_anyone = False
         callers = self._document.names.callers(patterns)
         if callers is None or (WILDCARD in callers.possible and not condition.holds):
             raise _Unsupported("has no counterpart: the services behind these callers are unknown")

@@ -1,39 +1,25 @@
-"""Documents of other meshes, stored as they were written, and the entries compiled from them.
-
-Documents and records are rows of the system's metadata, which every release preserves and replicates, Consul too.
-They are written before the entries, so that the next writer sees what a crashed server left unfinished.
-"""
+"""ConfigEntry: submitting and listing the documents of other meshes, with the permissions for their entries."""
 
 import asyncio
 import contextlib
-import pickle
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from eventloop.memory import release_gradually
-from eventloop.offload import Unanswered, run_or_offload
 from mesh.documents.consul import ONLY_IN_DEFAULT
-from mesh.documents.state import Outcome, Rejected, State, SubmissionProblem
+from mesh.documents.state import Outcome, Rejected, SubmissionProblem
 from mesh.documents.submissions import (
-    DOCUMENTS,
-    ENTRIES,
     ParsedSubmission,
     decode_generating_documents,
-    decode_rows,
-    document_key,
-    encode_document,
-    encode_record,
     parse_submission,
-    record_key,
 )
-from mesh.entries.plan import Change, format_entry, key_of
+from mesh.entries.plan import Change, format_entry
 from model.acl.authorizer import Access
-from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import InvalidNamespace, PermissionDenied, RpcError
-from model.kinds import EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON
 from model.store.watches import Watch
@@ -45,30 +31,21 @@ from model.structs.config_rpc import (
     ConfigEntryListAllRequest,
     ConfigEntryRequest,
     IndexedConfigDocuments,
-    kind_of,
 )
-from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import require_current_servers
 from server.endpoints.mesh.config_entries import check_overrides
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_entry, require_read
+from server.endpoints.mesh.stored_documents import (
+    MAX_ATTEMPTS,
+    ConcurrentChange,
+    compile_documents,
+    explain_refusal,
+    write_outcome,
+)
 from server.query.authorizer import Authorizer, scope
 from server.query.context import Context
 from server.query.registry import WRITES, read, write
-from server.query.writes import propose
-from server.state.config_entries import EVERY_DESTINATION
 from server.state.store import Store
-
-MAX_ATTEMPTS = 10
-"""Maximum compilation attempts when entries change concurrently."""
-
-BATCH_SIZE = 100
-"""Rows of metadata that are proposed concurrently."""
-_BYTES_PER_COST = 3
-"""Bytes of documents and records that are compiled for one unit of the event loop's budget."""
-
-
-class _ConcurrentChange(Exception):
-    """An entry was changed concurrently."""
 
 
 @write("ConfigEntry.ApplyDocuments")
@@ -101,7 +78,8 @@ async def _apply_documents(
         for _ in range(MAX_ATTEMPTS):
             await context.raft.read_barrier()  # Apply everything that an earlier leader committed.
             try:
-                outcome, rows = await _compile(context, authz, submitted, len(args.body))
+                may_write = partial(_may_write, context.fsm.store, authz)
+                outcome, rows = await compile_documents(context, submitted.submission, may_write, len(args.body))
             except Rejected as rejected:
                 for key in rejected.concerned:
                     with _redact_entry_name(authz, key):
@@ -118,8 +96,9 @@ async def _apply_documents(
                     context, "policies that deny by patterns, negations or ports", LogFormat.RELEASE_0_7
                 )
             try:
-                rejections = await _write_outcome(context, args.token, submitted, outcome, rows, written)
-            except _ConcurrentChange:
+                write_change = partial(_write_entry, context, args.token)
+                rejections = await write_outcome(context, write_change, submitted.submission, outcome, rows, written)
+            except ConcurrentChange:
                 continue
             changed = {change.key for change in written}
             unchanged = [key for key in outcome.unchanged if key not in changed]
@@ -160,45 +139,6 @@ def _is_refused(submitted: ParsedSubmission, problems: Sequence[SubmissionProble
     """Return whether the submission is rejected as a whole; with `strict`, every problem counts."""
     is_partial = submitted.submission.partly
     return not is_partial and any(problem.refused or submitted.body.strict for problem in problems)
-
-
-Rows = Mapping[str, str | None]
-"""Rows of metadata by their keys; None for one to delete."""
-
-
-async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmission, size: int) -> tuple[Outcome, Rows]:
-    """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
-    request. Raises Rejected, RpcError.
-    """
-    from mesh.documents.compiler import compile_entries  # Only needed here; each child would import it anew.
-
-    store = context.fsm.store
-
-    def compile_pickled() -> bytes:
-        try:
-            documents, records = decode_rows((row.key, row.value) for row in store.metadata.rows.rows())
-        except ValueError as error:
-            raise RpcError(str(error)) from None
-        entries, _ = store.config_entries.list_kind()
-        present = {key_of(entry): entry for entry in entries if kind_of(entry) != EntryKind.BOUND_API_GATEWAY}
-        widest = store.config_entries.rows.get(EVERY_DESTINATION)
-        sources = (widest.sources if widest is not None else None) or ()
-        state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter, sources)
-        outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(store, authz, entry))
-        rows = {
-            document_key(item): None if document is None else encode_document(document)
-            for item, document in outcome.documents.items()
-        }
-        rows |= {record_key(key): encode_record(item) for key, item in outcome.records.items() if item is not None}
-        return pickle.dumps((outcome, rows), pickle.HIGHEST_PROTOCOL)
-
-    size += sum(len(row.value) for row in store.metadata.rows.rows())
-    try:
-        raw = await run_or_offload(compile_pickled, size / _BYTES_PER_COST)
-    except Unanswered as error:
-        raise RpcError(f"the documents cannot be compiled: {error}") from None
-    result: tuple[Outcome, Rows] = await asyncio.to_thread(pickle.loads, raw)
-    return result
 
 
 def _may_write(store: Store, authz: Authorizer, entry: Any) -> bool:
@@ -271,15 +211,6 @@ def _has_newer_denials(entry: Any) -> bool:
     )
 
 
-def _explain_refusal(outcome: Outcome, key: EntryKey, error: RpcError) -> list[SubmissionProblem]:
-    """Return the problems of the documents whose entry was rejected."""
-    record = outcome.records.get(key)
-    reason = f"generates the entry {key}, which is refused: {error.text}"
-    if record is None or not record.documents:
-        return [SubmissionProblem(None, "", f"{key}: {error.text}", refused=True)]
-    return [SubmissionProblem(document, "", reason, refused=True) for document in sorted(record.documents)]
-
-
 async def _find_invalid_overrides(outcome: Outcome) -> list[SubmissionProblem]:
     """Return the problems that only Envoy's own fields reveal.
 
@@ -291,58 +222,8 @@ async def _find_invalid_overrides(outcome: Outcome) -> list[SubmissionProblem]:
             try:
                 await check_overrides(change.after)
             except RpcError as error:
-                problems += _explain_refusal(outcome, change.key, error)
+                problems += explain_refusal(outcome, change.key, error)
     return problems
-
-
-async def _write_outcome(
-    context: Context, token: str, submitted: ParsedSubmission, outcome: Outcome, rows: Rows, written: list[Change]
-) -> list[SubmissionProblem]:
-    """Write documents and records, then entries, which are appended to `written`; return the non-fatal rejections.
-
-    Raises _ConcurrentChange, and RpcError for an entry that is rejected. Work that other writers left unfinished never
-    stops a submission.
-    """
-    # Delete last: otherwise a denial that moves to another document would be missing in between.
-    await _write_rows(context, {key: text for key, text in rows.items() if text is not None})
-    await _write_rows(context, {key: None for key, text in rows.items() if text is None})
-    problems = []
-    finished_records: dict[str, str | None] = {
-        record_key(key): None for key, record in outcome.records.items() if record is None
-    }
-    for change in outcome.changes:
-        record = outcome.records.get(change.key)
-        try:
-            if not await _write_entry(context, token, change):
-                raise _ConcurrentChange
-        except RpcError as error:
-            if not submitted.submission.partly and change.key in outcome.concerned:
-                raise
-            problems += _explain_refusal(outcome, change.key, error)
-            finished_records.pop(
-                record_key(change.key), None
-            )  # What could not be deleted still belongs to the documents.
-            continue
-        written.append(change)
-        # An entry that returns to its former state was changed by hand: it is not an unfinished change.
-        if record is not None:
-            finished_records[record_key(change.key)] = encode_record(record._replace(made=record.made[-1:]))
-    await _write_rows(context, finished_records)
-    return problems
-
-
-async def _write_rows(context: Context, rows: Rows) -> None:
-    """Write metadata rows, and delete those without a value; batched, so that they share log flushes."""
-    assert all(key.startswith((DOCUMENTS, ENTRIES)) for key in rows)
-    items = list(rows.items())
-    for start in range(0, len(items), BATCH_SIZE):
-        requests = [
-            SystemMetadataRequest(
-                op="delete" if text is None else "upsert", entry=SystemMetadataEntry(key=key, value=text or "")
-            )
-            for key, text in items[start : start + BATCH_SIZE]
-        ]
-        await asyncio.gather(*(propose(context, CommandType.SYSTEM_METADATA, request) for request in requests))
 
 
 async def _write_entry(context: Context, token: str, change: Change) -> bool:

@@ -14,8 +14,9 @@ from model.store import topics
 from model.store.watches import Watch
 from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceQuotas, NamespaceRequest
 from server.endpoints.acl.validation import generate_id
+from server.endpoints.mesh.stored_documents import extend_to_namespaces, has_documents
 from server.endpoints.namespaces.acl_defaults import normalize_defaults, with_link_names
-from server.endpoints.namespaces.obstacles import find_older_agents, find_rule_changes, require_none
+from server.endpoints.namespaces.obstacles import find_older_agents, find_rule_changes, join_names, require_none
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import read, write
@@ -96,7 +97,22 @@ async def write_namespace(context: Context, args: NamespaceRequest) -> Namespace
         require_none([*await find_older_agents(context, args.token), *await find_rule_changes(context)])
     elif row == old:  # Controllers repeat their writes.
         return with_link_names([row], store.acl)[0][0]
+    if old is None and len(store.namespaces.rows) <= 1:
+        await _extend_policies(context)
     return with_link_names([await _upsert(context, row)], store.acl)[0][0]
+
+
+async def _extend_policies(context: Context) -> None:
+    """Make the policies in documents hold for callers outside `default`, before there can be any. Raises RpcError."""
+    if not has_documents(context.fsm.store):
+        return
+    if not context.fsm.store.namespaces.enabled:
+        await _upsert(context, BUILTIN)
+    if narrow := await extend_to_namespaces(context):
+        raise RpcError(
+            f"the policies for {join_names(sorted(narrow))} cannot be extended to the callers of other namespaces: "
+            "write their documents again to see why, or delete them"
+        )
 
 
 def _choose_quotas(

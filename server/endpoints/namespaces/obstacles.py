@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from eventloop.offload import run_or_offload
@@ -24,6 +24,7 @@ from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 from model.structs.namespace import NamespaceQuery, OlderClients
 from server.compat.older_servers import find_older_servers
+from server.endpoints.mesh.stored_documents import list_narrow_policies
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local
@@ -136,11 +137,14 @@ async def older_clients(context: Context, args: NamespaceQuery) -> OlderClients:
 async def find_rule_changes(context: Context) -> list[Obstacle]:
     """Return the obstacles that the feature gate accepts: stored rules whose effect changes."""
     store, settings = context.fsm.store, context.acl.settings
+    # Another datacenter may replicate a namespace before the intentions that were extended for it.
+    is_alone = all(member.tags.get("dc") == context.datacenter for member in context.wan_members())
+    extended = await list_narrow_policies(context) if settings.allows_connections and is_alone else set()
 
     def find() -> tuple[list[str], list[str], list[str]]:
         policies = store.acl.policies.rows() if settings.enabled else []
         names = [policy.name for policy in policies if has_namespace_rules(policy)]
-        restrictions = _list_wildcard_restrictions(store) if settings.allows_connections else []
+        restrictions = _list_wildcard_restrictions(store, extended) if settings.allows_connections else []
         return names, restrictions, _list_ignored_references(store)
 
     policies, intentions, references = await run_or_offload(find)
@@ -183,8 +187,11 @@ def _list_exports_with_namespaces(store: Store) -> list[str]:
     return [f"{service.namespace}/{service.name}" for service in services if stored(service.namespace)]
 
 
-def _list_wildcard_restrictions(store: Store) -> list[str]:
-    """Return the intentions that restrict the calls of all services, or to all."""
+def _list_wildcard_restrictions(store: Store, extended: Collection[str]) -> list[str]:
+    """Return the intentions that restrict the calls of all services, or to all.
+
+    The policies of the services in `extended` will cover the callers of all namespaces before there is one.
+    """
     entries = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS)[0]
     charge(sum(len(entry.sources or ()) for entry in entries))
     return [
@@ -192,6 +199,7 @@ def _list_wildcard_restrictions(store: Store) -> list[str]:
         for entry in entries
         for source in entry.sources or ()
         if WILDCARD in (entry.name, source.name) and _restricts(entry, source)
+        if entry.name == WILDCARD or entry.name not in extended or source.peer or source.sameness_group
     ]
 
 

@@ -11,8 +11,11 @@ import yaml
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.workloads import PodTemplates
+from mesh.intentions import decide, intentions_of
+from model.structs.catalog import ServiceRef
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
+from tests.support.namespaces import namespaces_in_json
 
 WEB = "selector: {matchLabels: {app: web}}"
 LOGIN = f"{{{WEB}, jwtRules: [{{issuer: login, jwksUri: 'http://keys.test'}}]}}"
@@ -156,6 +159,17 @@ async def test_denials_in_a_second_intentions_document_apply(cluster: SimulatedC
     cluster.apply("ServiceIntentions", "prod/b", INTENTIONS % "{name: cart, action: deny}, {name: '*', action: deny}")
     await cluster.sync()
     assert allowed(cluster) == {"shop"}
+
+
+async def test_refused_intentions_deny_the_callers_that_they_restrict_in_other_namespaces(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.servers.has_namespaces = True
+    cluster.apply("ServiceIntentions", "prod/a", INTENTIONS % "{name: shop, namespace: team, action: deny, typo: 1}")
+    with namespaces_in_json(True):
+        await cluster.sync()
+    entries = [entry for key, entry in cluster.servers.entries.items() if key.kind == "service-intentions"]
+    assert not decide(intentions_of(entries), ServiceRef("shop", "team"), ServiceRef("web"), True).allowed
 
 
 async def test_a_dry_run_denies_nothing(cluster: SimulatedCluster) -> None:

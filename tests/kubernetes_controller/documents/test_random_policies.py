@@ -12,6 +12,7 @@ import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from mesh.documents.state import Submission
 from mesh.entries.plan import write_sort_key
 from mesh.envoy import rbac
 from mesh.snapshot import authorization
@@ -21,6 +22,7 @@ from tests.kubernetes_controller.documents.istio_model import Call, Policy
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.mesh.envoy import rbac_model
 from tests.mesh.snapshot.world import TRUST, World, listener, table
+from tests.support.namespaces import create_command
 
 SEEDS = int(os.environ.get("LICTOR_POLICY_SEEDS", "150"))
 CALLERS = {
@@ -30,6 +32,8 @@ CALLERS = {
     ("test-1", "probe"): "probe",
 }
 """Services by their accounts: `worker` and `probe` have no Service."""
+STRANGER = ("elsewhere", "stranger")
+"""A caller in another namespace of lictor, under the name of a known service: no policy names it."""
 LOGIN, OTHER = "https://login.example/a", "other"
 SOURCES = {
     "principals": [
@@ -117,13 +121,13 @@ def random_policies(random: Random) -> list[Policy]:
     ]
 
 
-def random_call(random: Random, versions: list[str], ports: list[int], has_plain: bool) -> Call:
+def random_call(random: Random, versions: list[str], ports: list[int], callers: list[tuple[str, str] | None]) -> Call:
     headers = {":authority": random.choice(("web", "WEB.example", "other"))}
     if random.random() < 0.7:
         headers["x-team"] = random.choice(("blue", "red", "b*e", "true"))
     claims = {name: random.choice(values) for name, values in CLAIMS.items() if random.random() < 0.8}
     return Call(
-        random.choice([*CALLERS, *([None] if has_plain else [])]),
+        random.choice(callers),
         {"app": "web", "version": random.choice(versions)},
         random.choice(ports),
         random.choice(("GET", "POST", "PURGE")),
@@ -136,6 +140,8 @@ def random_call(random: Random, versions: list[str], ports: list[int], has_plain
 
 async def compose_sidecar(cluster: SimulatedCluster, ports: list[int]) -> Snapshot:
     world = World()
+    if cluster.servers.has_namespaces:
+        await world.server.raft.propose(create_command(STRANGER[0]))
     for key in sorted(cluster.servers.entries, key=write_sort_key):
         await world.server.call("ConfigEntry.Apply", op="upsert", entry=cluster.servers.entries[key])
     named = [{"Name": f"p{port}", "Port": port, "Default": port == 8080} for port in ports]
@@ -163,8 +169,19 @@ def envoy_allows(snapshot: Snapshot, call: Call, issuers: dict[str, str], messag
             return False
     if id(proxy) not in messages:
         messages[id(proxy)] = rbac.rbac_rules(rules, isinstance(proxy, HttpProxy))
-    identity = f"spiffe://{TRUST}/ns/default/dc/dc1/svc/{CALLERS[call.caller]}" if call.caller else ""
+    identity = ""
+    if call.caller is not None:
+        namespace, name = (STRANGER[0], "shop") if call.caller == STRANGER else ("default", CALLERS[call.caller])
+        identity = f"spiffe://{TRUST}/ns/{namespace}/dc/dc1/svc/{name}"
     return rbac_model.is_allowed(messages[id(proxy)], rbac_model.Attributes(identity, headers, metadata))
+
+
+def excludes_callers(policy: Policy) -> bool:
+    """Whether a policy allows all but some callers, which allows none of other namespaces."""
+    rules = policy.spec.get("rules", ()) if policy.spec.get("action") == "ALLOW" else ()
+    fields = {name for rule in rules for item in rule.get("from", ()) for name in item["source"]}
+    keys = {item["key"] for rule in rules for item in rule.get("when", ()) if "notValues" in item}
+    return bool(fields & {"notPrincipals", "notNamespaces", "notServiceAccounts"}) or "source.namespace" in keys
 
 
 async def compare(seed: int, is_old_agent: bool) -> Counter[str]:
@@ -185,7 +202,12 @@ async def compare(seed: int, is_old_agent: bool) -> Counter[str]:
     policies = random_policies(random)
     for number, policy in enumerate(policies):
         cluster.apply(policy.kind, f"{policy.namespace}/policy-{number}", dict(policy.spec))
+    cluster.servers.has_namespaces = seed % 3 == 1
     await cluster.sync()
+    if seed % 3 == 2:  # They are enabled when the documents are stored already.
+        cluster.servers.has_namespaces = True
+        cluster.servers.submit(Submission(partly=True))
+    callers = [*CALLERS, *[None] * has_plain, *[STRANGER] * 2 * cluster.servers.has_namespaces]
     reasons = {condition["reason"] for condition in cluster.conditions.values()}
     assert "Refused" not in reasons, (seed, cluster.conditions)
     snapshot, messages = await compose_sidecar(cluster, ports), dict[int, Any]()
@@ -195,12 +217,13 @@ async def compare(seed: int, is_old_agent: bool) -> Counter[str]:
     is_exact = reasons == {"Synced"} and not is_old_agent
     outcomes = Counter[str]()
     for _ in range(60):
-        call = random_call(random, versions, ports, has_plain)
+        call = random_call(random, versions, ports, callers)
         if is_old_agent and call.token is not None:  # Old agents give a token without a subject a principal too.
             call = call._replace(token={"sub": "ann", **call.token})
         expected = istio_model.is_allowed(policies, "prod", call, is_http)
         actual = envoy_allows(snapshot, call, issuers, messages)
-        assert actual == expected or not (actual or is_exact), f"{seed=} {actual=} {call} {policies} {cluster.events}"
+        may_be_stricter = not is_exact or (call.caller == STRANGER and any(map(excludes_callers, policies)))
+        assert actual == expected or (may_be_stricter and not actual), f"{seed=} {call} {policies} {cluster.events}"
         outcomes["stricter" if actual != expected else "allowed" if actual else "denied"] += 1
     return outcomes
 

@@ -28,12 +28,14 @@ class Written:
         self.records: dict[EntryKey, Record] = {}
         self.entries: dict[EntryKey, Any] = {}
         self.for_all_namespaces: list[SourceIntention] = []
+        self.has_namespaces = False
         self._default_allow = default_allow
         self._index = 0
 
     @property
     def state(self) -> State:
-        return State(self.documents, self.records, self.entries, self._default_allow, "dc1", self.for_all_namespaces)
+        state = State(self.documents, self.records, self.entries, self._default_allow, "dc1", self.for_all_namespaces)
+        return state._replace(has_namespaces=self.has_namespaces)
 
     def put(self, **entry: Any) -> None:
         """Write an entry by hand."""
@@ -42,7 +44,7 @@ class Written:
     def store(self, entry: Any) -> None:
         self._index += 1
         self.entries[key_of(entry)] = msgspec.structs.replace(
-            normalize_entry(entry), create_index=self._index, modify_index=self._index
+            normalize_entry(entry, self.has_namespaces), create_index=self._index, modify_index=self._index
         )
 
     def submit(self, submission: Submission, steps: int = 1 << 30) -> Outcome:

@@ -1,0 +1,215 @@
+"""Documents of other meshes, stored as they were written, and the entries compiled from them.
+
+Documents and records are rows of the system's metadata, which every release preserves and replicates, Consul too.
+They are written before the entries, so that the next writer sees what a crashed server left unfinished.
+"""
+
+import asyncio
+import contextlib
+import pickle
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from eventloop.offload import Unanswered, run_or_offload
+from mesh.documents.state import Outcome, Rejected, State, Submission, SubmissionProblem, Takeover, find_narrow_policies
+from mesh.documents.submissions import (
+    DOCUMENTS,
+    ENTRIES,
+    decode_rows,
+    document_key,
+    encode_document,
+    encode_record,
+    record_key,
+)
+from mesh.entries.plan import Change, key_of
+from mesh.entries.validation import normalize_entry
+from model.commands import CommandType
+from model.errors import RpcError
+from model.kinds import EntryKind
+from model.names import EntryKey
+from model.namespaces import NAMESPACES_IN_JSON
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.config_rpc import (
+    ConfigEntryRequest,
+    kind_of,
+)
+from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
+from server.endpoints.mesh.entry_changes import write_entry
+from server.query.context import Context
+from server.query.writes import propose
+from server.state.config_entries import EVERY_DESTINATION
+from server.state.store import Store
+
+MAX_ATTEMPTS = 10
+"""Maximum compilation attempts when entries change concurrently."""
+
+BATCH_SIZE = 100
+"""Rows of metadata that are proposed concurrently."""
+_BYTES_PER_COST = 3
+"""Bytes of documents and records that are compiled for one unit of the event loop's budget."""
+
+Rows = Mapping[str, str | None]
+"""Rows of metadata by their keys; None for one to delete."""
+T = TypeVar("T")
+
+
+class ConcurrentChange(Exception):
+    """An entry was changed concurrently."""
+
+
+def has_documents(store: Store) -> bool:
+    """Return whether any document is stored."""
+    return any(row.key.startswith(DOCUMENTS) for row in store.metadata.rows.rows())
+
+
+def _read_state(context: Context) -> State:
+    """Return the stored documents, and what they are compiled with. Raises RpcError."""
+    store = context.fsm.store
+    try:
+        documents, records = decode_rows((row.key, row.value) for row in store.metadata.rows.rows())
+    except ValueError as error:
+        raise RpcError(str(error)) from None
+    entries, _ = store.config_entries.list_kind()
+    present = {key_of(entry): entry for entry in entries if kind_of(entry) != EntryKind.BOUND_API_GATEWAY}
+    widest = store.config_entries.rows.get(EVERY_DESTINATION)
+    sources = (widest.sources if widest is not None else None) or ()
+    default_allow = context.acl.settings.allows_connections
+    return State(documents, records, present, default_allow, context.datacenter, sources, store.namespaces.enabled)
+
+
+async def _offload(context: Context, work: Callable[[], T], size: int) -> T:
+    """Run work on all stored documents, and `size` more bytes. Raises RpcError."""
+    size += sum(len(row.value) for row in context.fsm.store.metadata.rows.rows())
+    try:
+        return await run_or_offload(work, size / _BYTES_PER_COST)
+    except Unanswered as error:
+        raise RpcError(f"the documents cannot be compiled: {error}") from None
+
+
+async def compile_documents(
+    context: Context, submission: Submission, may_write: Callable[[Any], bool], size: int
+) -> tuple[Outcome, Rows]:
+    """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
+    request. Raises Rejected, RpcError.
+    """
+    from mesh.documents.compiler import compile_entries  # Only needed here; each child would import it anew.
+
+    def compile_pickled() -> bytes:
+        outcome = compile_entries(_read_state(context), submission, may_write)
+        rows = {
+            document_key(item): None if document is None else encode_document(document)
+            for item, document in outcome.documents.items()
+        }
+        rows |= {record_key(key): encode_record(item) for key, item in outcome.records.items() if item is not None}
+        return pickle.dumps((outcome, rows), pickle.HIGHEST_PROTOCOL)
+
+    raw = await _offload(context, compile_pickled, size)
+    result: tuple[Outcome, Rows] = await asyncio.to_thread(pickle.loads, raw)
+    return result
+
+
+async def write_outcome(
+    context: Context,
+    write_change: Callable[[Change], Awaitable[bool]],
+    submission: Submission,
+    outcome: Outcome,
+    rows: Rows,
+    written: list[Change],
+) -> list[SubmissionProblem]:
+    """Write documents and records, then entries, which are appended to `written`; return the non-fatal rejections.
+
+    Raises ConcurrentChange, and RpcError for an entry that is rejected. Work that other writers left unfinished never
+    stops a submission.
+    """
+    # Delete last: otherwise a denial that moves to another document would be missing in between.
+    await _write_rows(context, {key: text for key, text in rows.items() if text is not None})
+    await _write_rows(context, {key: None for key, text in rows.items() if text is None})
+    problems = []
+    finished_records: dict[str, str | None] = {
+        record_key(key): None for key, record in outcome.records.items() if record is None
+    }
+    for change in outcome.changes:
+        record = outcome.records.get(change.key)
+        try:
+            if not await write_change(change):
+                raise ConcurrentChange
+        except RpcError as error:
+            if not submission.partly and change.key in outcome.concerned:
+                raise
+            problems += explain_refusal(outcome, change.key, error)
+            finished_records.pop(
+                record_key(change.key), None
+            )  # What could not be deleted still belongs to the documents.
+            continue
+        written.append(change)
+        # An entry that returns to its former state was changed by hand: it is not an unfinished change.
+        if record is not None:
+            finished_records[record_key(change.key)] = encode_record(record._replace(made=record.made[-1:]))
+    await _write_rows(context, finished_records)
+    return problems
+
+
+async def _write_rows(context: Context, rows: Rows) -> None:
+    """Write metadata rows, and delete those without a value; batched, so that they share log flushes."""
+    assert all(key.startswith((DOCUMENTS, ENTRIES)) for key in rows)
+    items = list(rows.items())
+    for start in range(0, len(items), BATCH_SIZE):
+        requests = [
+            SystemMetadataRequest(
+                op="delete" if text is None else "upsert", entry=SystemMetadataEntry(key=key, value=text or "")
+            )
+            for key, text in items[start : start + BATCH_SIZE]
+        ]
+        await asyncio.gather(*(propose(context, CommandType.SYSTEM_METADATA, request) for request in requests))
+
+
+def explain_refusal(outcome: Outcome, key: EntryKey, error: RpcError) -> list[SubmissionProblem]:
+    """Return the problems of the documents whose entry was rejected."""
+    record = outcome.records.get(key)
+    reason = f"generates the entry {key}, which is refused: {error.text}"
+    if record is None or not record.documents:
+        return [SubmissionProblem(None, "", f"{key}: {error.text}", refused=True)]
+    return [SubmissionProblem(document, "", reason, refused=True) for document in sorted(record.documents)]
+
+
+async def extend_to_namespaces(context: Context) -> set[str]:
+    """Compile the stored documents again now that namespaces are enabled, so that policies hold for their callers.
+
+    It needs no permission, as it changes only intentions, and as any submission would. Returns the services whose
+    policies still cover only `default`. Raises RpcError.
+    """
+    nothing = Submission(partly=True, takeover=Takeover.NEVER)
+    previous = NAMESPACES_IN_JSON.set(True)
+    try:
+        async with context.document_edits:
+            for _ in range(MAX_ATTEMPTS):
+                await context.raft.read_barrier()
+                with contextlib.suppress(ConcurrentChange, Rejected):
+                    outcome, rows = await compile_documents(context, nothing, _is_intentions, 0)
+                    await write_outcome(context, partial(_write_unchecked, context), nothing, outcome, rows, [])
+                    break
+            return await list_narrow_policies(context)
+    finally:
+        NAMESPACES_IN_JSON.reset(previous)
+
+
+async def list_narrow_policies(context: Context) -> set[str]:
+    """Return the services whose policies say nothing yet about the callers of other namespaces. Raises RpcError."""
+    if not has_documents(context.fsm.store):
+        return set()
+    return await _offload(context, lambda: find_narrow_policies(_read_state(context)), 0)
+
+
+def _is_intentions(entry: Any) -> bool:
+    return isinstance(entry, ServiceIntentionsConfigEntry)
+
+
+async def _write_unchecked(context: Context, change: Change) -> bool:
+    """Write or delete an entry without a token; False when it was changed concurrently."""
+    index = change.before.modify_index if change.before is not None else 0
+    op, entry = ("delete-cas", change.before) if change.after is None else ("upsert-cas", change.after)
+    entry = msgspec.structs.replace(normalize_entry(entry, True), modify_index=index)
+    return await write_entry(context, ConfigEntryRequest(op=op, datacenter=context.datacenter, entry=entry))
