@@ -46,14 +46,15 @@ def destination_of(entry: ServiceIntentionsConfigEntry) -> ServiceRef:
     return ServiceRef(entry.name, entry.namespace)
 
 
-def implied_namespace(destination: str) -> str:
-    """Return the namespace of a source that names none: its destination's, but `default` for `*/*`."""
-    return "" if destination == ANY_NAMESPACE else destination
+def implied_namespace(destination: str, peer: str) -> str:
+    """Return the namespace of a source that names none: its destination's, but `default` for `*/*` and in a peer."""
+    return "" if peer or destination == ANY_NAMESPACE else destination
 
 
 def source_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> ServiceRef:
     """Return the callers that a source of an entry stands for."""
-    return ServiceRef(source.name, resolve(source.namespace, implied_namespace(entry.namespace)))
+    peer = "" if source.sameness_group else source.peer  # In a group, names mean the same at every member.
+    return ServiceRef(source.name, resolve(source.namespace, implied_namespace(entry.namespace, peer)))
 
 
 def as_intention(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:

@@ -114,3 +114,15 @@ def test_callers_without_tls_count_as_neighbours_of_the_destination(
 def test_invalid_namespaces_are_rejected(written: ServiceIntentionsConfigEntry, error: str) -> None:
     with pytest.raises(RpcError, match=error):
         check_entry(written)
+
+
+def test_a_source_without_a_namespace_is_in_that_of_its_entry_but_in_default_of_a_peer() -> None:
+    sources = [
+        SourceIntention(name="a"),
+        SourceIntention(name="b", peer="west"),
+        SourceIntention(name="c", peer="west", namespace="prod"),
+        SourceIntention(name="d", peer="west", sameness_group="all"),
+    ]
+    intentions = intentions_of([ServiceIntentionsConfigEntry(name="db", namespace="prod", sources=sources)])
+    found = {item.source_name: item.source_ns for item in intentions}
+    assert found == {"a": "prod", "b": "default", "c": "prod", "d": "prod"}

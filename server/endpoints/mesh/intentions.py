@@ -11,7 +11,7 @@ from mesh.sameness import expand_intentions
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
-from model.namespaces import ANY_NAMESPACE, spelled, stored
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled, stored
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
@@ -66,9 +66,10 @@ def _scope_of(context: Context, args: IntentionQueryRequest | IntentionRequest, 
 
 
 def _resolve_sides(
-    context: Context, args: IntentionQueryRequest | IntentionRequest, named: logic.Sides
+    context: Context, args: IntentionQueryRequest | IntentionRequest, named: logic.Sides, peer: str = ""
 ) -> tuple[ServiceRef, ServiceRef]:
-    source, destination = (_scope_of(context, args, side).namespace for side in (named.source_ns, named.destination_ns))
+    sides = named.source_ns or (peer and DEFAULT_NAMESPACE), named.destination_ns
+    source, destination = (_scope_of(context, args, side).namespace for side in sides)
     return ServiceRef(named.source_name, source), ServiceRef(named.destination_name, destination)
 
 
@@ -119,7 +120,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
     """Return one intention, by ID or by its two names. Raises RpcError when there is none."""
     store, authz = context.fsm.store, authorizer(context, args)
     if args.exact is not None:
-        wanted = *_resolve_sides(context, args, args.exact), args.exact.source_peer
+        wanted = *_resolve_sides(context, args, args.exact, args.exact.source_peer), args.exact.source_peer
         intentions, index = intentions_to(store, wanted[1], watch)
         if not _can_read_sides(authz, *wanted):
             raise PermissionDenied()
@@ -207,7 +208,7 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     if args.intention.source_sameness_group:
         raise RpcError("SourceSamenessGroup field is not supported on this endpoint. Use config entries instead")
     store, authz = context.fsm.store, authorizer(context, args)
-    source, destination = _resolve_sides(context, args, args.intention)
+    source, destination = _resolve_sides(context, args, args.intention, args.intention.source_peer)
     intention = msgspec.structs.replace(
         args.intention, source_ns=spelled(source.namespace), destination_ns=spelled(destination.namespace)
     )
@@ -285,7 +286,7 @@ _MUTATIONS = {"create": _create, "update": _update, "upsert": _upsert, "delete":
 
 
 def _to_source(intention: Intention, **legacy: Any) -> SourceIntention:
-    is_implied = stored(intention.source_ns) == logic.implied_namespace(stored(intention.destination_ns))
+    is_implied = stored(intention.source_ns) == logic.implied_namespace(stored(intention.destination_ns), peer="")
     return SourceIntention(
         name=intention.source_name,
         namespace="" if is_implied else intention.source_ns,
