@@ -15,6 +15,7 @@ KindAndName = tuple[str, ServiceName]
 PlacementKey = tuple[NodeName, str]
 VirtualIpKey = tuple[str, ServiceName, str]
 FreeIpKey = tuple[bool, bytes]
+NamespacedInstanceKey = tuple[str, InstanceKey]
 LinkKey = tuple[str, str, str, str, int]
 NameInNamespace = tuple[ServiceName, str]
 
@@ -42,6 +43,11 @@ def coordinate_key(node: str, segment: str) -> CoordinateKey:
 def kind_and_name(kind: str, service: str) -> KindAndName:
     """Return the key under which a service's instances of one kind are indexed; "" is the kind of plain services."""
     return kind, ServiceName(service)
+
+
+def namespaced_instance_key(namespace: str, node: str, service_id: str) -> NamespacedInstanceKey:
+    """Return the key of an instance among those of all namespaces."""
+    return namespace, instance_key(node, service_id)
 
 
 def placement_key(node: str, namespace: str) -> PlacementKey:

@@ -112,6 +112,8 @@ NODE_CHECKS: Topic = ("node-checks",)
 """The checks that belong to no service, which all namespaces share."""
 GATEWAY_LINKS: Topic = ("gateway-services",)
 MANUAL_VIRTUAL_IPS: Topic = ("manual-virtual-ips",)
+PLAIN_PROXIES: Topic = ("plain-proxies",)
+"""The proxies of all namespaces whose services also accept plain connections at a cluster address."""
 PEER_VIRTUAL_IPS: Topic = ("peer-virtual-ips",)
 
 
@@ -168,6 +170,11 @@ def entry(row_key: EntryKey) -> Topic:
 def intentions_to(name: ServiceName) -> Topic:
     """Return the topic of the intentions with a destination."""
     return "intentions", name
+
+
+def intentions_from(stored: str) -> Topic:
+    """Return the topic of the intentions whose source is in a namespace, or for "*" is `*/*`."""
+    return "intentions-from", stored
 
 
 # Access control. A reply depends on the rights of its token, besides its rows.

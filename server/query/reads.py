@@ -87,11 +87,16 @@ def has_other_leader(context: Context) -> bool:
     return not context.raft.is_leader and context.raft.leader is not None
 
 
-def seconds_to_wait(context: Context, max_query_time: int) -> float:
-    """Return how long a blocking read waits, given its wait in nanoseconds (0: the default)."""
+def limit_seconds(context: Context, max_query_time: int) -> float:
+    """Return how long a blocking read waits before jitter, given its wait in nanoseconds (0: the default)."""
     limits = context.limits
     seconds = max_query_time / SECOND if max_query_time > 0 else limits.default_query_time
-    seconds = min(seconds, limits.max_query_time)
+    return min(seconds, limits.max_query_time)
+
+
+def seconds_to_wait(context: Context, max_query_time: int) -> float:
+    """Return `limit_seconds` with jitter."""
+    seconds = limit_seconds(context, max_query_time)
     return seconds + seconds / 16 * context.random()
 
 

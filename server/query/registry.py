@@ -22,6 +22,16 @@ WRITES: dict[str, CallFunction] = {}
 LOCAL: dict[str, CallFunction] = {}
 FOLLOW_UPS: dict[str, Callable[[Context, Any, Any], Awaitable[Any]]] = {}
 """Steps after a read, before its reply is sent: `(context, args, reply) -> reply`."""
+ACROSS_NAMESPACES = {
+    "Internal.IntentionUpstreams": "under a default of allow, or an allowance for `*/*`, a service may call anywhere",
+    "Internal.IntentionUpstreamsDestination": "the same, for addresses outside the mesh",
+    "Internal.ServiceTopology": "a proxy or gateway in any namespace may call a service",
+    "Internal.MeshCalls": "a proxy or gateway in any namespace may call into another",
+}
+"""The reads about one namespace whose result can depend on any other, and why.
+
+They are repeated after a change there, but go on blocking unless their result has changed.
+"""
 
 R = TypeVar("R", bound=Callable[..., Any])
 

@@ -21,12 +21,14 @@ import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection
+from hashlib import blake2b
 from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
 
 from eventloop.tasks import Tasks
+from model.codec.wire import pack
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
@@ -46,11 +48,12 @@ from server.query.reads import (
     compute_now,
     has_other_leader,
     has_reached,
+    limit_seconds,
     seconds_to_wait,
     was_restored_recently,
     with_meta,
 )
-from server.query.registry import FOLLOW_UPS, READS
+from server.query.registry import ACROSS_NAMESPACES, FOLLOW_UPS, READS
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
@@ -86,7 +89,7 @@ NEW, CACHED, ENCODED_ONLY, WATCH_ONLY, CLOSED = ReplyState  # A global is faster
 class StateReply(Watch):
     """A reply, its encoded forms, and the watch that invalidates it."""
 
-    __slots__ = ("encoded", "index", "looked_up", "query", "result", "size", "state", "used", "verified")
+    __slots__ = ("digest", "encoded", "index", "looked_up", "query", "result", "size", "state", "used", "verified")
 
     def __init__(
         self, query: "StateQuery", result: Any, topics: Collection[Topic], looked_up: list[IndexRead] | None
@@ -101,6 +104,7 @@ class StateReply(Watch):
         """What the endpoint returned: a reply without metadata, or a Refusal."""
         self.index: float = result.index if topics and isinstance(result, Meta) else math.inf
         """Blocking reads with a lower index return at once; infinite if there is no change to wait for."""
+        self.digest = query.digest_of(result)
         self.encoded: dict[Any, Any] = {}
         self.looked_up = looked_up
         """Index values that the read looked up; None if unknown."""
@@ -145,7 +149,7 @@ class StateReply(Watch):
     def without_value(self) -> "StateReply":
         """Return a reply that only watches for changes."""
         reply = StateReply(self.query, None, self.topics, self.looked_up)
-        reply.index = self.index
+        reply.index, reply.digest = self.index, self.digest
         return reply
 
     def close(self) -> None:
@@ -160,11 +164,13 @@ class StateReply(Watch):
 class ReadWaiter:
     """A blocking read that waits for a later index; `store` is the state that it was made on."""
 
-    __slots__ = ("index", "is_due", "needs_leader", "query", "store", "tick", "wake")
+    __slots__ = ("digest", "index", "is_due", "needs_leader", "query", "store", "tick", "wake")
 
     def __init__(self, query: "StateQuery", index: int, wake: Callable[[], None], store: Any) -> None:
         self.query = query
         self.index = index
+        self.digest = b""
+        """That of the rows which its client has, if they are compared."""
         self.wake: Callable[[], None] | None = wake
         self.store = store
         self.tick = 0
@@ -211,6 +217,16 @@ class StateQuery:
     def is_deferred(self) -> bool:
         """Whether the reply recently took too long for the event loop."""
         return self.retry_at > 0 and time.monotonic() < self.retry_at
+
+    def digest_of(self, result: Any) -> bytes:
+        """Return a hash of a result without its index, if other namespaces can raise that; otherwise nothing."""
+        if (
+            self.method not in ACROSS_NAMESPACES
+            or result is None
+            or not self.cache.context.fsm.store.namespaces.enabled
+        ):
+            return b""
+        return blake2b(pack(msgspec.structs.replace(result, index=0)), digest_size=16).digest()
 
     def mark_slow(self) -> None:
         """Note that the reply took too long."""
@@ -322,13 +338,25 @@ class StateCache:
         query, index = self.find_query(method, args), args.min_query_index
         reply = await self.read_query(query)
         if reply.index == index or (reply.index < index and not index_is_foreign):
-            woken = asyncio.Event()
-            waiter = self.hold(reply, index, args.max_query_time, woken.set)
-            try:
-                await woken.wait()
-            finally:
-                waiter.cancel()
+            started = time.monotonic()
+            waiter = await self._wait_once(reply, index, args.max_query_time)
+            # Results that take too long for `_keeps_waiting` are compared here.
+            while waiter.digest and not waiter.is_due and waiter.store is self.context.fsm.store:
+                reply = await self.read_query(query)
+                left = limit_seconds(self.context, args.max_query_time) - (time.monotonic() - started)
+                if reply.digest != waiter.digest or left <= 0 or reply.index == math.inf:
+                    break
+                waiter = await self._wait_once(reply, int(reply.index), math.ceil(left * SECOND))
         return query.reply or reply
+
+    async def _wait_once(self, reply: StateReply, index: int, max_query_time: int) -> ReadWaiter:
+        woken = asyncio.Event()
+        waiter = self.hold(reply, index, max_query_time, woken.set)
+        try:
+            await woken.wait()
+        finally:
+            waiter.cancel()
+        return waiter
 
     def make_reply(
         self, method: str, args: Query, cached: StateReply | None, finish: Finish | None, as_leader: bool = False
@@ -378,18 +406,20 @@ class StateCache:
         """
         store = self.context.fsm.store
 
-        def read_state() -> tuple[T, Meta | None, frozenset[Topic], list[tuple[int, tuple[str, ...], int]]]:
+        def read_state() -> tuple[T, Meta | None, bytes, frozenset[Topic], list[tuple[int, tuple[str, ...], int]]]:
             value, topics, looked_up = self._read_state(query)
             meta = Meta(index=value.index) if isinstance(value, Meta) else None
-            return convert(value), meta, topics, [(indexes.number, names, found) for indexes, names, found in looked_up]
+            numbered = [(indexes.number, names, found) for indexes, names, found in looked_up]
+            return convert(value), meta, query.digest_of(value), topics, numbered
 
         changes = ChangesDuringRead(store.watches)
         try:
             changes.begin()
-            converted, meta, topics, looked_up = await compute(read_state)
+            converted, meta, digest, topics, looked_up = await compute(read_state)
         finally:
             changes.end()
         reply = StateReply(query, meta, topics, None)
+        reply.digest = digest
         numbers = store.journal.indexes
         if all(number in numbers for number, _, _ in looked_up):
             reply.looked_up = [(numbers[number], names, found) for number, names, found in looked_up]
@@ -519,6 +549,8 @@ class StateCache:
             loop = self._loop = asyncio.get_running_loop()  # Each `get_running_loop` is a system call.
         store = self.context.fsm.store
         waiter = ReadWaiter(reply.query, index, wake, store)
+        if reply.index == index:
+            waiter.digest = reply.digest
         self._attach(waiter, reply)
         store.watches.waiting_reads += 1
         deadline = loop.time() + seconds_to_wait(self.context, max_query_time)
@@ -600,14 +632,14 @@ class StateCache:
             self._schedule_wake()
 
     def _keeps_waiting(self, waiter: ReadWaiter) -> bool:
-        """Return whether a waiter keeps waiting, because the change does not raise its index."""
+        """Return whether a waiter keeps waiting, because the change does not raise its index or alter its rows."""
         if waiter.is_due or waiter.store is not self.context.fsm.store:
             return False
         try:
             reply = waiter.query.read()
         except Exception:
             return False  # It gets the same error when it reads again.
-        if reply.index > waiter.index:
+        if reply.index > waiter.index and not (waiter.digest and waiter.digest == reply.digest):
             return False
         self._attach(waiter, reply)
         return True

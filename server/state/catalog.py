@@ -16,6 +16,7 @@ from model.store import topics
 from model.store.row_keys import (
     check_key,
     instance_key,
+    namespaced_instance_key,
     placement_key,
 )
 from model.store.tables import Indexes, Journal, PrefixedIndexes
@@ -31,10 +32,12 @@ from server.state.catalog_tables import (
     LOCAL,
     NODE_CHECKS,
     NODE_EXTINCTION,
+    PLAIN_PROXIES,
     SERVICE_EXTINCTION,
     CatalogTables,
     Instance,
     connect_name,
+    is_plain_proxy,
     kind_name,
     node_part,
     service_part,
@@ -282,7 +285,11 @@ class Catalog(CatalogTables):
         if not self.has_instances(service.kind, service.service):
             self._indexes.set(index, f"kind_service_names.{kind_name(service.kind)}")
         before = self._presence(service) | (self._presence(old.service) if old is not None else {})
+        if old is not None:
+            self._drop_plain_proxy(index, old)
         self._put_instance(node, service)
+        if is_plain_proxy(service):
+            self._mark_plain_proxies_changed(index)
         self._notify_presence_change(index, before)
         if old is not None:
             self._release_references(index, old.service, service)
@@ -294,9 +301,20 @@ class Catalog(CatalogTables):
         self._notify_server_change(index, service)
 
     def _put_instance(self, node: str, service: NodeService) -> None:
-        self.instances.put(Instance(node, service))
+        self.instances.put(row := Instance(node, service))
         if self.namespace:
             self._root._placements.put(placement_key(node, self.namespace))
+        if is_plain_proxy(service):
+            self._root._plain_proxies.put(row)
+
+    def _drop_plain_proxy(self, index: int, row: Instance) -> None:
+        if is_plain_proxy(row.service):
+            self._root._plain_proxies.delete(namespaced_instance_key(self.namespace, row.node, row.service.id))
+            self._mark_plain_proxies_changed(index)
+
+    def _mark_plain_proxies_changed(self, index: int) -> None:
+        self._root._plain_indexes.set(index, PLAIN_PROXIES)
+        self._journal.touch(topics.PLAIN_PROXIES)
 
     def _notify_server_change(self, index: int, service: NodeService) -> None:
         if service.service == SERVERS_SERVICE and not self.namespace:
@@ -357,6 +375,7 @@ class Catalog(CatalogTables):
             self.delete_check(index, node, check.check_id, namespace)
         before = self._presence(row.service)
         self.instances.delete(key)
+        self._drop_plain_proxy(index, row)
         self._notify_presence_change(index, before)
         self._mark_services_changed(index, node)
         self._touch_service(index, row.service)

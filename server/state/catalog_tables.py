@@ -9,6 +9,9 @@ from collections.abc import Iterable
 
 import msgspec
 
+from mesh.entries.defaults import PERMISSIVE
+from mesh.services.central_defaults import TRANSPARENT
+from mesh.snapshot.endpoints import CLUSTER
 from model.kinds import CONNECT_PROXY
 from model.names import NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE
@@ -16,10 +19,12 @@ from model.store import topics
 from model.store.row_keys import (
     CheckKey,
     InstanceKey,
+    NamespacedInstanceKey,
     PlacementKey,
     check_key,
     instance_key,
     kind_and_name,
+    namespaced_instance_key,
 )
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
 from model.store.topics import Topic
@@ -32,6 +37,7 @@ SERVICE_EXTINCTION = f"{LOCAL}service_last_extinction"
 NODE_EXTINCTION = f"{LOCAL}node_last_extinction"
 ANY_CHANGE = f"{namespace_prefix(ANY_NAMESPACE)}catalog"
 """The index row of the last change in any namespace but `default`."""
+PLAIN_PROXIES = "plain-proxies"
 NODE_CHECKS = NodeName("")
 """Stands for all nodes among the indexes of what namespaces share."""
 
@@ -60,6 +66,13 @@ def connect_name(service: NodeService) -> str:
     return service.service if service.connect.native else ""
 
 
+def is_plain_proxy(service: NodeService) -> bool:
+    """Return whether an instance is the proxy of a service that also accepts plain connections at a cluster address."""
+    if service.kind != CONNECT_PROXY or CLUSTER not in (service.tagged_addresses or ()):
+        return False
+    return service.proxy.mode != TRANSPARENT or service.proxy.mutual_tls_mode == PERMISSIVE
+
+
 class CatalogTables:
     """The tables of one namespace, and their reads. `root` has those of `default`."""
 
@@ -86,6 +99,11 @@ class CatalogTables:
             self._placements: Table[PlacementKey, PlacementKey] = Table(journal, lambda row: row)
             """Which of these have instances on which nodes."""
             self._placements_by_node = self._placements.add_index(lambda row: (row[0],))
+            self._plain_proxies: Table[NamespacedInstanceKey, Instance] = Table(
+                journal, lambda row: namespaced_instance_key(row.service.namespace, row.node, row.service.id)
+            )
+            self._plain_indexes = Indexes(journal)
+            """When the plain proxies last changed; not in snapshots."""
         else:
             self.nodes, self._nodes_by_id = root.nodes, root._nodes_by_id
 
@@ -247,6 +265,13 @@ class CatalogTables:
         if watch is not None:
             watch.track(topics.NODES, topics.NODE_CHECKS)
         return self.instances.rows(), self._catalog_index()
+
+    def plain_proxies(self, watch: Watch | None = None) -> tuple[list[Instance], int]:
+        """Return the instances of all namespaces for which `is_plain_proxy` holds."""
+        if watch is not None:
+            watch.track(topics.PLAIN_PROXIES)
+        root = self._root
+        return root._plain_proxies.rows(), max(root._plain_indexes.get(PLAIN_PROXIES), root.connect_floor)
 
     def node_services(self, node: str, watch: Watch | None = None) -> tuple[Node | None, list[NodeService], int]:
         """Return a node, found by name or ID, with its services."""

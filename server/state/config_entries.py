@@ -12,14 +12,15 @@ import msgspec
 
 from mesh.entries.references import chained_services
 from mesh.intention_changes import apply_change, skip_check
-from mesh.intentions import WILDCARD
+from mesh.intentions import WILDCARD, source_of
 from mesh.lookup import Lookup, WithoutNamespaces, bind_lookup
+from model.budget import charge
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey, ServiceName
-from model.namespaces import ANY_NAMESPACE, stored
+from model.namespaces import ANY_NAMESPACE, spelled, stored
 from model.store import topics
 from model.store.row_keys import kind_in_namespace, name_in_namespace
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table, namespace_prefix
@@ -81,6 +82,18 @@ def _served_namespaces(entry: Any) -> Sequence[str]:
     return entry.namespace, *map(stored, entry.services_by_namespace or ())
 
 
+def _source_namespaces(entry: Any) -> set[str]:
+    """Return the namespaces of the sources of intentions; none for other entries."""
+    if not isinstance(entry, ServiceIntentionsConfigEntry):
+        return set()
+    return {source_of(entry, source).namespace for source in entry.sources or ()}
+
+
+def _source_index(namespace: str) -> str:
+    """Return the name of the index of the intentions from a namespace to those other than `default`."""
+    return f"{namespace_prefix(spelled(namespace))}intentions-from"
+
+
 def _index_intentions(
     values_of: Callable[[ServiceIntentionsConfigEntry], Iterable[Value]],
 ) -> Callable[[Any], Iterable[Value]]:
@@ -111,6 +124,7 @@ class ConfigEntries:
         self._by_destination = self.rows.add_index(
             _index_intentions(lambda row: (name_in_namespace(ServiceRef(row.name, row.namespace)),))
         )
+        self._by_source_namespace = self.rows.add_index(_source_namespaces)
         self._by_chained_service = self.rows.add_index(chained_services)
         self._by_served_namespace = self.rows.add_index(_served_namespaces)
         self._by_intention_id = self.rows.add_index(
@@ -153,7 +167,15 @@ class ConfigEntries:
     def _load(self, request: ConfigEntryRequest) -> None:
         entry: Any = request.entry
         self.rows.put(entry)
-        self._indexes.raise_to(entry.modify_index, *_indexes_of(entry.namespace))
+        self._indexes.raise_to(entry.modify_index, *_indexes_of(entry.namespace), *self._source_indexes(entry))
+
+    def _source_indexes(self, entry: Any) -> list[str]:
+        """Return the indexes that a change of intentions sets for their sources. All heed that of `default` anyway."""
+        namespaces = sorted(_source_namespaces(entry)) if entry.namespace else ()
+        return [_source_index(name) for name in namespaces if self._has_source_index(name)]
+
+    def _has_source_index(self, namespace: str) -> bool:
+        return namespace == ANY_NAMESPACE or self._namespaces.is_writable(namespace)
 
     def get(self, kind: str, name: str, watch: Watch | None = None, namespace: str = "") -> tuple[Any, int]:
         """Return the entry or None, and the index to wait from."""
@@ -231,6 +253,19 @@ class ConfigEntries:
             for name, within in destinations:
                 watch.track(topics.within(within, topics.intentions_to(name)))
         return [entry for destination in destinations for entry in self._by_destination.find(destination)]
+
+    def intentions_from(self, namespace: str, watch: Watch | None) -> tuple[list[ServiceIntentionsConfigEntry], int]:
+        """Return the entries with intentions from a namespace or from `*/*`, and the index to wait from."""
+        namespaces = dict.fromkeys((namespace, ANY_NAMESPACE))
+        if watch is not None:
+            watch.track(*map(topics.intentions_from, namespaces))
+        keys = {key for name in namespaces for key in self._by_source_namespace.keys.get(name, ())}
+        charge(len(keys))
+        entries: list[Any] = list(map(self.rows.get, sorted(keys)))
+        if not self._has_source_index(namespace):
+            return entries, self.index
+        row = self._namespaces.rows.get(namespace)  # Intentions from it may be older than it.
+        return entries, max(self._indexes.get(INDEX, *map(_source_index, namespaces)), row.create_index if row else 0)
 
     def leading_to(self, service: ServiceRef) -> list[Any]:
         """Return the routers, splitters, resolvers and ingress gateways that lead to a service, directly or not."""
@@ -360,5 +395,8 @@ class ConfigEntries:
         self._journal.touch(*lists, topics.entry(key))
         if key.kind == EntryKind.SERVICE_INTENTIONS:
             self._journal.touch(topics.within(key.namespace, topics.intentions_to(ServiceName(key.name))))
+            for entry in filter(None, versions):
+                self._indexes.set(index, *self._source_indexes(entry))
+                self._journal.touch(*map(topics.intentions_from, _source_namespaces(entry)))
         for hook in self.on_change:
             hook(index, key)

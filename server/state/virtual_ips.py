@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from model.commands import Command, CommandType, Record
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
 from model.store.row_keys import (
     FreeIpKey,
@@ -15,7 +16,7 @@ from model.store.row_keys import (
     free_ip_key,
     virtual_ip_key,
 )
-from model.store.tables import Indexes, Journal, Table
+from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table, namespace_prefix
 from model.store.watches import Watch
 from model.structs.catalog import PeeredServiceName, ServiceRef
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse, FreeVirtualIP, ServiceVirtualIP
@@ -39,6 +40,9 @@ class VirtualIps:
         self._journal = journal
         self._indexes = indexes
         self.assigned: Table[VirtualIpKey, ServiceVirtualIP] = Table(journal, lambda row: _key_of(row.service))
+        self._with_manual_ips = self.assigned.add_index(
+            lambda row: {row.service.service_name.namespace, ANY_NAMESPACE} if row.manual_ips else ()
+        )
         self.free: Table[FreeIpKey, FreeVirtualIP] = Table(journal, lambda row: free_ip_key(row.is_counter, row.ip))
 
     def commands(self) -> list[Command]:
@@ -62,7 +66,7 @@ class VirtualIps:
 
     def _set_manual_ips(self, index: int, row: ServiceVirtualIP, new_ips: list[str]) -> None:
         self.assigned.put(msgspec.structs.replace(row, manual_ips=new_ips or None, modify_index=index))
-        self._journal.touch(topics.MANUAL_VIRTUAL_IPS)
+        self._journal.touch(*topics.touched_in(row.service.service_name.namespace, topics.MANUAL_VIRTUAL_IPS))
         self._mark_changed(index, _key_of(row.service))
 
     def records(self) -> list[Record]:
@@ -74,7 +78,7 @@ class VirtualIps:
 
     def _load(self, row: ServiceVirtualIP) -> None:
         self.assigned.put(row)
-        self._indexes.raise_to(row.modify_index, _TABLE)
+        self._indexes.raise_to(row.modify_index, *_indexes_of(_key_of(row.service)))
 
     def address(self, service: str, watch: Watch | None = None, peer: str = "", namespace: str = "") -> str:
         """Return the address of a service, or "" when it has none."""
@@ -89,22 +93,26 @@ class VirtualIps:
         row = self.assigned.get(virtual_ip_key("", service, namespace))
         return list(row.manual_ips or ()) if row is not None else []
 
-    def services_with_manual_ips(self, watch: Watch | None) -> tuple[list[ServiceRef], int]:
-        """Return the services with manual addresses, and the index at which addresses last changed."""
+    def services_with_manual_ips(self, watch: Watch | None, namespace: str) -> tuple[list[ServiceRef], int]:
+        """Return the services with manual addresses in a namespace or in all, and the index to wait from."""
         if watch is not None:
-            watch.track(topics.MANUAL_VIRTUAL_IPS)
-        return [row.service.service_name for row in self.assigned if row.manual_ips], self.index
+            watch.track(*topics.tracked_in(namespace, topics.MANUAL_VIRTUAL_IPS))
+        return [row.service.service_name for row in self._with_manual_ips.find(namespace)], self.index_in(namespace)
 
     def services_of_peers(self, watch: Watch | None) -> tuple[list[PeeredServiceName], int]:
         """Return the services of peers that have addresses, and the index at which addresses last changed."""
         if watch is not None:
             watch.track(topics.PEER_VIRTUAL_IPS)
-        return [row.service for row in self.assigned.iter_range(_FIRST_PEER_KEY)], self.index
+        return [row.service for row in self.assigned.iter_range(_FIRST_PEER_KEY)], self.index_in("")
 
-    @property
-    def index(self) -> int:
-        """The index at which addresses last changed."""
-        return self._indexes.get(_TABLE)
+    def index_in(self, namespace: str) -> int:
+        """Return the index at which addresses last changed in a namespace, or in all. Peers count as `default`."""
+        if not namespace:
+            return self._indexes.get(_TABLE)
+        own = self._indexes.get(namespace_prefix(namespace) + _TABLE)
+        if namespace == ANY_NAMESPACE:
+            return max(own, self._indexes.get(_TABLE))
+        return own or self._indexes.get(NAMESPACE_EXTINCTION)
 
     def assign(self, index: int, service: str, peer: str = "", namespace: str = "") -> str:
         """Return the address of a service, assigning one if it has none; "" when none is left."""
@@ -130,7 +138,7 @@ class VirtualIps:
         if row is not None:
             self.free.put(FreeVirtualIP(ip=row.ip))
             if row.manual_ips:
-                self._journal.touch(topics.MANUAL_VIRTUAL_IPS)
+                self._journal.touch(*topics.touched_in(namespace, topics.MANUAL_VIRTUAL_IPS))
             self._mark_changed(index, key)
 
     def _allocate(self, count: int) -> list[bytes]:
@@ -150,10 +158,17 @@ class VirtualIps:
         return freed + [_encode_ip(offset) for offset in range(start, end)]
 
     def _mark_changed(self, index: int, key: VirtualIpKey) -> None:
-        self._indexes.set(index, _TABLE)
+        self._indexes.set(index, *_indexes_of(key))
         self._journal.touch(topics.virtual_ip(key))
         if key >= _FIRST_PEER_KEY:
             self._journal.touch(topics.PEER_VIRTUAL_IPS)
+
+
+def _indexes_of(key: VirtualIpKey) -> tuple[str, ...]:
+    peer, _, namespace = key
+    if peer or not namespace:
+        return (_TABLE,)
+    return namespace_prefix(namespace) + _TABLE, namespace_prefix(ANY_NAMESPACE) + _TABLE
 
 
 def _key_of(service: PeeredServiceName) -> VirtualIpKey:

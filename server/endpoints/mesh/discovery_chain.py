@@ -35,4 +35,6 @@ def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> D
     if address:
         by_hand = store.virtual_ips.manual_ips(args.name, namespace)
         chain = msgspec.structs.replace(chain, auto_virtual_ips=[address], manual_virtual_ips=by_hand)
-    return DiscoveryChainResponse(chain=chain, index=max(entries.index_in(*visited), store.virtual_ips.index))
+    return DiscoveryChainResponse(
+        chain=chain, index=max(entries.index_in(*visited), store.virtual_ips.index_in(namespace))
+    )

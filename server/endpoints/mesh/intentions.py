@@ -57,6 +57,12 @@ def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) ->
     return _expand(store, entries, watch), store.config_entries.index_in(destination.namespace)
 
 
+def intentions_from(store: Store, source: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
+    """Return the intentions that apply to calls from a service, in order, and the index to wait from."""
+    entries, index = store.config_entries.intentions_from(source.namespace, watch)
+    return logic.for_source(_expand(store, entries, watch), source), index
+
+
 def _scope_of(context: Context, args: IntentionQueryRequest | IntentionRequest, named: str) -> Scope:
     """Return the scope of one side of an intention; without a namespace it is in that of the call. Raises RpcError.
 
@@ -160,15 +166,15 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         namespace, rights = _scope_of(context, args, entry.namespace)
         rights.require("intention", "read", entry.name)
         services.append(ServiceRef(entry.name, namespace))
-    if args.match.type == "source":
-        intentions, index = all_intentions(store, watch)
-        matches = [_from_source(intentions, service, authz) for service in services]
-    else:
-        matches, index = [], store.config_entries.index_in()
-        for service in services:
+    matches, index = [], store.config_entries.index_in()
+    for service in services:
+        if args.match.type == "source":
+            intentions, changed = intentions_from(store, service, watch)
+            matches.append(_visible_from(intentions, service, authz))
+        else:
             intentions, changed = intentions_to(store, service, watch)
             matches.append(logic.for_destination(intentions, service))
-            index = max(index, changed)
+        index = max(index, changed)
     default, _ = store.namespaces.get("", None if store.namespaces.enabled else watch)
     enabled_at = default.create_index if default is not None else 0
     return IndexedIntentionMatches(
@@ -176,11 +182,11 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     )
 
 
-def _from_source(intentions: Iterable[Intention], source: ServiceRef, authz: Authorizer) -> list[Intention]:
-    """Return the intentions for calls from a service. Those for `*/*` do not reveal other namespaces' services."""
+def _visible_from(intentions: Iterable[Intention], source: ServiceRef, authz: Authorizer) -> list[Intention]:
+    """Filter the intentions for calls from a service: those for `*/*` do not reveal other namespaces' services."""
     return [
         intention
-        for intention in logic.for_source(intentions, source)
+        for intention in intentions
         if intention.source_ns != ANY_NAMESPACE
         or stored(intention.destination_ns) in (source.namespace, ANY_NAMESPACE)
         or _can_read(authz, intention)

@@ -7,8 +7,7 @@ from typing import TypeVar
 
 from mesh import topology
 from mesh.chains import compile_chain, protocol_of
-from mesh.entries.defaults import PERMISSIVE
-from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side
+from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side, sort_key
 from mesh.lookup import referred_namespace
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
@@ -17,7 +16,7 @@ from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, 
 from model.names import SERVERS_SERVICE
 from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
 from model.store.watches import Watch
-from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceRef
+from model.structs.catalog import CheckServiceNode, NodeService, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
     DCSpecificRequest,
     IndexedCheckServiceNodes,
@@ -34,10 +33,11 @@ from model.structs.catalog_rpc import (
 from model.structs.intentions import IndexedIntentions, IntentionQueryRequest
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import services_behind
-from server.endpoints.mesh.intentions import all_intentions
+from server.endpoints.mesh.intentions import all_intentions, intentions_from, intentions_to
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
+from server.state.catalog_tables import is_plain_proxy
 from server.state.store import Store
 
 T = TypeVar("T")
@@ -72,7 +72,7 @@ def _build_mesh(
             links, latest_index = services_behind(store, service.service, watch, namespace)
             calls.setdefault(ServiceRef(service.service, namespace), set()).update(link.service for link in links)
             index = max(index, latest_index)
-        elif not service.kind and (namespace or service.service != SERVERS_SERVICE):
+        elif _is_plain_service(service):
             services.add((service.service, namespace))
     intentions, latest_index = all_intentions(store, watch)
     mesh = topology.CallGraph(
@@ -83,6 +83,10 @@ def _build_mesh(
         default_allow=default_allow,
     )
     return mesh, max(index, latest_index)
+
+
+def _is_plain_service(service: NodeService) -> bool:
+    return not service.kind and bool(service.namespace or service.service != SERVERS_SERVICE)
 
 
 def _subject(context: Context, args: ServiceSpecificRequest) -> tuple[ServiceRef, Authorizer]:
@@ -211,11 +215,17 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
     This includes the service itself, and services without instances that have manual addresses, as in Kubernetes.
     """
     store, (caller, authz) = context.fsm.store, _subject(context, args)
-    mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections)
-    reachable = dict.fromkeys(
-        topology.upstreams(mesh._replace(transparent=frozenset((caller,)), calls={}), caller).sources
-    )
-    routed, changed = store.virtual_ips.services_with_manual_ips(watch)
+    mesh, namespaces, index = _open_calls_of(context, caller, watch)
+    instances, routed = list[NodeService](), list[ServiceRef]()
+    for namespace in namespaces:
+        rows, changed = store.catalog.within(namespace).all_instances(watch)
+        services, assigned = store.virtual_ips.services_with_manual_ips(watch, namespace)
+        instances += (row.service for row in rows)
+        routed += services
+        index = max(index, changed, assigned)
+    plain = {(item.service, item.namespace) for item in instances if _is_plain_service(item)}
+    mesh = mesh._replace(services=[ServiceRef(*service) for service in plain])
+    reachable = dict.fromkeys(topology.upstreams(mesh, caller).sources)
     lookup = store.config_entries.lookup(watch)
     for service in (caller, *routed):
         resolver, target = lookup(EntryKind.SERVICE_RESOLVER, service.name, service.namespace), service
@@ -225,11 +235,27 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
         if topology.allows_some_calls(topology.summarize_decision(mesh, caller, target)):
             reachable[service] = None
     names = [service for service in reachable if _can_read(authz, service)]
-    barred = _unreachable_addresses(store, reachable, authz)
-    return IndexedServiceList(services=names, barred=barred, index=max(index, changed, store.config_entries.index))
+    if store.namespaces.enabled and ANY_NAMESPACE not in namespaces:
+        rows, changed = store.catalog.plain_proxies(watch)
+        instances += (row.service for row in rows)
+        index = max(index, changed)
+    return IndexedServiceList(services=names, barred=_unreachable_addresses(instances, reachable, authz), index=index)
 
 
-def _unreachable_addresses(store: Store, reachable: Collection[ServiceRef], authz: Authorizer) -> list[str] | None:
+def _open_calls_of(
+    context: Context, caller: ServiceRef, watch: Watch | None
+) -> tuple[topology.CallGraph, list[str], int]:
+    """Return a transparent proxy's graph without services, the namespaces to find them in, and the index of entries."""
+    store, default_allow = context.fsm.store, context.acl.settings.allows_connections
+    intentions, index = intentions_from(store, caller, watch)
+    namespaces = topology.callable_namespaces(caller, intentions, default_allow)
+    mesh = topology.CallGraph((), frozenset((caller,)), {}, intentions, default_allow)
+    return mesh, namespaces, max(index, store.config_entries.index_in(*namespaces))
+
+
+def _unreachable_addresses(
+    instances: Iterable[NodeService], reachable: Collection[ServiceRef], authz: Authorizer
+) -> list[str] | None:
     """Return the cluster addresses of services that must not be called, but whose Pods accept plain connections,
     too.
 
@@ -237,17 +263,14 @@ def _unreachable_addresses(store: Store, reachable: Collection[ServiceRef], auth
     """
     plain_addresses: set[str] = set()
     allowed: set[str] = set()
-    for row in store.catalog.within(ANY_NAMESPACE).all_instances()[0]:
-        service = row.service
+    for service in instances:
         address = (service.tagged_addresses or {}).get(CLUSTER)
         if service.kind != CONNECT_PROXY or address is None:
             continue
-        proxy = service.proxy
-        name = ServiceRef(proxy.destination_service_name, service.namespace)
-        accepts_plain = proxy.mode != TRANSPARENT or proxy.mutual_tls_mode == PERMISSIVE
+        name = ServiceRef(service.proxy.destination_service_name, service.namespace)
         if name in reachable:
             allowed.add(address.address)
-        elif accepts_plain and _can_read(authz, name):
+        elif is_plain_proxy(service) and _can_read(authz, name):
             plain_addresses.add(address.address)
     return sorted(plain_addresses - allowed) or None
 
@@ -258,12 +281,15 @@ def intention_upstreams_destination(
 ) -> IndexedServiceList:
     """Like `intention_upstreams`, for services that represent addresses outside the mesh."""
     store, (caller, authz) = context.fsm.store, _subject(context, args)
-    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_DEFAULTS, watch, ANY_NAMESPACE)
-    intentions, changed = all_intentions(store, watch)
+    mesh, namespaces, index = _open_calls_of(context, caller, watch)
+    entries = (
+        entry
+        for namespace in namespaces
+        for entry in store.config_entries.list_kind(EntryKind.SERVICE_DEFAULTS, watch, namespace)[0]
+    )
     outside = (ServiceRef(entry.name, entry.namespace) for entry in entries if entry.destination is not None)
-    names = [service for service in outside if _can_read(authz, service)]
-    mesh = topology.CallGraph(names, frozenset((caller,)), {}, intentions, context.acl.settings.allows_connections)
-    return IndexedServiceList(services=list(topology.upstreams(mesh, caller).sources), index=max(index, changed))
+    mesh = mesh._replace(services=[service for service in outside if _can_read(authz, service)])
+    return IndexedServiceList(services=list(topology.upstreams(mesh, caller).sources), index=index)
 
 
 @read("Internal.PeeredUpstreams")
@@ -332,7 +358,12 @@ def gateway_intentions(context: Context, args: IntentionQueryRequest, watch: Wat
     authz.require("service", "read", names[0].name)
     links, index = services_behind(store, names[0].name, watch, namespace)
     services = [link.service for link in links if _can_read(authz, link.service)]
-    destinations = {side for item in services for side in (item, ServiceRef(WILDCARD, item.namespace), EVERY_SERVICE)}
-    intentions, changed = all_intentions(store, watch)
-    matches = [intention for intention in intentions if destination_side(intention) in destinations]
-    return IndexedIntentions(intentions=matches, index=max(index, changed))
+    destinations = {side for item in services for side in (item, ServiceRef(WILDCARD, item.namespace))}
+    matches, index = [], max(index, store.config_entries.index_in())
+    for within in {item.namespace for item in services}:
+        intentions, changed = all_intentions(store, watch, within)
+        matches += [intention for intention in intentions if destination_side(intention) in destinations]
+        index = max(index, changed)
+    if services:
+        matches += intentions_to(store, EVERY_SERVICE, watch)[0]
+    return IndexedIntentions(intentions=sorted(matches, key=sort_key), index=index)

@@ -33,8 +33,10 @@ PROXY_SUFFIX = "-sidecar-proxy"
 """The suffix of the name under which a service's proxies, or the gateways in front of it, are exported."""
 
 
-def effective_exports(store: Store, watch: Watch | None) -> tuple[ExportedServicesConfigEntry | None, int]:
-    """Return the exported-services entry as it applies now, and the index to wait from.
+def effective_exports(
+    store: Store, watch: Watch | None, namespace: str = ANY_NAMESPACE
+) -> tuple[ExportedServicesConfigEntry | None, int]:
+    """Return the exported-services entry as it applies now to a namespace or to all, and the index to wait from.
 
     It has peers in place of sameness groups, and nothing of namespaces that do not exist or are being deleted.
     """
@@ -45,6 +47,14 @@ def effective_exports(store: Store, watch: Watch | None) -> tuple[ExportedServic
         index = entries.index_in()
     if entry is None or not any(stored(service.namespace) for service in entry.services or ()):
         return entry, index
+    if store.namespaces.enabled and namespace != ANY_NAMESPACE:
+        _, changed = store.namespaces.get(namespace, watch)
+        own = [
+            msgspec.structs.replace(service, namespace=namespace)
+            for service in entry.services or ()
+            if stored(service.namespace) in (namespace, ANY_NAMESPACE) and store.namespaces.is_writable(namespace)
+        ]
+        return msgspec.structs.replace(entry, services=own), max(index, changed)
     namespaces, changed = store.namespaces.list_all(watch)
     if not store.namespaces.enabled:
         return without_namespaces(entry), index
@@ -53,9 +63,9 @@ def effective_exports(store: Store, watch: Watch | None) -> tuple[ExportedServic
     return msgspec.structs.replace(entry, services=services), max(index, changed)
 
 
-def list_exports(store: Store, watch: Watch | None, peer: str = "") -> tuple[Exports, int]:
-    """Return the exports of all namespaces, or those to a `peer`, and the index to wait from."""
-    entry, index = effective_exports(store, watch)
+def list_exports(store: Store, watch: Watch | None, peer: str = "", within: str = ANY_NAMESPACE) -> tuple[Exports, int]:
+    """Return the exports of a namespace or of all, to a `peer` or to all, and the index to wait from."""
+    entry, index = effective_exports(store, watch, within)
     indexes = [index, store.catalog.service_names(watch)[1]]
 
     def find_services(namespace: str) -> list[ServiceRef]:
@@ -167,7 +177,7 @@ def exported_services(context: Context, args: ServiceDumpRequest, watch: Watch |
         raise RpcError("must provide PeerName")
     if store.peerings.find_by_name(args.peer_name, watch) is None:
         return IndexedServiceList(services=[])
-    exports, index = list_exports(store, watch, args.peer_name)
+    exports, index = list_exports(store, watch, args.peer_name, namespace)
     seen, hidden = _select_readable(authz, namespace, list(exports))
     return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=hidden)
 
@@ -180,7 +190,7 @@ def exported_services_by_peer(
     store = context.fsm.store
     namespace, authz = scope(context, args, args.namespace, may_be_any=True)
     peerings, index = store.peerings.list_all(watch)
-    exports, changed = list_exports(store, watch)
+    exports, changed = list_exports(store, watch, within=namespace)
     by_peer = {row.name: _select_readable(authz, namespace, exported_to(exports, row.name)) for row in peerings}
     return IndexedExportedServiceList(
         services={peer: seen for peer, (seen, _) in by_peer.items() if seen},

@@ -152,7 +152,7 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
         authz.require("peering", "read")
     bundles, index = store.peerings.all_bundles(watch)
     if args.name:
-        entry, exports_index = effective_exports(store, watch)
+        entry, exports_index = effective_exports(store, watch, namespace)
         consumers = consuming_peers(entry, args.name, namespace)
         bundles = [bundle for bundle in bundles if bundle.peer_name in consumers]
         index = max(index, exports_index)
