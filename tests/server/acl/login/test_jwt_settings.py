@@ -20,7 +20,7 @@ NO_PEM = "could not parse CA PEM value successfully"
 
 def problem(kind: str, config: Any) -> str:
     with pytest.raises(InvalidSettings) as caught:
-        check_settings(kind, config)
+        check_settings(kind, config, has_namespaces=False)
     return str(caught.value)
 
 
