@@ -117,6 +117,10 @@ def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
         if field.namespace_marker is OWN_NAMESPACE:
             shown = f"{{{field.name!r}: {value} or {DEFAULT_NAMESPACE!r}, 'Partition': {DEFAULT_PARTITION!r}}}"
             parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
+        elif field.namespace_marker and cls.__name__ in _SHOWN_WITH_PARTITION:
+            is_remote = " or ".join(f"o.{name}" for name in _SHOWN_WITH_PARTITION[cls.__name__]) or "False"
+            shown = f"{{{item}}} if {is_remote} else {{{item}, 'Partition': {DEFAULT_PARTITION!r}}}"
+            parts.append(f"**(({shown}) if {value} else {_EMPTY})")
         elif field.is_partition:
             shown = f"{{{field.name!r}: {value} or {DEFAULT_PARTITION!r}}}"
             parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
@@ -129,6 +133,11 @@ def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
 
 
 _EMPTY = "_empty"
+_SHOWN_WITH_PARTITION = {"IngressService": (), "SourceIntention": ("peer", "sameness_group")}
+"""References that show `Partition` beside their namespace, unless one of these fields is set.
+
+Terraform configurations for Consul Enterprise have both, and would otherwise differ from every read.
+"""
 
 
 def _omit_test(field: Field, value: str, names: Globals) -> str:

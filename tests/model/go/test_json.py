@@ -15,7 +15,7 @@ from model.go.time import ZERO_TIME, GoTime
 from model.structs.catalog import CheckServiceNode, HealthCheckDefinition, Node, NodeService, ServiceDefinition
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.coordinate import Coordinate, CoordinateUpdateRequest
-from model.structs.intentions import Intention
+from model.structs.intentions import Intention, SourceIntention
 from model.structs.kv import DirEntry
 from model.structs.routing import ServiceSplit
 from model.structs.session import Session
@@ -179,6 +179,13 @@ def test_rows_show_the_default_namespace_only_while_namespaces_are_enabled() -> 
         assert from_json(NodeService, to_json(NodeService())).namespace == "default"
         with pytest.raises(JsonError, match='partitions are not supported: "other"'):
             from_json(NodeService, {"Partition": "other"}, unknown="ignore")
+
+
+def test_a_local_source_shows_the_partition_beside_its_namespace() -> None:
+    assert to_json(SourceIntention(namespace="shop")).items() >= {"Namespace": "shop", "Partition": "default"}.items()
+    assert to_json(SourceIntention()).keys().isdisjoint(("Namespace", "Partition"))
+    remote = to_json(SourceIntention(namespace="shop", peer="east"))
+    assert remote["Namespace"] == "shop" and "Partition" not in remote
 
 
 def test_nodes_and_coordinates_have_a_partition_only_while_namespaces_are_enabled() -> None:
