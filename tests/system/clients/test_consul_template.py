@@ -28,6 +28,10 @@ web {{ .ID }} {{ .Address }}:{{ .Port }} {{ .Tags | join "," }} {{ .ServiceMeta.
 {{ end }}{{ range datacenters }}dc {{ . }}
 {{ end }}{{ range caRoots }}root {{ .Active }}
 {{ end }}"""
+IN_NAMESPACES = """\
+{{ key "limit" }} {{ key "limit?ns=staging" }} {{ key "limit?ns=default&partition=default" }} \
+{{ range ls "/?ns=staging" }}{{ .Key }}{{ end }} {{ range services "?ns=staging" }}{{ .Name }}{{ end }} \
+{{ range service "web" }}{{ .Port }}{{ end }} {{ range service "web?ns=staging" }}{{ .Port }}{{ end }}"""
 DEDUPLICATED = """{{ range service "web" }}{{ .ID }} {{ end }}"""
 
 
@@ -47,11 +51,11 @@ def stop(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-def register(agent: Agent, identity: str, port: int, tags: list[str]) -> None:
+def register(agent: Agent, identity: str, port: int, tags: list[str], query: str = "") -> None:
     """Register a healthy instance of `web`."""
     check = {"CheckID": identity, "TTL": "1h", "Status": "passing"}
     body = {"ID": identity, "Name": "web", "Port": port, "Address": "127.0.0.1", "Tags": tags, "Check": check}
-    agent.json("PUT", "/v1/agent/service/register", {**body, "Meta": {"team": "green"}})
+    agent.json("PUT", f"/v1/agent/service/register{query}", {**body, "Meta": {"team": "green"}})
 
 
 @pytest.mark.timeout(1000)
@@ -144,3 +148,26 @@ def test_deduplicated_instances_share_one_reader(tmp_path: Path, program: Path) 
         finally:
             for process in processes:
                 stop(process)
+
+
+@pytest.mark.timeout(1000)
+def test_queries_read_the_configured_namespace_unless_they_name_another(tmp_path: Path, program: Path) -> None:
+    with dev_agent(tmp_path / "agent") as agent:
+        for port, namespace in enumerate(("default", "prod", "staging"), 80):
+            agent.json("PUT", "/v1/namespace", {"Name": namespace})
+            agent.json("PUT", f"/v1/kv/limit?ns={namespace}", namespace.encode())
+            register(agent, "web", port, [], f"?ns={namespace}")
+        file, target = tmp_path / "config.json", tmp_path / "out.txt"
+        config = {
+            "consul": {"address": f"127.0.0.1:{agent.ports['http']}", "namespace": "prod"},
+            "template": [{"contents": IN_NAMESPACES, "destination": str(target)}],
+        }
+        file.write_text(json.dumps(config))
+        process = subprocess.Popen([program, f"-config={file}"])
+        try:
+            agent.until(lambda: target.read_text() == "prod staging default limit web 81 82")
+            agent.json("PUT", "/v1/kv/limit?ns=prod", b"changed")
+            register(agent, "web", 83, [], "?ns=staging")
+            agent.until(lambda: target.read_text() == "changed staging default limit web 81 83")
+        finally:
+            stop(process)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ import pytest
 from tests.support.fork_client import preloaded_command
 from tests.support.netns import ports_of_its_own
 from tests.system.clients.fetch import run
-from tests.system.clients.go_build import API_SUITE, build
+from tests.system.clients.go_build import API_SUITE, build, copy_module
 
 MODULE = "github.com/hashicorp/consul/api"
 PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
@@ -31,6 +32,21 @@ NOT_YET = {
     "TestAPI_RawV2ExportedServices": "asks the experimental resource API below /api/, which lictor does not have",
 }
 """The tests that fail, each with its reason."""
+NOT_YET_WITH_NAMESPACES = {
+    **NOT_YET,
+    "TestAPI_Internal_AssignServiceVirtualIP": "creates an admin partition",
+    "TestAPI_ClientTxnWrite": "its last list of keys expects no Namespace, with the tag as without",
+}
+"""The tests that fail with the tag of Consul Enterprise."""
+ENTERPRISE_CONSTANTS = 'package api\n\nconst defaultNamespace, defaultPartition = "default", "default"\n'
+"""What the suite needs with that tag, and the public module lacks."""
+WITH_NAMESPACES = """#!/bin/sh
+if [ "$1" = agent ] && grep -q '"server":true' "$3"; then
+    set -- "$@" -hcl 'feature_gates { bootstrap { namespaces = true } }'
+fi
+exec "$(dirname "$0")/lictor" "$@"
+"""
+_TEST = re.compile(r"^func (Test\w+)\(.*?^}", re.MULTILINE | re.DOTALL)
 _OUTCOME = re.compile(r"^--- (PASS|FAIL|SKIP): (\w+) ", re.MULTILINE)
 
 
@@ -59,21 +75,26 @@ def outcomes(binary: Path, here: Path, *options: str) -> tuple[dict[str, str], s
     return {name: outcome for outcome, name in _OUTCOME.findall(done.stdout)}, done.stdout
 
 
-def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
-    """Run a suite, and again what failed without being in `NOT_YET`; returns all outcomes, what failed each time, and
-    the last output."""
+def select(names: Collection[str]) -> str:
+    """Return the option that runs only these tests."""
+    return f"-test.run=^({'|'.join(sorted(names))})$"
+
+
+def check_suite(binary: Path, here: Path, known_failures: Collection[str], *options: str) -> set[str]:
+    """Run a suite, and again what failed unexpectedly; check that only the known failures remain. Returns what ran."""
     for at_once in (16, 2):  # On a busy machine, one test that checks too early may abort them all.
-        ended, said = outcomes(binary, here, f"-test.parallel={at_once}", "-test.timeout=590s")
+        ended, said = outcomes(binary, here, f"-test.parallel={at_once}", "-test.timeout=590s", *options)
         if "panic: " not in said:
             break
     assert "panic: " not in said, said[said.index("panic: ") :][:3000]
-    again = {name for name, outcome in ended.items() if outcome == "FAIL"} - NOT_YET.keys()
+    again = {name for name, outcome in ended.items() if outcome == "FAIL" and name not in known_failures}
     for _ in range(3):  # An agent has two seconds to respond, which a busy machine may miss.
         if again:
-            words = (f"-test.run=^({'|'.join(sorted(again))})$", "-test.parallel=1", "-test.timeout=590s")
-            ended_again, said = outcomes(binary, here, *words)
+            ended_again, said = outcomes(binary, here, select(again), "-test.parallel=1", "-test.timeout=590s")
             again = {name for name, outcome in ended_again.items() if outcome == "FAIL"}
-    return ended, again, said
+    assert again == set(), said[-8000:]
+    assert {name for name in known_failures if ended.get(name) == "PASS"} == set(), "these pass: they leave the list"
+    return set(ended)
 
 
 @pytest.mark.timeout(1500)
@@ -85,8 +106,24 @@ def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     command.parent.mkdir()
     # The tests cycle through hundreds of ports, and must not take one from another test's restarting agent.
     with ports_of_its_own(), preloaded_command(command):
-        ended, failed, said = run_all(binary, make_files(tmp_path, command))
-    assert len(ended) >= PACKAGES[package], sorted(ended)
-    assert failed == set(), said[-8000:]
-    passed = {name for name, outcome in ended.items() if outcome == "PASS"}
-    assert passed & NOT_YET.keys() == set(), "these pass: they leave the list"
+        ran = check_suite(binary, make_files(tmp_path, command), NOT_YET)
+    assert len(ran) >= PACKAGES[package], sorted(ran)
+
+
+@pytest.mark.timeout(1500)
+@pytest.mark.xdist_group("kubernetes")
+def test_the_enterprise_suite_passes_with_namespaces(tmp_path: Path) -> None:
+    """Runs only the tests that mention namespaces or partitions; the others expect what they do without the tag."""
+    source = copy_module(API_SUITE, MODULE, tmp_path / "module")
+    (source / "enterprise_test.go").write_text(ENTERPRISE_CONSTANTS)
+    binary = build(source.parent, MODULE, tmp_path / "suite.test", "-tags=consulent", tests=True)
+    tests = [test for file in source.glob("*_test.go") for test in _TEST.finditer(file.read_text())]
+    names = {test[1] for test in tests if re.search("Namespace|Partition", test[0])}
+    command, wrapper = tmp_path / "bin" / "lictor", tmp_path / "bin" / "consul"
+    command.parent.mkdir()
+    wrapper.write_text(WITH_NAMESPACES)
+    wrapper.chmod(0o755)
+    with ports_of_its_own(), preloaded_command(command):
+        ran = check_suite(binary, make_files(tmp_path, command), NOT_YET_WITH_NAMESPACES, select(names))
+    assert "TestAPI_Namespaces" in ran
+    assert ran == names

@@ -13,6 +13,7 @@ import pytest
 
 from model.go.weak_decode import WeakError
 from model.parsers.config_entry_input import parse_entry
+from tests.support.namespaces import namespaces_in_json
 from tests.system.clients.fetch import run
 from tests.system.clients.go_build import API_SUITE, build
 
@@ -41,12 +42,13 @@ _KEY = re.compile(r'invalid config key "([^"]+)"')
 
 
 def unknown_fields(entry: dict[str, object]) -> set[str]:
-    """Return the rejected fields, except those for namespaces and partitions."""
+    """Return the fields that are rejected while namespaces are enabled."""
     try:
-        parse_entry(entry)
+        with namespaces_in_json(True):
+            parse_entry(entry)
     except WeakError as error:
         keys = {re.sub(r"\[\d+\]", "", key) for key in _KEY.findall(str(error))}
-        return {f"{entry['Kind']} {key}" for key in keys if key.rpartition(".")[2] not in ("Namespace", "Partition")}
+        return {f"{entry['Kind']} {key}" for key in keys}
     return set()
 
 
@@ -54,7 +56,8 @@ def unknown_fields(entry: dict[str, object]) -> set[str]:
 def test_every_field_is_known(tmp_path: Path) -> None:
     written = run([build(API_SUITE, "./entries", tmp_path / "entries")], tmp_path, {}, 60)
     assert written.returncode == 0, written.stdout[-3000:]
-    entries = {entry["Kind"]: entry for entry in map(json.loads, written.stdout.splitlines())}
+    lines = written.stdout.replace('"Partition":"text"', '"Partition":"default"').splitlines()
+    entries = {entry["Kind"]: entry for entry in map(json.loads, lines)}
     assert len(entries) == 19
     for kind in UNSUPPORTED_KINDS:
         with pytest.raises(WeakError, match=f"invalid config entry kind: {kind}"):

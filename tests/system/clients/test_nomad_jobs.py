@@ -95,6 +95,30 @@ ENVOY = """
         }
 """  # noqa: E501
 
+PLAIN_JOB = """
+job "shop" {
+  group "back" {
+    task "server" {
+      driver = "raw_exec"
+      config {
+        command = "/bin/sleep"
+        args = ["600"]
+      }
+      service {
+        name = "back"
+        check {
+          type = "script"
+          command = "/bin/true"
+          interval = "1s"
+          timeout = "10s"
+        }
+      }
+    }
+  }
+}
+"""
+TEAM = "11111111-2222-3333-4444-666666666666"
+
 
 class Host:
     """A host with an address of its own, an agent and a Nomad that is server and client."""
@@ -116,15 +140,8 @@ class Host:
         acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
         ports = {"http": 8500, "dns": 8600, "serf_lan": 8301, "server": 8300, "grpc": 8502}
         self.agent = Agent(folder / "agent", ["-dev"], {"acl": acl, "ports": ports}, HOST)
-        identity = {"aud": ["consul.io"], "ttl": "1h"}
-        consul_settings = {"address": "127.0.0.1:8500", "grpc_address": "127.0.0.1:8502", "token": ROOT}
-        settings = {
-            "bind_addr": HOST,
-            "consul": {**consul_settings, "service_identity": identity, "task_identity": identity},
-            "client": {"cni_path": plugins, "network_interface": "eth0", "options": {"fingerprint.denylist": CLOUDS}},
-        }
-        self.settings = folder / "nomad.json"
-        self.settings.write_text(json.dumps(settings))
+        self._client = {"cni_path": plugins, "network_interface": "eth0", "options": {"fingerprint.denylist": CLOUDS}}
+        self.process: subprocess.Popen[bytes] | None = None
 
     def run(self, *words: str, check: bool = True) -> str:
         done = subprocess.run(
@@ -138,12 +155,19 @@ class Host:
         assert not check or not done.returncode, done.stdout + done.stderr
         return done.stdout
 
-    def start_nomad(self) -> subprocess.Popen[bytes]:
-        words = [self.nomad, "agent", "-dev", f"-config={self.settings}"]
+    def start_nomad(self, **consul_settings: Any) -> None:
+        """Start Nomad, and wait until its client is ready."""
+        consul = {"address": "127.0.0.1:8500", "grpc_address": "127.0.0.1:8502", **consul_settings}
+        settings = self.folder / "nomad.json"
+        settings.write_text(json.dumps({"bind_addr": HOST, "consul": consul, "client": self._client}))
+        words = [self.nomad, "agent", "-dev", f"-config={settings}"]
         with (self.folder / "nomad.log").open("wb") as log:
             # Neither the tasks' processes nor the mounts of their networks outlive this Nomad.
             own = ["unshare", "--mount", "--propagation", "private", "--pid", "--mount-proc", "--kill-child", "--"]
-            return subprocess.Popen([*own, *words], env=self.environment, cwd=self.folder, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [*own, *words], env=self.environment, cwd=self.folder, stdout=log, stderr=log
+            )
+        self.until(lambda: "ready" in self.run("node", "status", check=False), "Nomad's client is ready")
 
     def ask(self, method: str, path: str, body: Any = None) -> Any:
         return self.agent.json(method, f"{path}{'&' if '?' in path else '?'}token={ROOT}", body)
@@ -178,21 +202,20 @@ def host(tmp_path: Path) -> Iterator[Host]:
             subprocess.run(["ip", *words.split()], check=True, capture_output=True)
         one = Host(tmp_path, nomad, plugins)
         one.agent.start()
-        process = None
         try:
             one.agent.ready()
-            process = one.start_nomad()
             yield one
         finally:
-            if process is not None:
-                process.send_signal(signal.SIGKILL)
-                process.wait()
+            if one.process is not None:
+                one.process.send_signal(signal.SIGKILL)
+                one.process.wait()
             one.agent.stop()
 
 
 def test_services_of_a_job_call_each_other_through_the_mesh(host: Host) -> None:
     envoy = shutil.which("envoy", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}") or need_program("envoy")
-    host.until(lambda: "ready" in host.run("node", "status", check=False), "Nomad's client is ready")
+    identity = {"aud": ["consul.io"], "ttl": "1h"}
+    host.start_nomad(token=ROOT, service_identity=identity, task_identity=identity)
     host.run("setup", "consul", "-y", "-jwks-url", f"http://{HOST}:4646/.well-known/jwks.json")
     host.ask("PUT", "/v1/connect/intentions/exact?source=front&destination=back", {"Action": "allow"})
     host.ask("PUT", "/v1/kv/shop/greeting", "hello")
@@ -210,3 +233,23 @@ def test_services_of_a_job_call_each_other_through_the_mesh(host: Host) -> None:
     host.run("job", "stop", "-purge", "-detach", "shop")
     host.until(lambda: not {"front", "back"} & set(host.ask("GET", "/v1/catalog/services")), "the services are gone")
     host.until(lambda: len(host.ask("GET", "/v1/acl/tokens")) == 2, "their tokens are gone")
+
+
+def test_the_token_of_a_namespace_puts_all_services_there(host: Host) -> None:
+    shared = {"Name": "agents", "Rules": 'agent_prefix "" { policy = "read" }'}  # For Nomad to recognize the agent.
+    host.until(lambda: host.ask("PUT", "/v1/acl/policy", shared), "ACLs are ready")
+    host.ask("PUT", "/v1/namespace", {"Name": "team", "ACLs": {"PolicyDefaults": [{"Name": "agents"}]}})
+    host.ask("PUT", "/v1/acl/token?ns=team", {"SecretID": TEAM, "Policies": [{"Name": "namespace-management"}]})
+    host.environment["CONSUL_HTTP_TOKEN"] = TEAM
+    host.start_nomad(token=TEAM)
+    (host.folder / "shop.hcl").write_text(PLAIN_JOB)
+    host.run("job", "run", "-detach", "shop.hcl")
+
+    def checks() -> list[str]:
+        return [check["Status"] for check in host.ask("GET", "/v1/health/checks/back?ns=team")]
+
+    host.until(lambda: checks() == ["passing"], "the check passes")
+    assert host.ask("GET", "/v1/catalog/services?ns=team").keys() == {"back", "nomad", "nomad-client"}
+    assert host.ask("GET", "/v1/catalog/services").keys() == {"consul"}
+    host.run("job", "stop", "-purge", "-detach", "shop")
+    host.until(lambda: "back" not in host.ask("GET", "/v1/catalog/services?ns=team"), "the service is gone")
