@@ -12,13 +12,18 @@ from operator import attrgetter
 
 from model.budget import charge
 from model.commands import CommandType, Record
+from model.namespaces import ANY_NAMESPACE
 from model.store import topics
-from model.store.tables import Journal
+from model.store.tables import Journal, namespace_prefix
 from model.structs.kv import Author, DirEntry, HistoryRecord
 from model.structs.operator import Retention
 
 ROW_BYTES = 400
 """Approximate memory of a history entry in bytes, excluding its key and value."""
+HISTORY_START = f"{namespace_prefix(ANY_NAMESPACE)}kv_history"
+"""The index row that follows `oldest_index` once namespaces are enabled: a write in one moves it for all. That must
+outdate the cached replies of the others, without waking their watchers.
+"""
 _KEY = attrgetter("key")
 
 
@@ -34,6 +39,8 @@ class KvHistory:
         """0 disables the history."""
         self.size = 0
         self.oldest_index = 0
+        self.on_truncate: Callable[[int], None] = lambda oldest_index: None
+        """Called when a write has displaced older changes."""
 
     # Settings and snapshots
 
@@ -81,6 +88,7 @@ class KvHistory:
         size = _size_of(record)
         if size > self.max_bytes:
             self._clear(index)
+            self.on_truncate(index)
             return
         records, evicted, state = self._records, [], (self.size, self.oldest_index)
         records.append(record)
@@ -89,6 +97,8 @@ class KvHistory:
             evicted.append(oldest := records.popleft())
             self.size -= _size_of(oldest)
             self.oldest_index = oldest.index
+        if evicted:
+            self.on_truncate(self.oldest_index)
 
         def undo() -> None:
             records.extendleft(reversed(evicted))

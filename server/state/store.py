@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from kv.history import HISTORY_START
 from kv.sessions import Sessions
 from kv.store import KvStore
 from model.commands import StatePart
@@ -67,6 +68,7 @@ class Store:
         )
         self.gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
         self.namespaces.put_policy = lambda index, row: self.acl.put_policies(index, ACLPolicyBatchSetRequest([row]))
+        self.kv.history.on_truncate = self._record_history_start
         self.catalog.hooks.sessions = self.sessions
         self.catalog.hooks.require_namespace = self.namespaces.require_writable
         self.catalog.hooks.on_node_deleted.append(self.coordinates.delete_node)
@@ -79,6 +81,10 @@ class Store:
         )
         self.unknown_records: list[tuple[int, Any]] = []
         """Records of a restored snapshot with unknown types (type, value); they are written back unchanged."""
+
+    def _record_history_start(self, index: int) -> None:
+        if self.namespaces.enabled:
+            self.indexes.set(index, HISTORY_START)
 
     def _virtual_ips_enabled(self) -> bool:
         """Return whether services in the mesh get virtual addresses; the leader enables it."""

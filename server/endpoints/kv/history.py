@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from kv.history import KvHistory
+from kv.history import HISTORY_START, KvHistory
 from kv.keys import KvTable
 from model.errors import HistoryUnavailable
 from model.store import topics
@@ -24,6 +24,7 @@ def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None
         authz.require("key", "read", args.key)
     if watch is not None:
         watch.track(topics.KEY_HISTORY_SETTINGS, topics.within(namespace, topics.KEY_HISTORY))
+    context.fsm.store.indexes.get(HISTORY_START)  # A cached reply is valid only while this stays the same.
     if not keys.history.max_bytes:
         raise HistoryUnavailable("enable it with `lictor operator retention set -key-history=16MB`")
     return keys, authz

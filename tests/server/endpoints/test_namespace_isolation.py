@@ -330,3 +330,16 @@ async def test_only_a_leader_with_the_latest_state_says_that_a_namespace_is_miss
     monkeypatch.setattr(server.raft, "read_barrier", catch_up)
     await server.call(method, **fields)
     assert server.store.kv.within("new").get("k")[0] is not None
+
+
+async def test_a_cached_history_loses_what_writes_in_another_namespace_displace():
+    server = await make_server()
+    server.store.kv.history.configure(1, Retention(key_history_bytes=1000))
+    await put(server, "prod", "k")
+    args = METHODS["KVS.History"].args(key="k", namespace="prod")
+    query = server.reader.cache.find_query("KVS.History", args)
+    assert query.read().value.changes
+    for key in "abc":
+        await put(server, "staging", key)
+    assert query.reply.is_valid, "its watchers are not woken"
+    assert not query.read().value.changes
