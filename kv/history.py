@@ -110,8 +110,9 @@ class KvHistory:
     def purge(self, namespace: str) -> int:
         """Forget the changes in a namespace; return how many there were."""
         dropped = [record for record in self._records if _namespace_of(record) == namespace]
+        # Even if there are none: watchers are not told when other namespaces displace the changes that they have seen.
+        self._journal.touch(topics.within(namespace, topics.KEY_HISTORY))
         if dropped:
-            self._journal.touch(topics.within(namespace, topics.KEY_HISTORY))
             kept = deque(record for record in self._records if _namespace_of(record) != namespace)
             self._replace(kept, self.size - sum(map(_size_of, dropped)), self.oldest_index, dropped)
         return len(dropped)

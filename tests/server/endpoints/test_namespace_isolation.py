@@ -343,3 +343,6 @@ async def test_a_cached_history_loses_what_writes_in_another_namespace_displace(
         await put(server, "staging", key)
     assert query.reply.is_valid, "its watchers are not woken"
     assert not query.read().value.changes
+    watcher = Observation(server, "KVS.History", {"key": "k"}, "prod")
+    await delete_namespace(server, "prod")
+    assert watcher.has_fired
