@@ -25,7 +25,6 @@ from model.structs.acl import ACLPolicy
 
 NAMESPACED_RESOURCES = ("acl", "intention", "key", "service", "session")
 """The resources of which each namespace has its own."""
-DEFAULT_BLOCK = Block(DEFAULT_NAMESPACE, False)
 _EVERY_NAMESPACE = Block("", True)
 
 MANAGEMENT_POLICY_NAME = "namespace-management"
@@ -60,7 +59,8 @@ def management_policy(policy_id: str, namespace: str) -> ACLPolicy:
 
 def has_namespace_rules(policy: ACLPolicy) -> bool:
     """Return whether a stored policy has rules that are ignored until namespaces are enabled."""
-    if "namespace" not in policy.rules.casefold() and "\\" not in policy.rules:
+    text = policy.rules.casefold()
+    if not any(word in text for word in ("namespace", "partition", "\\")):
         return False  # Without parsing it.
     try:
         blocks = parse_stored_rules(policy.rules).blocks

@@ -57,7 +57,7 @@ def _grants(rules: Rules, block: Block | None) -> Iterator[Grant]:
 
 
 def _find_unknown_keys(text: str, has_namespaces: bool) -> tuple[str, ...]:
-    labelled = (*NAMED_RESOURCES, "namespace") if has_namespaces else tuple(NAMED_RESOURCES)
+    labelled = (*NAMED_RESOURCES, "namespace", "partition") if has_namespaces else tuple(NAMED_RESOURCES)
     existing = {*CLUSTER_RESOURCES, *labelled, *(f"{name}_prefix" for name in labelled)}
     try:
         parsed = parse_hcl(text, lenient=True) if text.strip() else {}

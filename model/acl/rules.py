@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from model.acl.authorizer import Resource
 from model.budget import charge
 from model.go.text import go_quote
-from model.namespaces import is_valid_name
+from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION, is_valid_name, partition_problem
 from model.parsers.config_json import HclError
 from model.parsers.hcl import parse_hcl
 
@@ -76,6 +76,9 @@ class Block(NamedTuple):
         return f"namespace{'_prefix' if self.is_prefix else ''} {go_quote(self.label[:80])}"
 
 
+DEFAULT_BLOCK = Block(DEFAULT_NAMESPACE, False)
+
+
 class Rules(NamedTuple):
     """The rules of one policy, or of several merged.
 
@@ -128,6 +131,7 @@ def _parse(text: str, with_namespaces: bool) -> tuple[Rules, list[RulesError]]:
     _parse_resources(rules, by_name, problems)
     if with_namespaces:
         _parse_namespaces(rules, by_name, problems)
+        _parse_partitions(rules, by_name, problems)
     return rules, problems
 
 
@@ -150,9 +154,28 @@ def _parse_resources(rules: Rules, by_name: dict[str, list[Any]], problems: list
                     _parse_named_rule(rules, kind, suffix, label, body)
 
 
+def _parse_partitions(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
+    """Add the rules for the only partition; those outside a namespace's block are for the namespace `default`."""
+    for keyword in ("partition", "partition_prefix"):
+        for label, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
+            inner_by_name, inner = _fold_keys(body), empty_rules()
+            if label != DEFAULT_PARTITION and not (keyword != "partition" and DEFAULT_PARTITION.startswith(label)):
+                problems.append(RulesError(f"Invalid rules: {partition_problem(label or keyword)}"))
+                continue
+            _refuse_nested(inner_by_name, ("partition",), f"{keyword} {go_quote(label)}", problems)
+            _parse_resources(inner, inner_by_name, problems)
+            if inner != empty_rules():
+                _add_rules(rules.blocks.setdefault(DEFAULT_BLOCK, empty_rules()), inner)
+            _parse_namespaces(rules, inner_by_name, problems)
+
+
+def _refuse_nested(by_name: dict[str, list[Any]], kinds: Iterable[str], where: str, problems: list[RulesError]) -> None:
+    for kind in kinds:
+        if kind in by_name or f"{kind}_prefix" in by_name:
+            problems.append(RulesError(f"Invalid rules: {where}: {kind}s cannot be nested"))
+
+
 def _parse_namespaces(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
-    if "partition" in by_name or "partition_prefix" in by_name:
-        problems.append(RulesError("Invalid rules: admin partitions are not supported: leave out the partition block"))
     for keyword in ("namespace", "namespace_prefix"):
         for label, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
             block = Block(label, keyword == "namespace_prefix")
@@ -160,8 +183,7 @@ def _parse_namespaces(rules: Rules, by_name: dict[str, list[Any]], problems: lis
                 problems.append(RulesError(f"Invalid rules: {block}: no namespace can have such a name"))
                 continue
             inner, inner_by_name = rules.blocks.setdefault(block, empty_rules()), _fold_keys(body)
-            if "namespace" in inner_by_name or "namespace_prefix" in inner_by_name:
-                problems.append(RulesError(f"Invalid rules: {block}: namespaces cannot be nested"))
+            _refuse_nested(inner_by_name, ("namespace", "partition"), str(block), problems)
             for value in inner_by_name.get("policy", ()):
                 with _collect_errors(problems):
                     _parse_cluster_rule(inner, "namespace", value)

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from model.acl.authorizer import Access, Resource
 from model.acl.decisions import ACCESSES, RuleEvaluator
 from model.acl.identities import ANONYMOUS_ID
-from model.acl.namespace_rules import DEFAULT_BLOCK, NAMESPACED_RESOURCES
-from model.acl.rules import NAMED_RESOURCES, Level, Rules, merge_rules
+from model.acl.namespace_rules import NAMESPACED_RESOURCES
+from model.acl.rules import DEFAULT_BLOCK, NAMED_RESOURCES, Level, Rules, merge_rules
 from model.errors import PermissionDenied, RpcError
 from model.go.text import go_quote
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled, stored

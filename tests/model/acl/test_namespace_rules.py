@@ -29,7 +29,12 @@ def test_blocks_are_read_from_hcl_and_json_alike() -> None:
         ('namespace "a" { policy = "list" }', "", "Invalid namespace policy"),
         ('namespace "a" { key "k" { policy = "all" } }', "", "Invalid key policy"),
         ('namespace "a" { namespace "b" { acl = "read" } }', "", "cannot be nested"),
-        ('partition "default" { acl = "read" }', "", "admin partitions are not supported"),
+        ('partition "east" { acl = "read" }', "", "admin partitions are not supported"),
+        ('partition_prefix "e" { acl = "read" }', "", "admin partitions are not supported"),
+        ('partition "def" { acl = "read" }', "", "admin partitions are not supported"),
+        ('namespace "a" { partition "default" { acl = "read" } }', "", "cannot be nested"),
+        ('partition "default" { acl = "write" }', "shop", "may reach into other namespaces"),
+        ('partition "default" { namespace "bank" { acl = "write" } }', "shop", "may reach into other namespaces"),
         ('namespace "a" { operator = "read" }', "", 'operator rules are not allowed in namespace "a"'),
         ('namespace_prefix "a" { node "n" { policy = "write" } }', "", 'node rules with "write"'),
         *((f'{kind} = "read"', "shop", f"{kind} rules are not") for kind in ("operator", "keyring", "mesh", "peering")),
@@ -78,3 +83,11 @@ def test_the_report_has_blocks_only_once_there_are_namespaces() -> None:
     assert report_rules(rules)[2:] == (("namespace_prefix",), ())
     assert report_rules(rules, "")[2:] == ((), (Grant("key", "", True, "read", Block("a", True)),))
     assert "other namespaces" in report_rules(rules, "shop").error
+
+
+@pytest.mark.parametrize("head", ['partition "default"', 'partition_prefix ""', 'partition_prefix "def"'])
+def test_a_block_for_the_only_partition_applies_once_there_are_namespaces(head: str) -> None:
+    inner = 'namespace_prefix "" { service "db" { policy = "deny" } }'
+    text = f'{head} {{ mesh = "write"\n{inner} }}'
+    assert check_policy_rules(text, "") == check_policy_rules(f'namespace "default" {{ mesh = "write" }}\n{inner}', "")
+    assert has_namespace_rules(ACLPolicy(rules=f'{head} {{ mesh = "write" }}'))
