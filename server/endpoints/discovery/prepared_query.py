@@ -6,6 +6,7 @@ import msgspec
 
 from mesh.entries.sameness_groups import ENTERPRISE_ONLY
 from mesh.services.metadata import pairs_problem
+from model.acl.authorizer import Access
 from model.commands import CommandType
 from model.errors import MalformedId, NamespacesDisabled, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import DurationError, parse_duration
@@ -67,6 +68,8 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
             raise RpcError(f"Cannot modify non-existent prepared query: '{query.id}'")
         if old.name or old.template.type:
             authz.require("query", "write", old.name)
+        elif _is_foreign(context, authz, old, "write"):
+            raise PermissionDenied()
     if args.op in ("create", "update"):
         if query.name or query.template.type:
             authz.require("query", "write", query.name)
@@ -165,6 +168,17 @@ def _check_session(context: Context, args: PreparedQueryRequest, query: Prepared
         raise RpcError(f'invalid session "{query.session}"')
 
 
+def _is_foreign(context: Context, authz: Authorizer, query: PreparedQuery, access: Access) -> bool:
+    """Return whether a query's session is in another namespace than the token, which lacks an access to it.
+
+    Within a namespace the ID of an unnamed query is enough, as in Consul. It is also a DNS name, so others may know it.
+    """
+    session = context.fsm.store.sessions.rows.get(query.session)
+    if session is None or session.namespace == authz.home:
+        return False
+    return not authz.within(session.namespace).allowed("session", access, session.node)
+
+
 def _redact_token(query: PreparedQuery, authz: Authorizer) -> PreparedQuery:
     if query.token and not authz.allowed("acl", "write"):
         return msgspec.structs.replace(query, token=REDACTED)
@@ -186,8 +200,8 @@ def get(context: Context, args: PreparedQuerySpecificRequest, watch: Watch | Non
     query, index = context.fsm.store.queries.get(args.query_id, watch)
     if query is None:
         raise QueryNotFound()
-    # The ID is enough to read a query without a name.
-    if (query.name or query.template.type) and not _can_read(query, authz):
+    needs_permission = query.name or query.template.type or _is_foreign(context, authz, query, "read")
+    if needs_permission and not _can_read(query, authz):
         raise PermissionDenied()
     return IndexedPreparedQueries(queries=[_redact_token(query, authz)], index=index)
 

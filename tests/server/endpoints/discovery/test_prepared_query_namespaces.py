@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from model.errors import InvalidNamespace, NamespaceNotFound, NamespacesDisabled
+from model.structs.acl import ACLToken
 from model.structs.catalog import NodeService
 from model.structs.queries import PreparedQuery, QueryFailoverOptions, QueryFailoverTarget, ServiceQuery
 from model.structs.session import Session
@@ -96,4 +97,25 @@ async def test_a_session_of_another_namespace_must_be_readable() -> None:
     assert "invalid session" in await refusal(server.call("PreparedQuery.Apply", op="create", query=query))
     await server.call("PreparedQuery.Apply", op="create", query=query, token=ROOT)
     await server.call("Session.Apply", op="destroy", session=Session(id=session_id, namespace="shop"), token=ROOT)
+    assert not server.store.queries.rows.rows()
+
+
+async def test_the_id_of_an_unnamed_query_is_not_enough_in_another_namespace() -> None:
+    server = await acl_server()
+    await populate(server)
+    tokens = {}
+    for namespace in ("shop", "empty"):
+        row = ACLToken(namespace=namespace)
+        tokens[namespace] = (await server.call("ACL.TokenSet", acl_token=row, token=ROOT)).secret_id
+    session = Session(node="n", node_checks=[], namespace="shop")
+    session_id = await server.call("Session.Apply", op="create", session=session, token=ROOT)
+    query = PreparedQuery(session=session_id, service=ServiceQuery(service="web"))
+    query_id = await server.call("PreparedQuery.Apply", op="create", query=query, token=tokens["shop"])
+    calls = {
+        "PreparedQuery.Get": {"query_id": query_id},
+        "PreparedQuery.Apply": {"op": "delete", "query": PreparedQuery(id=query_id)},
+    }
+    for method, fields in calls.items():
+        assert "Permission denied" in await refusal(server.call(method, **fields, token=tokens["empty"]))
+        await server.call(method, **fields, token=tokens["shop"])
     assert not server.store.queries.rows.rows()
