@@ -7,6 +7,7 @@ import re
 
 from mesh.services.ports import is_port_name, port_problems, service_port_problems
 from model.kinds import CONNECT_PROXY, GATEWAY_KINDS, ServiceKind
+from model.namespaces import partition_problem
 from model.structs.catalog import ExposePath, NodeService, Upstream
 
 _SOCKET_MODE = re.compile(r"(0o?)?[0-7]{0,3}", re.ASCII)
@@ -14,16 +15,25 @@ _UPSTREAM_TYPES = ("", "service", "prepared_query")
 _EXPOSED_PROTOCOLS = ("", "http", "http2")
 
 
-def service_problems(service: NodeService) -> list[str]:
-    """Return what is wrong with a service, using Consul's messages."""
+def service_problems(service: NodeService, has_namespaces: bool = False) -> list[str]:
+    """Return what is wrong with a service, using Consul's messages. Without namespaces, partitions are ignored."""
     problems = service_port_problems(service)
     if service.kind == CONNECT_PROXY:
-        return problems + _proxy_problems(service)
+        return problems + _proxy_problems(service) + (partition_problems(service) if has_namespaces else [])
     if service.kind in GATEWAY_KINDS:
         return problems + _gateway_problems(service)
     if service.connect.native and service.port == 0 and not service.ports and not service.socket_path:
         problems.append("Port or SocketPath must be set for a Connect native service.")
     return problems
+
+
+def partition_problems(service: NodeService) -> list[str]:
+    """Return a problem for each upstream in another admin partition than `default`."""
+    return [
+        f"Proxy.Upstreams[{number}].DestinationPartition: {problem}"
+        for number, upstream in enumerate(service.proxy.upstreams or ())
+        if (problem := partition_problem(upstream.destination_partition))
+    ]
 
 
 def _proxy_problems(service: NodeService) -> list[str]:

@@ -31,7 +31,7 @@ from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
 from model.budget import charge
 from model.kinds import EntryKind
-from model.namespaces import resolve
+from model.namespaces import partition_problem, resolve
 from model.structs.catalog import ExposePath, Locality, NodeService, Upstream
 from model.structs.config_entries import (
     MeshConfigEntry,
@@ -112,7 +112,8 @@ class Draft:
         self.add_problem = partial(_add_problem, self.problems)
         """Adds a setting that cannot be applied to the problems, once."""
         self.settings = Settings(config, "the proxy's configuration", self.add_problem, PROXY_KEYS)
-        self.upstreams = [self._resolve_upstream(item) for item in self.service.proxy.upstreams or ()]
+        upstreams = filter(self._check_partition, self.service.proxy.upstreams or ())
+        self.upstreams = [self._resolve_upstream(item) for item in upstreams]
         """Those of the registration, each with its namespace in stored form."""
 
     @property
@@ -128,6 +129,13 @@ class Draft:
         """Return the stored form of a namespace that the proxy or its entry names; "" means the proxy's own."""
         namespace = resolve(named, self.namespace)
         return namespace if namespace and self.has_namespaces else ""
+
+    def _check_partition(self, upstream: Upstream) -> bool:
+        """Return whether an upstream can be used; one in another partition must not lead to its local namesake."""
+        if (problem := partition_problem(upstream.destination_partition)) and self.has_namespaces:
+            self.add_problem(f"upstream {upstream.destination_name}: {problem}")
+            return False
+        return True
 
     def _resolve_upstream(self, upstream: Upstream) -> Upstream:
         is_query = upstream.destination_type == PREPARED_QUERY  # All namespaces share them.

@@ -19,7 +19,7 @@ from model.go.durations import SECOND
 from model.go.errors import format_address
 from model.go.weak_decode import format_errors
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
-from model.namespaces import check_name, spelled, stored
+from model.namespaces import NAMESPACES_IN_JSON, check_name, spelled, stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import (
     CheckType,
@@ -153,7 +153,7 @@ def create_service_row(definition: ServiceDefinition) -> NodeService:
         connect=ServiceConnect(native=connect.native) if connect else ServiceConnect(),
         namespace=parse_namespace(definition.namespace),
     )
-    _raise_problems(service_problems(service))
+    _raise_problems(service_problems(service, has_namespaces=bool(NAMESPACES_IN_JSON.get())))
     return with_default_port(service)
 
 

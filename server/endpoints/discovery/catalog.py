@@ -73,7 +73,7 @@ from server.state.store import Store
 async def register(context: Context, args: RegisterRequest) -> Empty:
     """Register a node with its services and checks."""
     authz = authorizer(context, args)
-    request = prepare_registration(args, context.datacenter)
+    request = prepare_registration(args, context.datacenter, context.fsm.store.namespaces.enabled)
     request = place_registration(request, lambda named: scope(context, args, named).namespace)
     if request.service is not None:
         try:

@@ -26,7 +26,7 @@ def check_node(node: str, node_id: str) -> None:
         raise RpcError(f"Bad node ID: {problem}")
 
 
-def prepare_registration(args: RegisterRequest, datacenter: str) -> RegisterRequest:
+def prepare_registration(args: RegisterRequest, datacenter: str, has_namespaces: bool = False) -> RegisterRequest:
     """Return the request as it goes into the log. Raises RpcError naming what is missing or invalid."""
     check_node(args.node, "")
     if args.peer_name:
@@ -34,7 +34,7 @@ def prepare_registration(args: RegisterRequest, datacenter: str) -> RegisterRequ
     if not args.address and not args.skip_node_update:
         raise RpcError("Must provide address if SkipNodeUpdate is not set")
     check_node(args.node, args.id)
-    service = prepare_service(args.service) if args.service is not None else None
+    service = prepare_service(args.service, has_namespaces) if args.service is not None else None
     checks = [*(args.checks or ()), *([args.check] if args.check is not None else ())]
     refuse_peer(service, *checks)
     prepared_checks = [_with_type(prepare_check(check, args.node)) for check in checks]
@@ -110,7 +110,7 @@ def refuse_peer(*parts: NodeService | HealthCheck | Node | None) -> None:
         raise RpcError("cannot register requests with PeerName in them")
 
 
-def prepare_service(service: NodeService) -> NodeService:
+def prepare_service(service: NodeService, has_namespaces: bool) -> NodeService:
     """Return a service as it is stored: with an ID and weights. Raises RpcError naming what is missing."""
     if not service.id and service.service:
         service = msgspec.structs.replace(service, id=service.service)
@@ -120,7 +120,7 @@ def prepare_service(service: NodeService) -> NodeService:
         raise RpcError("Invalid service address")
     if not all(map(_is_utf8, service_names(service))):
         raise RpcError("Invalid service name: not UTF-8")  # Its callers' proxies would reject it.
-    problems = service_problems(service)
+    problems = service_problems(service, has_namespaces)
     if problems:
         raise RpcError(format_errors(problems))
     weights = service.weights

@@ -137,7 +137,7 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
     elif op.service is not None:
         if op.service.verb == "get":
             return op
-        service = prepare_service(op.service.service)
+        service = prepare_service(op.service.service, store.namespaces.enabled and op.service.verb in ("set", "cas"))
         refuse_peer(service)
         if op.service.verb in ("set", "cas"):
             check_metadata(op.service.node, service)

@@ -12,6 +12,7 @@ from mesh.entries.references import find_ignored_references
 from mesh.exports import EXPORTS
 from mesh.intentions import WILDCARD
 from mesh.services.central_defaults import upstreams_of
+from mesh.services.validation import partition_problems
 from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from model.acl.namespace_rules import has_namespace_rules
 from model.budget import charge
@@ -160,9 +161,9 @@ async def find_rule_changes(context: Context) -> list[Obstacle]:
             f'Run {_ACCEPT}, and repeat them for "*/*" before you create a namespace.',
         ),
         Obstacle(
-            "Routes, splits and upstreams whose namespace is ignored now, and that would begin to lead there",
+            "Routes, splits and upstreams whose namespace or partition is ignored now, and would begin to apply",
             references,
-            f"Remove their namespaces, or accept them with {_ACCEPT}.",
+            f"Remove these fields, or accept them with {_ACCEPT}.",
         ),
         Obstacle(
             "Exported services whose Namespace is ignored now, and would begin to apply",
@@ -173,11 +174,15 @@ async def find_rule_changes(context: Context) -> list[Obstacle]:
 
 
 def _list_ignored_references(store: Store) -> list[str]:
-    """Return the entries and the proxies' services that name another namespace than `default`."""
+    """Return the entries and the proxies' services that name another namespace or partition than `default`."""
     entries, _ = store.config_entries.list_kind()
     proxies = [row.service for row in store.catalog.instances_of_kind(ServiceKind.CONNECT_PROXY)[0]]
     charge(4 * (len(entries) + len(proxies)))
-    services = {item.service for item in proxies if any(upstream.namespace for upstream in upstreams_of(item))}
+    services = {
+        item.service
+        for item in proxies
+        if partition_problems(item) or any(upstream.namespace for upstream in upstreams_of(item))
+    }
     return [*(str(entry_key(entry)) for entry in entries if find_ignored_references(entry)), *services]
 
 

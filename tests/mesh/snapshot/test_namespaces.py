@@ -12,6 +12,7 @@ from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Chain, NamespacesEnabled
 from mesh.snapshot.draft import Registration, Unavailable
 from mesh.snapshot.parts import HttpProxy, Snapshot, TcpProxy
+from model.errors import RpcError
 from model.structs.catalog import NodeService
 from tests.mesh.snapshot.world import TRUST, World, cluster, listener, table
 
@@ -232,3 +233,13 @@ async def test_the_services_of_an_api_gateways_route_are_in_the_routes_namespace
     snapshot = await world.compose(await gateway(world, "api-gateway", ""))
     hosts = {host.name: host.routes[0].clusters[0].cluster for host in table(snapshot, "8080").hosts}
     assert hosts == {"prod.example": sni("prod"), "staging.example": sni("staging")}
+
+
+async def test_an_upstream_in_another_partition_does_not_lead_to_its_namesake(world: World) -> None:
+    with pytest.raises(RpcError, match=r"Upstreams\[0\].DestinationPartition: admin partitions are not"):
+        await world.sidecar("web", Upstreams=[{**upstream(1), "DestinationPartition": "east"}])
+    proxy = await world.sidecar("web", Upstreams=[upstream(1), {**upstream(2), "DestinationPartition": "default"}])
+    proxy.proxy.upstreams[0] = msgspec.structs.replace(proxy.proxy.upstreams[0], destination_partition="east")
+    snapshot = await world.compose(proxy)  # As from an agent's configuration.
+    assert [item.port for item in snapshot.listeners if item.upstream] == [2]
+    assert snapshot.problems == ('upstream db: admin partitions are not supported: "east" must be "default"',)

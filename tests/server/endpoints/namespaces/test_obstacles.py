@@ -157,4 +157,4 @@ async def test_references_that_would_begin_to_lead_elsewhere_are_named() -> None
     proxy = ConnectProxyConfig(destination_service_name="a", upstreams=[upstream])
     service = NodeService(kind="connect-proxy", service="a-proxy", port=1, proxy=proxy)
     await server.call("Catalog.Register", node="n", address="127.0.0.1", service=service, token=ROOT)
-    assert "lead there: a-proxy, service-splitter/web." in await refusal(create(server))
+    assert "begin to apply: a-proxy, service-splitter/web." in await refusal(create(server))
