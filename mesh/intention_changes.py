@@ -14,7 +14,7 @@ from mesh.entries.permissions import check_permissions
 from mesh.intentions import WILDCARD, destination_of, normalize_intentions, source_of, with_source
 from model.errors import InvalidNamespace, MalformedId, RpcError
 from model.kinds import EntryKind
-from model.namespaces import ANY_NAMESPACE, check_name
+from model.namespaces import ANY_NAMESPACE, check_name, split_namespace
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionMutation, SourceIntention
@@ -129,6 +129,15 @@ def _without_ids(entry: Entry, written: ServiceRef) -> Entry:
         for source in entry.sources or ()
     ]
     return msgspec.structs.replace(entry, sources=sources)
+
+
+def check_unqualified(field: str, name: str, namespace: str) -> None:
+    """Raise RpcError for a source written `NAMESPACE/NAME`, as commands spell it: it would match no such caller.
+
+    A service with a slash in its name can be named together with its namespace.
+    """
+    if not namespace and split_namespace(name)[0]:
+        raise RpcError(f'{field}: "/" does not name a namespace here: set the namespace in its own field')
 
 
 def check_entry(entry: Entry) -> None:

@@ -54,7 +54,7 @@ def check_name(namespace: str, may_be_any: bool = False) -> None:
     """Raise InvalidNamespace unless a name is empty or valid, or the wildcard where that is allowed."""
     if namespace == ANY_NAMESPACE:
         if not may_be_any:
-            raise InvalidNamespace('"*" is only for lists: name one namespace')
+            raise InvalidNamespace('this request cannot be for "*": name one namespace')
     elif namespace and not is_valid_name(namespace):
         raise InvalidNamespace(
             f"{go_quote(namespace[:80])} must have at most 63 lower-case letters, digits and inner hyphens"

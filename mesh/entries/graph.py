@@ -15,7 +15,7 @@ from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.exports import check_export, find_exported
 from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocol
-from mesh.entries.references import WILDCARD, chained_services
+from mesh.entries.references import WILDCARD, Conflict, chained_services
 from mesh.entries.sameness_groups import check_group_links
 from mesh.lookup import Lookup, WithoutNamespaces
 from model.errors import RpcError
@@ -43,14 +43,6 @@ _CHECKED_KINDS = frozenset(
         *(EntryKind.SERVICE_INTENTIONS, EntryKind.EXPORTED_SERVICES),
     )
 )
-
-
-class Conflict(RpcError):
-    """A contradiction between entries. Its text may tell of the `involved` services and gateways, and of no others."""
-
-    def __init__(self, text: str, involved: Iterable[ServiceRef] = ()) -> None:
-        super().__init__(text)
-        self.involved = frozenset(involved)
 
 
 class _After:

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.entries.graph import Conflict, check_change
-from mesh.entries.references import chained_services
+from mesh.entries.graph import check_change
+from mesh.entries.references import Conflict, chained_services
 from mesh.entries.validation import normalize_entry
 from mesh.lookup import bind_lookup
 from mesh.proxy_code import unmark_entry

@@ -28,6 +28,14 @@ WILDCARD = "*"
 _MIRROR = "mirror"
 
 
+class Conflict(RpcError):
+    """A contradiction between entries. Its text may tell of the `involved` services and gateways, and of no others."""
+
+    def __init__(self, text: str, involved: Iterable[ServiceRef] = ()) -> None:
+        super().__init__(text)
+        self.involved = frozenset(involved)
+
+
 class Reference(NamedTuple):
     """A reference in the `field` of an entry, with its namespace as written.
 

@@ -8,12 +8,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.entries.references import Conflict
 from mesh.lookup import Lookup
 from mesh.sameness import find_default_group
 from model.errors import RpcError
 from model.go.text import go_quote
 from model.kinds import EntryKind
 from model.namespaces import is_valid_name, partition_problem
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import (
     ExportedServicesConfigEntry,
     SamenessGroupConfigEntry,
@@ -92,8 +94,8 @@ def check_group_links(lookup: Lookup, entries: Iterable[Any], kind: str, name: s
     if entry is None:
         for other in entries:
             if any(reference.group == name for reference in find_group_references(other)):
-                # Permission for the mesh does not include reading the names in other namespaces.
-                user = f"a {kind_of(other)} in a namespace" if other.namespace else f"{kind_of(other)}/{other.name}"
-                raise RpcError(f'cannot delete sameness group "{name}": {user} refers to it')
+                where = f' in the namespace "{other.namespace}"' if other.namespace else ""
+                text = f'cannot delete sameness group "{name}": {kind_of(other)}/{other.name}{where} refers to it'
+                raise Conflict(text, [ServiceRef(other.name, other.namespace)])
     elif entry.default_for_failover and (default := find_default_group(entries)) not in ("", name):
         raise RpcError(f'DefaultForFailover: sameness group "{default}" is the default already')

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from mesh.entries.defaults import check_proxy_defaults_name
-from mesh.entries.graph import Conflict
+from mesh.entries.references import Conflict
 from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride

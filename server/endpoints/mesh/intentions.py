@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh import intentions as logic
-from mesh.intention_changes import find
+from mesh.intention_changes import check_unqualified, find
 from mesh.sameness import expand_intentions
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
@@ -115,10 +115,13 @@ def _can_read_sides(authz: Authorizer, source: ServiceRef, destination: ServiceR
     return any(authz.within(side.namespace).allowed("intention", "read", side.name) for side in sides)
 
 
-def _require_write(authz: Authorizer, destination: ServiceRef) -> None:
-    """Raise RpcError unless a token may write the intentions to a service."""
-    if not authz.within(destination.namespace).allowed("intention", "write", destination.name):
-        raise PermissionDenied()
+def _require_write(authz: Authorizer, destination: ServiceRef, is_named: bool = True) -> None:
+    """Raise RpcError unless a token may write the intentions to a service; `is_named` if the caller has named it."""
+    there = authz.within(destination.namespace)
+    if destination.namespace and is_named:
+        there.require("intention", "write", destination.name)
+    elif not there.allowed("intention", "write", destination.name):
+        raise PermissionDenied()  # Consul's text.
 
 
 @read("Intention.Get")
@@ -228,9 +231,11 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     if is_by_id:  # The ID identifies it, whatever name the request has.
         entries = store.config_entries.intentions_with_id(intention.id)
         entry, _ = find(entries, intention.id, "modify" if args.op == "update" else "delete")
-        _require_write(authz, logic.destination_of(entry))
+        _require_write(authz, logic.destination_of(entry), is_named=False)
         if args.op == "update" and destination != logic.destination_of(entry):
             raise RpcError("Cannot modify Destination partition/namespace/name for an intention once it exists.")
+    if store.namespaces.enabled and args.op != "delete":
+        check_unqualified("SourceName", source.name, args.intention.source_ns)
     create_mutation = _MUTATIONS.get(args.op)
     if create_mutation is None:
         raise RpcError(f'Invalid Intention operation: "{args.op}"')

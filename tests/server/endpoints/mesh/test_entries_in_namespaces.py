@@ -96,7 +96,7 @@ async def test_entries_for_the_whole_mesh_are_written_in_default_and_read_from_e
 @pytest.mark.parametrize(
     ("kind", "path", "fields", "message"),
     [
-        ("service-defaults", "*/web", {}, "only for lists"),
+        ("service-defaults", "*/web", {}, "name one namespace"),
         ("service-defaults", "nowhere/web", {}, "does not exist"),
         ("service-router", "web", {"Routes": route_to("Shop")}, r"Routes\[0\].Destination.Namespace: Invalid"),
         ("service-router", "web", {"Routes": route_to("*")}, "only for the Name"),

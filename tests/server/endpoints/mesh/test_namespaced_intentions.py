@@ -8,6 +8,7 @@ from model.errors import IntentionNotFound, NamespaceNotFound, PermissionDenied,
 from model.store.watches import Watch
 from model.structs.acl import ACLLink, ACLPolicy, ACLToken
 from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     Intention,
     IntentionMatchEntry,
@@ -15,6 +16,7 @@ from model.structs.intentions import (
     IntentionQueryExact,
     IntentionQueryMatch,
     IntentionQueryRequest,
+    SourceIntention,
 )
 from server.query.registry import READS
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
@@ -229,3 +231,24 @@ async def test_the_topology_keeps_namesakes_apart_and_shows_only_readable_namesp
     assert {row.service.namespace for row in own.upstreams} == {"staging"}
     with pytest.raises(PermissionDenied):
         await server.call("Internal.ServiceTopology", service_name="web", namespace="prod", token=token)
+
+
+async def test_a_source_spelled_as_in_commands_is_refused_unless_it_has_a_namespace(server: AclServer) -> None:
+    async def deny(namespace: str) -> None:
+        sources = [SourceIntention(name="prod/web", namespace=namespace, action="deny")]
+        await server.call(
+            "ConfigEntry.Apply", entry=ServiceIntentionsConfigEntry(name="db", sources=sources), token=ROOT
+        )
+
+    with pytest.raises(RpcError, match=r'Sources\[0\].Name: "/" does not name a namespace'):
+        await deny("")
+    intention = Intention(source_name="prod/web", destination_name="db", action="deny")
+    with pytest.raises(RpcError, match='SourceName: "/" does not name a namespace'):
+        await server.call("Intention.Apply", op="create", intention=intention, token=ROOT)
+    await deny("default")
+    assert await listed(server) == ["default/prod/web default/db"]
+
+
+async def test_a_refusal_names_the_permission_and_the_namespace(server: AclServer) -> None:
+    with pytest.raises(PermissionDenied, match='\'intention:write\' on "db" in namespace "staging"'):
+        await write(server, "prod/web", "staging/db", token=await team_token(server, "prod"))

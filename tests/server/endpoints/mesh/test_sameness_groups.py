@@ -11,7 +11,7 @@ from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQu
 from server.leader.configuration_replication import diff_entries
 from server.query.context import ServerMember
 from tests.server.certificate_authority.mesh_server import MeshServer
-from tests.server.endpoints.acl_server import acl_server
+from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.mesh.entries import delete, entry, put, refused
 from tests.support.namespaces import create_command
@@ -84,12 +84,18 @@ async def test_a_group_exists_as_long_as_an_entry_names_it(user: dict[str, Any])
     assert (await delete(server, "sameness-group", "all")).deleted
 
 
-async def test_an_entry_in_a_namespace_keeps_a_group_without_being_named() -> None:
-    server = FakeServer()
+async def test_an_entry_in_a_namespace_keeps_a_group_and_is_named_to_its_readers() -> None:
+    server = await acl_server()
     await server.raft.propose(create_command("shop"))
-    await put(server, **group(EAST))
-    await put(server, **FAILOVER, Namespace="shop")
-    assert "a service-resolver in a namespace refers" in await refused(delete(server, "sameness-group", "all"))
+    await server.policy("mesh", 'mesh = "write"')
+    operator = (await server.token("mesh")).secret_id
+    for raw in (group(EAST), {**FAILOVER, "Namespace": "shop"}):
+        await server.call("ConfigEntry.Apply", entry=entry(**raw), token=ROOT)
+    doomed = entry(Kind="sameness-group", Name="all")
+    assert 'in the namespace "shop" refers' in await refused(
+        server.call("ConfigEntry.Delete", entry=doomed, token=ROOT)
+    )
+    assert "another namespace" in await refused(server.call("ConfigEntry.Delete", entry=doomed, token=operator))
 
 
 async def test_groups_need_permission_for_the_mesh() -> None:
