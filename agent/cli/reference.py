@@ -12,7 +12,7 @@ EXIT_CODES = {
     "2": "`members`: no member matches; `exec`: the command failed on a node; `lock -child-exit-code`: the command"
     " failed; `intention check`: the check failed; `explain`: the token may not see enough; `migrate check`: something"
     " needs a change; `config apply -dry-run -exit-code`: something would change",
-    "127": "no such command",
+    "127": "no such command; `namespace list`: namespaces are not enabled",
 }
 ENVIRONMENT = {
     "`CONSUL_HTTP_ADDR`": "the agent's address, like `-http-addr`",

@@ -9,15 +9,17 @@ from collections.abc import Callable
 from agent.cli import help as texts
 from agent.cli.command import Command
 from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
+from agent.cli.errors import UNKNOWN_COMMAND, CommandError
 from agent.cli.flags import HELP, Flags, UsageError, parse
 from agent.cli.terminal import escape_output
 from model.go.errors import go_text
 
 VERSION_FLAGS = ("-v", "-version", "--version")
 HELP_FLAGS = tuple(dashes + name for name in HELP for dashes in ("-", "--"))
-UNKNOWN_COMMAND = 127
 _UNESCAPED = ("agent", "demo")
 """The agent's log escapes its own lines, and the demo prints colours."""
+_NO_NAMESPACES = "Namespaces are a Consul Enterprise feature"
+"""The API keeps Consul's refusal, which clients look for."""
 TRACEBACK_VARIABLE = "LICTOR_TRACEBACK"
 """The environment variable that enables tracebacks of internal errors."""
 
@@ -106,11 +108,13 @@ def _run_command(name: str, command: Command, words: list[str]) -> int:
 
 def _format_error(command: Command, error: Exception) -> str | None:
     """Return the message for an expected error; None for an internal one."""
-    from agent.cli.errors import CommandError
     from http_client.api.protocol import ApiError
 
     if isinstance(error, CommandError):
         return str(error)
     if isinstance(error, OSError):  # Such as a full disk.
         return f"Error: {go_text(error)}"
-    return f"{command.failed}: {error}" if isinstance(error, ApiError) else None
+    if not isinstance(error, ApiError):
+        return None
+    hint = "\nlictor has them too: see `lictor namespace create -h`." if _NO_NAMESPACES in str(error) else ""
+    return f"{command.failed}: {error}{hint}"

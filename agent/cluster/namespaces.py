@@ -8,7 +8,7 @@ import math
 import time
 
 from agent.cluster.delegate import Delegate
-from model.errors import ClusterUnavailable, RpcError
+from model.errors import UnknownMethod
 from model.namespaces import spelled
 from model.structs.namespace import NamespaceQuery
 
@@ -33,15 +33,13 @@ class NamespaceSwitch:
         return spelled(namespace) if self.enabled else namespace
 
     async def confirm(self) -> bool:
-        """Return whether they are enabled, and ask the leader if that is not known. Raises ClusterUnavailable."""
+        """Return whether they are enabled, and ask the leader if that is not known. Raises RpcError."""
         if self.enabled:
             return True
         try:
             status = await self._delegate.call("Namespace.Status", NamespaceQuery(require_consistent=True))
-        except ClusterUnavailable:
-            raise
-        except RpcError:
-            return False  # Such as a server of an earlier release.
+        except UnknownMethod:
+            return False  # A server of Consul, or of an earlier release.
         if status.enabled:
             self._confirmed_until = time.monotonic() + CONFIRMATION_TTL
         return bool(status.enabled)

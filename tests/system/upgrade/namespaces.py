@@ -33,7 +33,6 @@ def check_refusal(upgraded: list[Agent], older: list[Agent], proxy: str = "") ->
         for path, body in (
             ("/v1/kv/refused?ns=shop", b"value"),
             ("/v1/txn?ns=shop", [{"KV": {"Verb": "set", "Key": "refused"}}]),
-            ("/v1/txn", [{"KV": {"Verb": "set", "Key": "refused", "Namespace": "shop"}}]),
             ("/v1/session/create?ns=shop", {"Name": "refused"}),
             ("/v1/catalog/register?ns=shop", instance),
             ("/v1/catalog/register", {**instance, "Namespace": "shop"}),

@@ -1,12 +1,13 @@
 """`namespace`: the definitions of namespaces."""
 
 import json
+import sys
 from typing import Any
 from urllib.parse import quote
 
 from agent.cli.client import create_client
 from agent.cli.commands.acl.common import require_flags, resolve_id
-from agent.cli.errors import CommandError
+from agent.cli.errors import UNKNOWN_COMMAND, CommandError
 from agent.cli.flags import Flags, check_format, limit_arguments, read_size
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
@@ -66,7 +67,12 @@ def read(flags: Flags) -> int:
 def list_all(flags: Flags) -> int:
     """List the namespaces."""
     limit_arguments(flags)
-    return _print(flags, create_client(flags).get("/v1/namespaces"), flags["meta"])
+    rows = create_client(flags).get("/v1/namespaces")
+    if len(rows) == 1 and not rows[0].get("CreateIndex"):
+        # Scripts tell by Consul's exit code whether they may pass `-namespace`.
+        print("Namespaces are not enabled: create one with `lictor namespace create`", file=sys.stderr)
+        return UNKNOWN_COMMAND
+    return _print(flags, rows, flags["meta"])
 
 
 def delete(flags: Flags) -> int:

@@ -9,11 +9,10 @@ from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Wire
-from model.errors import NamespacesDisabled
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, encode_json, from_json, json_type_name, parse_json
 from model.go.text import go_quote
-from model.namespaces import NAMESPACES_IN_JSON, partition_problem, stored
+from model.namespaces import NAMESPACES_IN_JSON, partition_problem
 from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from model.structs.txn import (
     TxnCheckOp,
@@ -249,11 +248,11 @@ def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
     size = len(op.value or b"")
     if size > limit:
         raise HttpError(413, f'Value for key "{op.key}" is too large ({size} > {limit} bytes)')
-    if problem := partition_problem(op.partition):
-        raise JsonError(problem)
     namespace = op.namespace
-    if NAMESPACES_IN_JSON.get() is False and (namespace := stored(namespace)):
-        raise JsonError(f"KV.Namespace: {NamespacesDisabled.TEXT}")  # An older server would take it for `default`.
+    if NAMESPACES_IN_JSON.get() is False:
+        namespace = ""  # Ignored, as in Consul and in earlier releases. The leader has confirmed that there are none.
+    elif problem := partition_problem(op.partition):
+        raise JsonError(problem)
     entry = DirEntry(
         key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index, namespace=namespace
     )

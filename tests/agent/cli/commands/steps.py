@@ -162,6 +162,7 @@ STEPS: list[tuple[str, int, str]] = [
     ("peering establish -name=x -peering-token=e30=", 1, r""),
     ("peering generate-token -name=x", 1, r""),
     # Namespaces, which cannot be disabled again
+    ("namespace list", 127, r""),
     ("namespace read shop", 1, r""),
     ("namespace create -name=Shop", 1, r""),
     ("operator feature set namespaces enabled", 0, r"Name .*\nnamespaces +stable +true .*\n"),
