@@ -44,6 +44,7 @@ from agent.security.tls_contexts import check_tls_for_checks, grpc_context, rpc_
 from agent.security.tokens import AgentTokens, TokenCaller
 from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
+from agent.services.namespace_tracker import NamespaceTracker
 from agent.services.registrations import Registrations
 from agent.telemetry.driver import TelemetryDriver
 from agent.watches.runner import WatchRunner
@@ -111,6 +112,7 @@ class Agent:
         self.server = server = role.server if role is not None else None
         self.delegate = server if server is not None else create_client(config, data, self.security)
         self.namespaces = NamespaceSwitch(self.delegate)
+        self.namespace_tracker = NamespaceTracker(self.delegate, config.datacenter, data.path)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
         self.default_caller = TokenCaller(self.delegate, lambda: tokens.default)
         self.as_dns = TokenCaller(self.delegate, lambda: tokens.dns)
@@ -167,6 +169,7 @@ class Agent:
             self.local,
             role.fair_share if role is not None else lambda: math.inf,
             self.namespaces.confirm,
+            self.namespace_tracker,
         )
         self.proxy_inspector = ProxyInspector(
             self.delegate, config.node_name, self.proxies, self.all_proxies, self.xds_server
@@ -182,6 +185,10 @@ class Agent:
         self.watches = WatchRunner(self.http.ask)
         self.telemetry = TelemetryDriver(config.telemetry, self._update_gauges)
         tokens.on_change.append(self._on_tokens_change)
+        self.local.on_change.append(self._track_namespace)
+        self.local.before_full_sync.append(self.namespace_tracker.catch_up)
+        self.namespace_tracker.on_deleted.append(self._on_namespace_deleted)
+        self.namespace_tracker.on_change.append(lambda _: self.local.request_full_sync())
 
     def _create_server_role(self) -> "ServerRole":
         from agent.server_role import ServerRole
@@ -248,6 +255,7 @@ class Agent:
             self.registrations.exposed,
             self.all_proxies.catalogued.node_address,
             lambda: self.namespaces.enabled,
+            self.namespace_tracker,
         )
 
     def _has_namespaces(self) -> bool:
@@ -299,6 +307,17 @@ class Agent:
         if self.http.responses is not None:
             self.http.responses.clear()
         self.local.request_full_sync()
+
+    def _track_namespace(self, service_id: ScopedID) -> None:
+        if service_id.namespace:
+            self.namespace_tracker.set_user(service_id.namespace, service_id, service_id in self.local.services)
+
+    async def _on_namespace_deleted(self, namespace: str) -> None:
+        """Leave nothing of a namespace to its successor. Raises StorageError."""
+        self.access.forget_namespace(namespace)
+        self.leafs.forget_namespace(namespace)
+        self.proxies.withdraw_namespace(namespace)
+        await self.registrations.drop_namespace(namespace)
 
     def on_gossip(self, event: GossipEvent) -> None:
         """Handle an event of the datacenter's gossip pool."""

@@ -127,6 +127,8 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     stop_at_exit(agent.local.stop)
     if agent.central_defaults is not None:
         stop_at_exit(agent.central_defaults.stop)
+    stack.callback(agent.namespace_tracker.close)
+    agent.namespace_tracker.load()
     agent.registrations.load()
     stored_services = agent.local.services.keys() - agent.local.services_from_files
     if isinstance(agent.delegate, Client) and any(key.namespace for key in stored_services):

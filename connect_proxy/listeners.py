@@ -373,6 +373,15 @@ class Listeners:
             unused.close()
         self._inherited.clear()
 
+    async def withdraw(self) -> None:
+        """Close all listeners and their connections, until the next snapshot."""
+        listeners = [*self._retired, *self._open.values()]
+        for collection in (self._retired, self._open, self.ports):
+            collection.clear()
+        for listener in listeners:
+            listener.stop_accepting()
+        await asyncio.gather(*(listener.drain(0) for listener in listeners))
+
     async def _start(self, key: ListenAddress, listener: Listener) -> None:
         opened = ProxyListener(self.state, listener)
         try:

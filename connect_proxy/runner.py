@@ -26,8 +26,8 @@ DRAIN_TIMEOUT = 10.0
 class SnapshotSource(Protocol):
     """A source of snapshots."""
 
-    def snapshots(self) -> AsyncIterator[Snapshot]:
-        """Yield every new snapshot."""
+    def snapshots(self) -> AsyncIterator[Snapshot | None]:
+        """Yield every new snapshot; None withdraws the last one."""
 
 
 async def run_proxy(
@@ -71,7 +71,10 @@ class _Runner:
     async def follow(self, source: SnapshotSource) -> None:
         """Apply every new snapshot."""
         async for snapshot in source.snapshots():
-            if self._listeners is not None:
+            if snapshot is None:
+                if self._listeners is not None:
+                    await self._listeners.withdraw()
+            elif self._listeners is not None:
                 await self._listeners.apply(snapshot)
             else:
                 await self._start(snapshot)

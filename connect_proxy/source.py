@@ -37,9 +37,11 @@ class AgentSource:
         local_config = config._replace(params={key: value for key, value in config.params.items() if key == "ns"})
         self._api = AsyncApiClient(local_config, WAIT_SECONDS * 2, MAX_RESPONSE_BYTES, keep_alive=False)
         self._proxy = proxy
+        self._namespace = ""
+        """That of the snapshots. Requests name it, since a deleted token no longer does."""
 
-    async def snapshots(self) -> AsyncIterator[Snapshot]:
-        """Yield every new snapshot, forever; retries while the agent is unreachable.
+    async def snapshots(self) -> AsyncIterator[Snapshot | None]:
+        """Yield every new snapshot, or None if the namespace was deleted; retries while the agent is unreachable.
 
         Raises SourceError when the agent does not know the proxy at the first request, or keeps sending invalid
         responses.
@@ -50,6 +52,11 @@ class AgentSource:
                 response = await self._fetch(version)
                 if response.status in (400, 404) and not succeeded:
                     raise SourceError(response.text)
+                if response.status == 410 and version:
+                    log.error("the proxy stops serving, as its namespace was deleted")
+                    version = ""
+                    yield None
+                    continue
                 if response.status != 200:
                     raise ApiError(f"{response.status}: {response.text[:200]}", response.status)
                 snapshot = parse_snapshot(response.body)
@@ -68,7 +75,7 @@ class AgentSource:
                 await asyncio.sleep(backoff.next_delay())
                 continue
             backoff.reset()
-            succeeded, invalid = True, 0
+            succeeded, invalid, self._namespace = True, 0, snapshot.namespace
             current = response.head.get("X-Consul-ContentHash", "")
             if current != version or not current:
                 version = current
@@ -76,6 +83,8 @@ class AgentSource:
 
     async def _fetch(self, version: str) -> ApiResponse:
         params = {"hash": version, "wait": f"{WAIT_SECONDS}s", CHECKS_NAMESPACES: "true"}
+        if self._namespace:
+            params["ns"] = self._namespace
         if isinstance(self._proxy, dict):
             return await self._api.request("POST", PATH, params, self._proxy)
         return await self._api.request("GET", join_path(PATH, self._proxy), params)

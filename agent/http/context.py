@@ -16,6 +16,7 @@ from agent.security.access import TokenAccess
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.tokens import AgentTokens
 from agent.services.local_state import LocalState
+from agent.services.namespace_tracker import NamespaceTracker
 from agent.services.registrations import Registrations
 from agent.telemetry.audit_log import AuditLog
 from agent.telemetry.driver import TelemetryDriver
@@ -43,6 +44,10 @@ class AgentContext(Protocol):
     @property
     def namespaces(self) -> NamespaceSwitch:
         """Whether namespaces are enabled."""
+
+    @property
+    def namespace_tracker(self) -> NamespaceTracker:
+        """Whether the namespaces that this agent uses still exist."""
 
     @property
     def cache(self) -> Cache:

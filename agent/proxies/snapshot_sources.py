@@ -65,6 +65,10 @@ class SingleProxySource:
         self._handle.thread_callbacks.remove(self._prepare)
         self._context.__exit__(None, None, None)
 
+    def withdraw(self) -> None:
+        """Stop the proxy until it has a new snapshot."""
+        self._handle.withdraw()
+
     @property
     def version(self) -> int:
         """See `SnapshotSource`."""
@@ -74,7 +78,7 @@ class SingleProxySource:
         """See `SnapshotSource`."""
         snapshot = self._handle.snapshot
         if snapshot is None:
-            return None
+            return {} if self._handle.is_withdrawn else None
         authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
         return {self._label: snapshot}
 
@@ -120,7 +124,7 @@ class HostSidecarsSource:
             for key, (handle, _) in sorted(self._sidecars.items())
             if handle.snapshot is not None
         }
-        # The registrations of a deleted namespace stay on the agent, and must not hold up those of the others.
+        # Registrations from files outlive their namespace, and must not hold up those of the others.
         if not self._complete and not all(
             handle.snapshot or handle.is_refused for handle, _ in self._sidecars.values()
         ):

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from agent.security.leaf_certificates import LeafCertificates
+from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
@@ -25,6 +26,7 @@ from mesh.snapshot.draft import Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
     AccessDenied,
+    ACLNotFound,
     ClusterUnavailable,
     NamespaceNotFound,
     NotReadyForConsistentReads,
@@ -101,6 +103,15 @@ class ProxySnapshotHandle(ChangeCounter):
         """Whether composing is slow enough to need a thread."""
         self.is_refused = False
         """Whether it has no certificate because its namespace is gone, or its token there has no permission."""
+        self.is_withdrawn = False
+        """Whether the proxy must give up its last snapshot, because its namespace was deleted."""
+
+    def withdraw(self) -> None:
+        """Tell the users to stop serving until there is a new snapshot."""
+        self.snapshot, self.is_refused, self.is_withdrawn = None, True, True
+        self.advance()
+        for callback in self.on_change:
+            callback()
 
     def mark_refused(self) -> None:
         """Tell the users not to wait for a snapshot."""
@@ -113,7 +124,7 @@ class ProxySnapshotHandle(ChangeCounter):
         """Replace the snapshot; None: the proxy is no longer registered."""
         if snapshot == self.snapshot:
             return
-        self.snapshot, self.is_refused = snapshot, False
+        self.snapshot, self.is_refused, self.is_withdrawn = snapshot, False, False
         self.advance()
         for callback in self.on_change:
             callback()
@@ -143,6 +154,7 @@ class ProxySnapshots:
         exposed: ExposedPaths | None = None,
         remote_address: Callable[[ScopedID], str | None] = lambda _: None,
         has_namespaces: Callable[[], bool] = lambda: False,
+        namespaces: NamespaceTracker | None = None,
     ) -> None:
         """`synced` is set once the agent's services are in the catalog, since they also call each other.
 
@@ -151,6 +163,8 @@ class ProxySnapshots:
         """
         self._remote_address = remote_address
         self._has_namespaces = has_namespaces
+        self._namespaces = namespaces or NamespaceTracker(caller, cluster.datacenter)
+        self._namespaces.on_change.append(self._namespace_changed)
         self._has_seen_namespace = False
         """Whether a proxy outside `default` has shown that there are namespaces, which the agent may learn later."""
         self._caller = caller
@@ -197,6 +211,7 @@ class ProxySnapshots:
         proxy = proxy_id, reads_http
         if proxy not in self._handles:
             self._handles[proxy] = ProxySnapshotHandle()
+            self._namespaces.set_user(proxy_id.namespace, proxy, True)
             self._compose_soon(proxy)
         self._user_counts[proxy] = self._user_counts.get(proxy, 0) + 1
         expiring = self._expiry_timers.pop(proxy, None)
@@ -212,6 +227,7 @@ class ProxySnapshots:
     def _forget(self, proxy: _ProxyKey) -> None:
         for mapping in (self._expiry_timers, self._user_counts, self._handles, self._pending, self._missing_replies):
             mapping.pop(proxy, None)
+        self._namespaces.set_user(proxy[0].namespace, proxy, False)
         self._release_long_polls(proxy, set())
 
     def freeze(self) -> None:
@@ -243,6 +259,21 @@ class ProxySnapshots:
             for proxy_id, reads_http in self._handles:
                 if self._remote_address(proxy_id) is not None:
                     self._compose_soon((proxy_id, reads_http))
+
+    def withdraw_namespace(self, namespace: str) -> None:
+        """Stop the proxies of a deleted namespace, and drop the replies that they were composed of."""
+        for proxy, handle in list(self._handles.items()):
+            if proxy[0].namespace == namespace:
+                self._withdraw(proxy, handle)
+
+    def _withdraw(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> None:
+        self._release_long_polls(proxy, set())
+        handle.withdraw()
+
+    def _namespace_changed(self, namespace: str) -> None:
+        for proxy in self._handles:
+            if proxy[0].namespace == namespace:
+                self._compose_soon(proxy)
 
     def _registration_changed(self, proxy_id: ScopedID) -> None:
         for proxy in ((proxy_id, True), (proxy_id, False)):
@@ -292,6 +323,9 @@ class ProxySnapshots:
         handle, service = self._handles.get(proxy), self._proxies.services.get(proxy_id)
         if handle is None:
             return
+        if self._namespaces.is_missing(proxy_id.namespace):
+            self._withdraw(proxy, handle)
+            return
         if service is None or service.kind not in PROXY_KINDS:
             self._release_long_polls(proxy, set())
             handle.update(None)
@@ -310,7 +344,7 @@ class ProxySnapshots:
             locality=service.locality or cluster.locality or UNKNOWN_LOCALITY,
             recursors=cluster.recursors if reads_http and remote_address is not None else None,
         )
-        token = self._proxies.service_token(proxy_id)
+        token, version = self._proxies.service_token(proxy_id), handle.version
         answers = await self._follow_dependencies(
             proxy, {dependency for dependency, _ in self._long_poll_keys.get(proxy, ())}, token
         )
@@ -319,9 +353,17 @@ class ProxySnapshots:
             new_answers = await self._follow_dependencies(proxy, composition.dependencies - answers.keys(), token)
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
+            if handle.version != version:  # It was withdrawn meanwhile.
+                self._release_long_polls(proxy, set())
+                self._compose_soon(proxy)
+                return
             if composition.snapshot is not None or not new_answers:
                 break
             answers |= new_answers
+        if self._has_outlived_token(proxy, handle):
+            if not handle.is_withdrawn:
+                handle.withdraw()
+            return
         if composition.snapshot is None:
             self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
             if service.namespace and self._is_identity_refused(composition.dependencies, token):
@@ -332,6 +374,14 @@ class ProxySnapshots:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
         handle.update(composition.snapshot)
+
+    def _has_outlived_token(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> bool:
+        """Return whether a proxy would start in the successor of a deleted namespace with a token that is gone."""
+        if handle.snapshot is not None or proxy[0].namespace not in self._namespaces.deleted:
+            return False
+        token = self._proxies.service_token(proxy[0])
+        keys = (key for key in self._long_poll_keys.get(proxy, ()) if key[1] == token)
+        return any(isinstance(self._long_polls[key].long_poll.error, ACLNotFound) for key in keys)
 
     def _is_identity_refused(self, dependencies: Iterable[Dependency[Any]], token: str) -> bool:
         polls = (self._long_polls.get((item, token)) for item in dependencies if isinstance(item, Identity))

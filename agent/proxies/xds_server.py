@@ -13,6 +13,7 @@ import math
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Protocol
 
@@ -22,12 +23,13 @@ from agent.proxies.snapshot_sources import HostSidecarsSource, SingleProxySource
 from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
+from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import checkpoint, defer
 from eventloop.tasks import Tasks
 from mesh import naming
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
-from mesh.envoy.resource import Resources
+from mesh.envoy.resource import ORDER, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
@@ -57,10 +59,13 @@ FINAL_ACK_TIMEOUT = 1.0
 """Timeout in seconds for the acknowledgement, once Envoy has read everything."""
 TOKEN_CHECK_INTERVAL = 5.0
 """Seconds between two checks of the streams' tokens."""
+WITHDRAWAL_TIME = 2 * ACK_TIMEOUT
+"""Seconds for which the stream of a refused Envoy stays open to remove the resources of a deleted namespace."""
 TIME_SLICE = 0.005
 """Seconds for which streams are served before the event loop runs other tasks."""
 TOO_MANY = "this server configures more proxies than the others: connect to another one"
 NOT_A_PROXY = "failed to watch proxy service: service must be a sidecar proxy or gateway"
+_NO_RESOURCES: Resources = {kind: {} for kind in ORDER}
 ENVOY_SUPPORT_MISSING = "Envoy support is not installed on this agent. Install it: "
 
 
@@ -86,6 +91,7 @@ class XdsServer:
         registered: ProxyRegistry,
         fair_share: Callable[[], float] = lambda: math.inf,
         has_namespaces: Callable[[], Awaitable[bool]] = _has_no_namespaces,
+        namespaces: NamespaceTracker | None = None,
     ) -> None:
         """`registered` are the proxies that an Envoy for the whole host represents.
 
@@ -102,6 +108,7 @@ class XdsServer:
         """Streams of proxies that run on other nodes, and can be configured by any server."""
         self._fair_share = fair_share
         self.has_namespaces = has_namespaces
+        self.namespaces = namespaces
         self._limit = math.inf
 
     def _update_taps(self, service: ServiceRef) -> None:
@@ -182,6 +189,7 @@ class DeltaXdsStream:
         *("_authorizer", "_call", "_close_callbacks", "_delta", "_discovery_pb2", "_hosted", "_known_as"),
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
+        *("_is_host", "_is_refused", "_is_withdrawn"),
     )
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
@@ -209,6 +217,9 @@ class DeltaXdsStream:
         """The snapshots sent last, by the labels of the proxies that this Envoy represents."""
         self.problems: dict[str, str] = {}
         self.due = False
+        self._is_host = self._is_refused = False
+        self._is_withdrawn = False
+        """Whether it is refused, and gets nothing but the removal of resources."""
 
     @property
     def host(self) -> str:
@@ -237,7 +248,7 @@ class DeltaXdsStream:
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Those that arrive before the stream is open are queued."""
-        if self._source is not None:
+        if self._source is not None or self._is_withdrawn:
             self._handle_request(message)
             return
         if len(self._unread) == 100:
@@ -265,13 +276,19 @@ class DeltaXdsStream:
         try:
             self._discovery_pb2 = await asyncio.to_thread(_import_protobuf)
             token = self._call.metadata.get(TOKEN_HEADER, "")
-            self._authorizer = await self._xds_server.tokens.authorizer(token)
+            try:
+                self._authorizer = await self._xds_server.tokens.authorizer(token)
+            except AccessDenied:
+                with contextlib.suppress(CallError):
+                    self._note_subject(self._decode(self._unread[0]).node)
+                raise
             await checkpoint()  # The first Envoys have all waited for the same import.
             node = self._decode(self._unread[0]).node
             if not node.id:
                 raise CallError(Code.INVALID_ARGUMENT, "node.id: must be the ID of a proxy service")
             namespace = await self._find_namespace(node)
-            self.proxy_id, self.declared_namespace = node.id, _declared_namespace(node)
+            self.proxy_id = node.id
+            self._note_subject(node)
             self._label = naming.service_label(node.id, namespace)
             number = _format_version(node.user_agent_build_version)
             if parse_release(number) < MIN_RELEASE:
@@ -285,9 +302,7 @@ class DeltaXdsStream:
             self._source = source
             self._close_callbacks.append(self._source.close)
             log.debug("Envoy connected: proxy=%s address=%s", self._label, self._call.client)
-            for message in self._unread:
-                self._handle_request(message)
-            self._unread.clear()
+            self._handle_unread()
             self._open_task = None
         except CallError as error:
             self._call.finish(error.code, error.text)
@@ -300,6 +315,15 @@ class DeltaXdsStream:
         except Exception:
             log.exception("cannot open the stream of an Envoy: address=%s", self._call.client)
             self._call.finish(Code.INTERNAL, "internal error")
+
+    def _note_subject(self, node: "_Node") -> None:
+        self.declared_namespace = _declared_namespace(node)
+        self._is_host = bool(node.metadata.fields[WHOLE_HOST].string_value)
+
+    def _handle_unread(self) -> None:
+        for message in self._unread:
+            self._handle_request(message)
+        self._unread.clear()
 
     async def _find_namespace(self, node: "_Node") -> str:
         """Return the stored form of the namespace in an Envoy's metadata. Raises CallError, RpcError.
@@ -319,7 +343,7 @@ class DeltaXdsStream:
     def _choose_source(self, node: "_Node", namespace: str, token: str, authorizer: Authorizer) -> SnapshotSource:
         """Return the source of the proxies that the Envoy represents. Raises RpcError."""
         snapshots, fields = self._xds_server.snapshots, node.metadata.fields
-        if fields[WHOLE_HOST].string_value:
+        if self._is_host:
             return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
         key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
         is_remote = bool(host) and not snapshots.is_registered(key)
@@ -369,24 +393,11 @@ class DeltaXdsStream:
     def serve(self) -> None:
         """Send all pending responses."""
         self.due = False
-        source, authorizer = self._source, self._authorizer
-        if source is None or authorizer is None or self not in self._xds_server.streams:
+        if self not in self._xds_server.streams:
             return
         try:
-            snapshots = source.snapshots(authorizer)
-            if snapshots is None:
+            if not self._is_withdrawn and not self._update_target():
                 return
-            if self._version != source.version:
-                resources = self._translate_snapshots(snapshots, source)
-                if resources is None:
-                    return
-                self.snapshots = snapshots
-                if undecided := set(map(naming.owner_name, source.undecided)):
-                    self._delta.set_target(resources, lambda name: naming.owner_of(name) in undecided)
-                else:
-                    self._delta.set_target(resources)
-                self._version = source.version
-                self.problems = self._delta.problems
             for response in self._delta.responses():
                 self._call.send(response.encode())
         except RpcError as error:
@@ -402,9 +413,32 @@ class DeltaXdsStream:
         if self._delta.has_rejections and self._retry_timer is None:  # Even under constant updates.
             self._retry_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._retry)
 
+    def _update_target(self) -> bool:
+        """Set the resources that Envoy is to have; returns whether they are known. Raises RpcError."""
+        source, authorizer = self._source, self._authorizer
+        if source is None or authorizer is None or self._is_refused:
+            return False
+        snapshots = source.snapshots(authorizer)
+        if snapshots is None:
+            return False
+        if self._version != source.version:
+            resources = self._translate_snapshots(snapshots, source)
+            if resources is None:
+                return False
+            self.snapshots = snapshots
+            if undecided := set(map(naming.owner_name, source.undecided)):
+                self._delta.set_target(resources, lambda name: naming.owner_of(name) in undecided)
+            else:
+                self._delta.set_target(resources)
+            self._version = source.version
+            self.problems = self._delta.problems
+        return True
+
     def _translate_snapshots(self, snapshots: Mapping[str, Snapshot], source: SnapshotSource) -> Resources | None:
         """Return the resources of all proxies; None while a thread is building some, after which `serve` runs again."""
         if isinstance(source, SingleProxySource):
+            if not snapshots:
+                return _NO_RESOURCES
             ((label, single),) = snapshots.items()
             translated = self._translator.translate(label, single, self._xds_server.taps.filters_of(single.service_ref))
             return translated.resources if translated is not None else None
@@ -448,13 +482,15 @@ class DeltaXdsStream:
 
     async def recheck_token(self) -> None:
         """Resolve the token again: its permissions may have changed, or it may be deleted."""
-        if self._authorizer is None:
+        if self._authorizer is None or self._is_refused:
             return
         try:
             self._authorizer = await self._xds_server.tokens.authorizer(self._call.metadata.get(TOKEN_HEADER, ""))
             snapshots = self._source.snapshots(self._authorizer) if self._source is not None else None
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()
+            elif snapshots is None and self._version <= 0:
+                self._withdraw_unregistered()
             service = self._xds_server.catalogued.service_instead(self._known_as) if self._known_as else None
             if service is not None and self._authorizer.within(service.namespace).service_read(service.service):
                 self.finish(Code.INTERNAL, NOT_A_PROXY)
@@ -463,7 +499,50 @@ class DeltaXdsStream:
         except RpcError:
             pass
 
+    def _withdraw_unregistered(self) -> None:
+        """Stop an Envoy that was not connected when its registration was deleted with its namespace."""
+        server, namespace = self._xds_server, self.declared_namespace
+        if server.namespaces is None or namespace not in server.namespaces.deleted:
+            return
+        key = self._known_as or ScopedID(self.proxy_id, namespace)
+        is_known = self._known_as is None or server.catalogued.has_synced(key)
+        if isinstance(self._source, SingleProxySource) and is_known and not server.snapshots.is_registered(key):
+            self._source.withdraw()
+
     def _reject(self, error: RpcError) -> None:
+        """End the stream. Envoy then keeps its configuration, so that of a deleted namespace is removed first."""
+        if self._is_refused:
+            return
+        self._is_refused, tracker = True, self._xds_server.namespaces
+        if tracker is not None and isinstance(error, AccessDenied):
+            namespaces = list(tracker.deleted) if self._is_host else [self.declared_namespace]
+            if any(map(tracker.has_seen, namespaces)):
+                self._tasks.run("stopping an Envoy", self._withdraw_and_finish(tracker, namespaces, error))
+                return
+        self._finish_with(error)
+
+    async def _withdraw_and_finish(self, tracker: NamespaceTracker, namespaces: list[str], error: RpcError) -> None:
+        try:
+            if deleted := [namespace for namespace in namespaces if await tracker.confirm_deletion(namespace)]:
+                prefixes = tuple(naming.service_label("", namespace) for namespace in deleted)
+                self._delta.set_target(_NO_RESOURCES, partial(self._belongs_to_others, prefixes))
+                self._is_withdrawn = True
+                with contextlib.suppress(CallError):
+                    self._handle_unread()
+                    self._xds_server.schedule(self)
+                    await asyncio.sleep(WITHDRAWAL_TIME)
+        finally:
+            if self in self._xds_server.streams:
+                self._finish_with(error)
+
+    def _belongs_to_others(self, prefixes: tuple[str, ...], name: str) -> bool:
+        """Return whether a resource may be that of a host's sidecar whose label has none of the prefixes."""
+        if not self._is_host:
+            return False
+        owned = (name,) if naming.owner_of(name) != name else self._delta.cluster_names  # Listeners name no owner.
+        return not owned or not all(item.startswith(prefixes) for item in owned)
+
+    def _finish_with(self, error: RpcError) -> None:
         if isinstance(error, ACLNotFound):
             code = Code.UNAUTHENTICATED
         else:

@@ -69,6 +69,10 @@ class TokenAccess:
         managed = self._managed.get(secret)
         return managed.accessor if managed is not None else ""
 
+    def forget_namespace(self, namespace: str) -> None:
+        """Drop the cached tokens of a deleted namespace."""
+        self._remote.forget_namespace(namespace)
+
     async def authorizer(self, secret: str) -> Authorizer:
         """Return the permissions of a token. Raises RpcError when there is no token with this secret."""
         if not self._settings.enabled:

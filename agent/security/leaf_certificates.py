@@ -188,15 +188,20 @@ class LeafCertificates:
         self._clock.compare(issued)
         complete = msgspec.structs.replace(issued, private_key_pem=certificates.key_pem(private))
         while len(self._certificates) >= MAX_CERTIFICATES and key not in self._certificates:
-            oldest = next(iter(self._certificates))
-            del self._certificates[oldest]
-            self._retry_times.pop(oldest, None)
-            self._failures.pop(oldest, None)
-            self._locks.pop(oldest, None)
+            self._forget(next(iter(self._certificates)))
         self._certificates[key] = complete, roots.active_root_id
         self._retry_times.pop(key, None)
         self._failures.pop(key, None)
         return complete
+
+    def forget_namespace(self, namespace: str) -> None:
+        """Drop the certificates of a deleted namespace: the servers decide who gets those of its successor."""
+        for key in [key for key in self._certificates if key.namespace == namespace]:
+            self._forget(key)
+
+    def _forget(self, key: _Key) -> None:
+        for mapping in (self._certificates, self._retry_times, self._failures, self._locks):
+            mapping.pop(key, None)
 
     def update_gauges(self, metrics: Metrics) -> None:
         """Set the gauges about the certificates: the seconds until they expire, and which cannot be renewed."""

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from typing import Any
 
@@ -97,6 +97,8 @@ class LocalState:
         self._revisions = ChangeCounter()
         self._tasks = Tasks(log)
         self.on_change: list[Callable[[ScopedID], None]] = []
+        self.before_full_sync: list[Callable[[], Awaitable[None]]] = []
+        """They may remove services that must not reach the catalog, or raise RpcError."""
         self.on_catalog_read: list[Callable[[NodeRows], None]] = []
         """Called with the catalog's rows of this node, before a full sync compares them."""
         self.synced = asyncio.Event()
@@ -423,6 +425,8 @@ class LocalState:
 
     async def sync(self) -> None:
         """Compare with the catalog once and repair the differences. Raises RpcError."""
+        for prepare in self.before_full_sync:
+            await prepare()
         self._changes = PendingChanges()
         rows = await self._catalog.read(self.node, self._tokens.agent)
         self._has_compared_namespaces = rows.has_namespaces

@@ -184,6 +184,24 @@ class Registrations:
         self.checks.tools = _probe_tools(config)
         self.local.output_interval = config.check_update_interval
 
+    async def drop_namespace(self, namespace: str) -> None:
+        """Remove what was registered through the API in a deleted namespace. Raises StorageError."""
+        local, dropped = self.local, list[ScopedID]()
+
+        def plan() -> Change:
+            change = Change()
+            dropped[:] = [
+                key for key in local.services.keys() - local.services_from_files if key.namespace == namespace
+            ]
+            self._remove_services(change, dropped)
+            checks = (local.checks.keys() - local.checks_from_files).difference(change.removed_checks)
+            change.removed_checks += [key for key in checks if key.namespace == namespace]
+            return change
+
+        await self.commit(plan)
+        for service_id in sorted(dropped):
+            log.warning("Deregistered a service, as its namespace was deleted: service=%s", service_id)
+
     async def close(self) -> None:
         """Complete the pending changes, and stop all checks."""
         await self._queue.drain()

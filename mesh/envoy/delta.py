@@ -16,7 +16,7 @@ Rejected resources are sent again when something other than endpoints has change
 and after some time, since the reason may lie on Envoy's host: a port that is in use, a file that is missing.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -155,6 +155,11 @@ class DeltaStream:
         return {
             kind: subscription.problem for kind, subscription in self._subscriptions.items() if subscription.problem
         }
+
+    @property
+    def cluster_names(self) -> Collection[str]:
+        """The names of the clusters that Envoy has."""
+        return self._subscriptions[CLUSTER].versions.keys()
 
     @property
     def is_waiting(self) -> bool:

@@ -97,3 +97,5 @@ class NamespaceStatus(Meta, frozen=True):
     """Reply of `Namespace.Status`."""
 
     enabled: bool = False
+    id: str = ""
+    """That of the namespace in the query; "" if it does not exist, or is being deleted."""

@@ -65,6 +65,12 @@ class RemoteTokens:
         self._valid_tokens.clear()
         self._unknown_tokens.clear()
 
+    def forget_namespace(self, namespace: str) -> None:
+        """Treat the cached tokens of a namespace as unknown, until a server says otherwise."""
+        for secret, cached in list(self._valid_tokens.items()):
+            if cached.authorizer is not None and cached.authorizer.home == namespace:
+                self._store(secret, CachedToken(None, self._clock() - self._settings.token_ttl))
+
     async def refresh(self, secret: str) -> None:
         """Read a token's permissions, unless they were read within `token_ttl`."""
         cached = self._valid_tokens.pop(secret, None)

@@ -88,5 +88,8 @@ async def require_namespace(request: ApiRequest, namespace: str) -> None:
     with contextlib.suppress(RpcError, TimeoutError):
         async with asyncio.timeout(LOOKUP_TIMEOUT):
             reply = await request.agent.delegate.call("Namespace.Read", args)
+            if reply.namespaces and reply.namespaces[0].deleted_at is None:
+                # What belongs to a predecessor is dropped first, or this registration would be dropped with it.
+                await request.agent.namespace_tracker.notice(namespace, reply.namespaces[0].id)
     if reply is not None and (not reply.namespaces or reply.namespaces[0].deleted_at is not None):
         raise NamespaceNotFound.of(namespace, is_being_deleted=bool(reply.namespaces))

@@ -30,6 +30,7 @@ from agent.services.changes import Change, Plan
 from agent.services.content_hash import compute_content_hash
 from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
+from model.errors import NamespaceNotFound
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
 from model.namespaces import spelled
@@ -115,6 +116,8 @@ async def register_service(request: ApiRequest) -> ApiResponse:
         await require_namespace(request, namespace)
 
     def plan() -> Change:
+        if agent.namespace_tracker.is_missing(namespace):  # It may have been deleted meanwhile.
+            raise NamespaceNotFound.of(namespace)
         # Another sidecar may have taken the port meanwhile.
         parts = checked_parts if len(checked_parts) == 1 else _expand(request, definition)
         parts = [authorize_service(agent, authz, part, restricts_code) for part in parts]

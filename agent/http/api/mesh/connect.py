@@ -1,9 +1,10 @@
 """/v1/connect/ca and /v1/agent/connect: roots, configuration, leaf certificates, authorization, proxy state."""
 
 import asyncio
+import contextlib
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Annotated, Any
 
 import msgspec
@@ -17,10 +18,10 @@ from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
-from model.errors import PermissionDenied
+from model.errors import AccessDenied, PermissionDenied
 from model.go.json import encode_json, to_json
 from model.load import USAGE
-from model.namespaces import spelled
+from model.namespaces import spelled, stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -37,6 +38,7 @@ OUTDATED_PROXY = (
     f"namespaces are enabled, and this proxy does not check those of its callers (?{CHECKS_NAMESPACES}): "
     "restart it with the agent's release of lictor"
 )
+NAMESPACE_DELETED = "the proxy's namespace was deleted"
 ROOTS = {"ActiveRootID": str, "TrustDomain": str, "Roots": list[CARoot]}
 
 
@@ -188,7 +190,11 @@ async def _require_proxy_access(request: ApiRequest) -> ScopedID:
         "{id}",
         (HASH, WAIT, CHECKS),
         answer=Document,
-        statuses={404: "There is no such proxy.", 503: "The configuration is not complete yet."},
+        statuses={
+            404: "There is no such proxy.",
+            410: "The namespace of the running proxy was deleted.",
+            503: "The configuration is not complete yet.",
+        },
     ),
     prefix=True,
 )
@@ -198,12 +204,26 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
     With `?hash=` (the last response's `X-Consul-ContentHash`), blocks until the hash changes.
     """
     request.query_options()  # Rejects conflicting options.
-    proxy_id = await _require_proxy_access(request)
-    if not request.agent.proxies.is_registered(proxy_id):
-        raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
-    response = await _next_snapshot(request, proxy_id, compose_document)
-    await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
+    async with _reporting_deletion(request):
+        proxy_id = await _require_proxy_access(request)
+        if not request.agent.proxies.is_registered(proxy_id):
+            raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
+        response = await _next_snapshot(request, proxy_id, compose_document)
+        await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
     return response
+
+
+@contextlib.asynccontextmanager
+async def _reporting_deletion(request: ApiRequest) -> AsyncIterator[None]:
+    """Answer 410 where a running proxy has lost its token or its registration with its namespace."""
+    try:
+        yield
+    except (AccessDenied, HttpError) as error:
+        is_refused = not isinstance(error, HttpError) or error.status == 404
+        tracker = request.agent.namespace_tracker
+        if is_refused and request.param("hash") and await tracker.confirm_deletion(stored(request.namespace)):
+            raise HttpError(410, NAMESPACE_DELETED) from None
+        raise
 
 
 @route(
@@ -214,6 +234,7 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
         body=ProxyDescription,
         answer=Snapshot,
         statuses={
+            410: "The namespace of the running proxy was deleted.",
             429: "This agent already has the maximum number of unregistered proxies.",
             503: "The configuration is not complete yet.",
         },
@@ -224,8 +245,9 @@ async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
     description = await request.body(ProxyDescription, style="agent")
     if not description.service:
         raise HttpError(400, "Service must be specified")
-    namespace, authz = await request.scope()
-    authz.require("service", "write", description.service)
+    async with _reporting_deletion(request):
+        namespace, authz = await request.scope()
+        authz.require("service", "write", description.service)
     if (
         any("/" in item.destination_name for item in description.upstreams or ())
         and await request.agent.namespaces.confirm()
@@ -266,6 +288,8 @@ async def _next_snapshot(
     with request.agent.proxies.track(proxy_id, reads_http=False) as handle:
         while not digest or digest == request.param("hash"):
             version = handle.version
+            if handle.is_withdrawn and request.param("hash"):
+                raise HttpError(410, NAMESPACE_DELETED)
             if (snapshot := handle.snapshot) is not None:
                 snapshot = snapshot if accepts_calls else _keep_outbound(snapshot)
                 if is_outdated := not request.has(CHECKS_NAMESPACES) and needs_namespace_checks(snapshot):
