@@ -100,6 +100,8 @@ class Facts(NamedTuple):
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
     has_namespaces: bool = False
+    refused_services: Mapping[str, str] = {}
+    """Why services of this agent stay out of the catalog."""
 
 
 def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
@@ -128,6 +130,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         _check_dns,
         _check_disk,
         _check_certificates,
+        _check_services,
         _check_sidecars,
         _check_snapshots,
         _check_audit_log,
@@ -265,6 +268,12 @@ def _check_certificates(facts: Facts) -> Iterator[Finding]:
         first = min(facts.certificates, key=lambda certificate: certificate.not_after)
         days = (first.not_after - facts.now) / DAY
         yield Finding(Result.OK, "certificates", f"the first to expire is {first.name}, in {days:.0f} days")
+
+
+def _check_services(facts: Facts) -> Iterator[Finding]:
+    advice = "Create the namespace, raise its quota (lictor namespace update), or remove the service."
+    for service, reason in sorted(facts.refused_services.items()):
+        yield Finding(Result.FAULT, "services", f"{service} stays out of the catalog: {reason}", advice)
 
 
 def _check_sidecars(facts: Facts) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
@@ -128,6 +128,15 @@ class LocalState:
         """Return the token that registers a check with the catalog."""
         token = self._check_tokens.get(check_id)
         return token or self._tokens.registration_token(from_file=check_id in self.checks_from_files)
+
+    def own_tokens(self) -> tuple[Mapping[ScopedID, str], Mapping[ScopedID, str]]:
+        """Return the tokens of the services, and of the checks, that were registered with one."""
+        return self._service_tokens, self._check_tokens
+
+    @property
+    def refusals(self) -> Mapping[ScopedID, RpcError]:
+        """Why services stay out of the catalog: their namespace is missing, or full."""
+        return self._postponed.reasons
 
     def put_service(self, service: NodeService, token: str = "") -> None:
         """Add or replace a service, which is synced with `token`, or else with the agent's default one."""

@@ -215,6 +215,32 @@ class Registrations:
             self._remove_checks_of(change, change.services.keys())
         return change
 
+    def plan_undo(self, change: Change) -> Change:
+        """Restore the present state of what a change is about to add, replace or remove."""
+        local, undo = self.local, Change()
+        service_tokens, check_tokens = local.own_tokens()
+        for key in (*change.services, *change.removed_services):
+            if key in local.registered:
+                undo.services[key] = local.registered[key], service_tokens.get(key, "")
+            else:
+                undo.removed_services.append(key)
+        for key in (*change.checks, *change.removed_checks):
+            if key in local.checks:
+                undo.checks[key] = local.checks[key], local.definitions.get(key), check_tokens.get(key, "")
+            else:
+                undo.removed_checks.append(key)
+        return undo
+
+    def plan_revert(self, change: Change, undo: Change) -> Change:
+        """Take back a change with its `plan_undo`, unless a later one has replaced or removed one of its services."""
+        if any(self.local.registered.get(key) is not service for key, (service, _) in change.services.items()):
+            return Change()
+        revert = Change(undo.services, undo.checks, undo.removed_services)
+        self._remove_checks_of(revert, undo.removed_services)
+        added = (key for key in undo.removed_checks if key in self.local.checks)
+        revert.removed_checks = list(dict.fromkeys([*revert.removed_checks, *added]))
+        return revert
+
     def plan_deregistration(self, service_id: ScopedID) -> Change:
         """Remove a service, its checks, and the sidecar that came with it."""
         change = Change()

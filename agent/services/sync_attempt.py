@@ -1,8 +1,9 @@
 """What becomes of the calls of a sync that the catalog refuses."""
 
 import asyncio
+import copy
 import logging
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from typing import Any
 
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
@@ -35,18 +36,23 @@ class PostponedServices:
 
     def __init__(self, retry: Callable[[Collection[ScopedID]], None]) -> None:
         self._retry = retry
-        self._reasons: dict[ScopedID, type[RpcError]] = {}
+        self._reasons: dict[ScopedID, RpcError] = {}
         self._backoff = Backoff(MIN_POSTPONEMENT, MAX_POSTPONEMENT, UP_TO_HALF_LESS)
         self._timer: asyncio.TimerHandle | None = None
 
     def __contains__(self, service_id: ScopedID) -> bool:
         return service_id in self._reasons
 
+    @property
+    def reasons(self) -> Mapping[ScopedID, RpcError]:
+        """The last refusal of each service."""
+        return self._reasons
+
     def add(self, service_id: ScopedID, error: RpcError) -> None:
         """Record a refusal; it is logged unless the last one was of the same kind."""
-        if self._reasons.get(service_id) is not type(error):
+        previous, self._reasons[service_id] = self._reasons.get(service_id), copy.copy(error)  # Without its traceback.
+        if type(previous) is not type(error):
             log.warning("A service stays out of the catalog for now: service=%s error=%s", service_id, error.text)
-            self._reasons[service_id] = type(error)
             self._backoff.reset()
             self.close()
         if self._timer is None:

@@ -1,6 +1,7 @@
 """/v1/agent/services, /v1/agent/service, /v1/agent/maintenance: what is registered with this agent."""
 
 import asyncio
+import copy
 from functools import partial
 from typing import Any
 
@@ -30,7 +31,7 @@ from agent.services.changes import Change, Plan
 from agent.services.content_hash import compute_content_hash
 from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
-from model.errors import NamespaceNotFound
+from model.errors import NamespaceNotFound, QuotaExceeded
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
 from model.namespaces import spelled
@@ -123,7 +124,26 @@ async def register_service(request: ApiRequest) -> ApiResponse:
         parts = [authorize_service(agent, authz, part, restricts_code) for part in parts]
         return agent.registrations.plan_registration(parts, replace, definition.token or request.own_token)
 
-    return await commit_and_sync(request, plan)
+    return await (_commit_within_quota if agent.namespaces.enabled else commit_and_sync)(request, plan)
+
+
+async def _commit_within_quota(request: ApiRequest, plan: Plan) -> ApiResponse:
+    """Commit a registration. If the catalog has no room for it, take it back and raise QuotaExceeded."""
+    registrations = request.agent.registrations
+    change = undo = Change()
+
+    def plan_with_undo() -> Change:
+        nonlocal change, undo
+        change = plan()
+        undo = registrations.plan_undo(change)
+        return change
+
+    response = await commit_and_sync(request, plan_with_undo)
+    for service_id in change.services:
+        if isinstance(refusal := request.agent.local.refusals.get(service_id), QuotaExceeded):
+            await commit_and_sync(request, partial(registrations.plan_revert, change, undo))
+            raise copy.copy(refusal)
+    return response
 
 
 def _expand(request: ApiRequest, definition: ServiceDefinition) -> list[ExpandedService]:

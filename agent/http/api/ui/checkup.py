@@ -23,6 +23,7 @@ from agent.http.routing import ApiRequest, route
 from eventloop.resolver import resolve_host
 from gossip.consul import parse_server, read_release
 from gossip.core import Member, Status
+from model.acl.authorizer import Authorizer
 from model.errors import ClusterUnavailable, RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import go_text, lookup_text
@@ -76,9 +77,19 @@ async def check(request: ApiRequest) -> dict[str, object]:
         ],
         sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
         restricts_proxy_code=restricts_proxy_code,
+        refused_services=_list_refusals(agent, authz),
     )
     findings = diagnose(facts)
     return {"Healthy": is_healthy(findings), "Findings": [finding.document() for finding in findings]}
+
+
+def _list_refusals(agent: AgentContext, authz: Authorizer) -> dict[str, str]:
+    """Return why the services that the caller may read stay out of the catalog."""
+    return {
+        str(key): error.text
+        for key, error in agent.local.refusals.items()
+        if (service := agent.local.services.get(key)) and authz.within(key.namespace).service_read(service.service)
+    }
 
 
 async def collect_facts(
