@@ -353,10 +353,16 @@ class Listeners:
         """The port of each listener, by name; assigned by the system where the snapshot has 0."""
         self._open: dict[ListenAddress, ProxyListener] = {}
         self._retired: list[ProxyListener] = []
+        self._problems: tuple[str, ...] = ()
+        """Those that were logged, such as why an upstream has no listener."""
 
     async def apply(self, snapshot: Snapshot) -> None:
         """Apply a new snapshot: listeners that stay are not touched, removed ones stop accepting."""
         self.state.update(snapshot)
+        for problem in snapshot.problems:
+            if problem not in self._problems:
+                log.warning("the configuration is incomplete: %s", problem)
+        self._problems = snapshot.problems
         current = {(item.address, item.port): item for item in snapshot.listeners if _can_serve(item)}
         for key in [key for key in self._open if key not in current]:
             removed = self._open.pop(key)

@@ -215,6 +215,10 @@ class ApiCluster:
         response = self._fetch(f"/v1/config/{kind}/{name}", {"ns": self._named(namespace)})
         return _convert(response, lambda data: None if data is None else parse_entry(data))
 
+    def lacks_namespace(self, namespace: str) -> bool:
+        response = self._fetch(f"/v1/namespace/{namespace}")
+        return response is None or (isinstance(response, dict) and "DeletedAt" in response)
+
     def peering(self, peer: str) -> str | Unknown | None:
         response = self._fetch(f"/v1/peering/{peer}")
         if isinstance(response, Unknown) and response.why == "broken":  # Peering is turned off, so there are no peers.

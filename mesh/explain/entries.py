@@ -51,6 +51,9 @@ class EntriesOnly:
     def instances(self, query: InstanceQuery) -> Sequence[CheckServiceNode] | Unknown:
         return _NOT_QUERIED
 
+    def lacks_namespace(self, namespace: str) -> bool:
+        return False
+
     def peering(self, peer: str) -> str | Unknown | None:
         return _NOT_QUERIED
 

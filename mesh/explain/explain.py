@@ -37,6 +37,9 @@ _PROTOCOLS = {"http": "HTTP/1", "http2": "HTTP/2", "grpc": "HTTP/2"}
 def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     """Explain why a call works or fails. `now` is the Unix time, for certificates. Raises RegexpError."""
     findings = Findings()
+    _check_namespace(call.source, call.source_peer, cluster, findings)
+    if findings:
+        return Explanation(str(call.source), str(call.destination), "no", tuple(findings))
     path = check_caller(call, cluster, now, findings) if not call.source_peer else CallPath()
     _check_tls(cluster, findings)
     if peer := path.peer or call.peer:
@@ -48,6 +51,10 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         _Destination(call._replace(source=ServiceRef(PLAIN_CALLERS)) if path.plain else call, cluster, now, path).check(
             branches, findings
         )
+        if findings.has_fault:  # Otherwise the calls may go to a peer or another datacenter.
+            missing = Findings()
+            _check_namespace(call.destination, "", cluster, missing)
+            findings = missing or findings
     levels = {item.level for item in findings}
     decided = {Level.FAULT: "no", Level.PARTIAL: "partly", Level.HIDDEN: "unknown"}
     works = next((word for level, word in decided.items() if level in levels), "yes")
@@ -56,6 +63,12 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy reports the same.
         findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
     return Explanation(str(call.source), str(call.destination), works, tuple(sorted(findings, key=_sort_key)))
+
+
+def _check_namespace(service: ServiceRef, peer: str, cluster: Cluster, findings: Findings) -> None:
+    """Check that the namespace of a service exists; no other advice helps until it does."""
+    if service.namespace and not peer and cluster.lacks_namespace(service.namespace):
+        findings.fault("namespace-unknown", f"The namespace of {service} does not exist", NAMESPACE=service.namespace)
 
 
 def _list_branches(call: Call, path: CallPath, cluster: Cluster, findings: Findings) -> list[Branch]:

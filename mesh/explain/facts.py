@@ -212,6 +212,9 @@ class Cluster(Protocol):
     def entry(self, kind: str, name: str, namespace: str = "") -> Any | Unknown:
         """Return a configuration entry; None when there is none."""
 
+    def lacks_namespace(self, namespace: str) -> bool:
+        """Return whether a namespace is known not to exist, or to be being deleted."""
+
     def peering(self, peer: str) -> str | Unknown | None:
         """Return the state of the connection to a peer, such as "ACTIVE"; None without such a peer."""
 

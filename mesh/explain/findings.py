@@ -25,6 +25,7 @@ class Level(enum.StrEnum):
 
 ADVICE = {
     # The caller
+    "namespace-unknown": "Check the name, or create it: lictor namespace create -name=NAMESPACE",
     "source-unknown": "Register the service, or check the name.",
     "source-is-proxy": "Use the name of the service behind the proxy.",
     "source-node-failed": "Check whether the machine and its agent are running: lictor members.",
@@ -47,6 +48,11 @@ ADVICE = {
     "proxy-not-running": "Start it: lictor connect envoy -sidecar-for=ID or lictor connect proxy.",
     "proxy-unconfigured": "Check the agent's log; new proxies need a server for their configuration.",
     "proxy-lacks-rights": "Register the service with a token that has a service identity.",
+    "proxy-lacks-default-policy": (
+        "Let the tokens of its namespace read it, with a policy of default: "
+        "lictor namespace update -name=NAMESPACE -default-policy-name=POLICY"
+    ),
+    "proxy-lacks-namespace-rule": "Register the service with a token whose policy reads it in a namespace block.",
     "proxy-problem": "Correct this setting.",
     "envoy-refuses": "Correct the entry or escape hatch behind it; until then, Envoy keeps its last valid state.",
     "certificate-expired": "Find out why it was not renewed: check the agent's log and the machine's clock.",
@@ -135,7 +141,7 @@ VISIBLE_ELSEWHERE_KINDS = frozenset(
     ("peer-decides", "proxy-unseen", "service-unseen", "udp-port-unseen", "service-silent", "instances-unseen")
 )
 """Kinds of findings about what can only be seen elsewhere."""
-_PLACEHOLDER = re.compile(r"\b(?:ADDRESS|DST|ID|PEER|SERVICE|SRC)\b")
+_PLACEHOLDER = re.compile(r"\b(?:ADDRESS|DST|ID|NAMESPACE|PEER|SERVICE|SRC)\b")
 
 
 class Finding(NamedTuple):
@@ -156,7 +162,7 @@ class Findings(list[Finding]):
     def add(self, level: Level, kind: str, text: str, **names: str) -> None:
         """Add a finding; `names` are for the placeholders of its advice, and `NAMESPACE` is that of `ID`."""
         values = {key: shlex.quote(name) for key, name in names.items()}
-        if stored(names.get("NAMESPACE", "")):
+        if "ID" in names and stored(names.get("NAMESPACE", "")):
             values["ID"] += f" -namespace={values['NAMESPACE']}"
         advice = _PLACEHOLDER.sub(lambda match: values.get(match[0], match[0]), ADVICE[kind])
         self._append_once(Finding(level, kind, text, advice))

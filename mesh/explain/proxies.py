@@ -1,5 +1,6 @@
 """Checks the state of a proxy itself."""
 
+import re
 from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
@@ -7,10 +8,12 @@ from mesh.explain.findings import Findings
 from mesh.naming import PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
 from model.errors import AccessDenied, classify
+from model.namespaces import stored
 from model.structs.catalog import NodeService
 
 _PROXY_CONTEXT = "the proxy's configuration"
 """The prefix of problems that affect all calls; see `mesh.snapshot.draft.Draft`."""
+_DENIED_NAMESPACE = re.compile(r'lacks permission .* in namespace "([^"]+)"')
 
 
 def find_report(
@@ -55,8 +58,18 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
             continue  # It is about another upstream.
         text = f"The proxy {proxy_id} has an incomplete configuration: {problem}"
         if service in problem and isinstance(classify(problem), AccessDenied):
-            findings.fault("proxy-lacks-rights", text)
+            home = stored(registration.namespace)
+            findings.fault(_classify_denial(problem, home), text, NAMESPACE=home)
         elif "refuses all requests" in problem or NOT_SERVED.startswith(problem):
             findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)
+
+
+def _classify_denial(problem: str, home: str) -> str:
+    """Return the kind of finding for a permission that a proxy of the namespace `home` lacks."""
+    denied = _DENIED_NAMESPACE.search(problem)
+    if denied is None or stored(denied[1]) == home:
+        return "proxy-lacks-rights"
+    # A service identity reads only its own namespace, and only policies of `default` can name others.
+    return "proxy-lacks-default-policy" if home else "proxy-lacks-namespace-rule"

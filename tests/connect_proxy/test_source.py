@@ -116,3 +116,13 @@ async def test_a_running_proxy_serves_metrics_at_its_address(monkeypatch: pytest
 
     assert await run_proxy(Source(), drain=0, metrics=("127.0.0.1", port)) == 0
     assert b'lictor_proxy_bytes_total{direction="sent",service="web-%d"} 0.0\n' % port in responses[0]
+
+
+async def test_the_reason_for_a_missing_upstream_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    problem = "chain (service db): Permission denied"
+    snapshot = msgspec.structs.replace(snapshot_of(Authority(), "web"), listeners=(), problems=(problem,))
+    listeners = Listeners(snapshot)
+    for _ in range(2):
+        await listeners.apply(snapshot)
+    await listeners.close(0)
+    assert caplog.text.count(problem) == 1

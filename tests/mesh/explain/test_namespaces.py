@@ -107,3 +107,24 @@ def test_a_peer_decides_about_the_namespace_of_a_caller(meta: PeeringServiceMeta
     )
     world.sidecar("prod/web", 3, upstreams=[upstream])
     assert problems(between(world, "prod/web", "db")) & {"peer-without-namespaces", "peer-denies"} == expected
+
+
+@pytest.mark.parametrize(("source", "destination"), [("prod/web", "gone/db"), ("gone/web", "prod/api")])
+def test_a_missing_namespace_is_the_only_finding(
+    world: World, monkeypatch: pytest.MonkeyPatch, source: str, destination: str
+) -> None:
+    monkeypatch.setattr(world, "lacks_namespace", lambda namespace: namespace == "gone")
+    explanation = between(world, source, destination)
+    assert (explanation.works, problems(explanation)) == ("no", {"namespace-unknown"})
+    assert said(explanation, "namespace-unknown").advice.endswith("lictor namespace create -name=gone")
+
+
+@pytest.mark.parametrize(
+    ("denied", "remedy"), [("default", "update -name=prod -default-policy-name="), ("prod", "service identity")]
+)
+def test_the_remedy_for_a_denied_read_depends_on_its_namespace(world: World, denied: str, remedy: str) -> None:
+    problem = f'chain: Permission denied: it lacks permission \'service:read\' on "db" in namespace "{denied}"'
+    for proxy_id in world.states:
+        if "web" in proxy_id:
+            world.state(proxy_id, problems=[problem])
+    assert any(remedy in finding.advice for finding in between(world, "prod/web", "db").findings)
