@@ -54,7 +54,7 @@ READERS: tuple[tuple[Page, ...], ...] = (
             },
         ),
         Page("docs/operations.md", {"lictor check": Skip("needs other machines and Kubernetes")}),
-        Page("docs/load.md"),
+        Page("docs/load.md", {"lictor top -by=namespace": Skip("needs namespaces, and has its own test")}),
         Page("docs/backup.md", {"lictor snapshot agent": Skip("does not end, and has its own test")}),
         Page("docs/members.md", {"lictor keyring": Skip("needs encrypted gossip, and has its own test")}),
         Page("docs/datacenters.md"),
