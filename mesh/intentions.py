@@ -14,6 +14,7 @@ import msgspec
 
 from mesh.naming import ServiceIdentity
 from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
+from model.budget import charge
 from model.kinds import EntryKind
 from model.names import ServiceName
 from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
@@ -95,6 +96,8 @@ def _legacy_hash(intention: Intention) -> bytes:
 
 def intentions_of(entries: Iterable[ServiceIntentionsConfigEntry]) -> list[Intention]:
     """Return all intentions by precedence."""
+    entries = list(entries)
+    charge(3 * sum(len(entry.sources or ()) for entry in entries))
     intentions = [as_intention(entry, source) for entry in entries for source in entry.sources or ()]
     return sorted(intentions, key=sort_key)
 

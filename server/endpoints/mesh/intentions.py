@@ -8,6 +8,7 @@ import msgspec
 from mesh import intentions as logic
 from mesh.intention_changes import check_unqualified, find
 from mesh.sameness import expand_intentions
+from model.budget import charge
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
@@ -60,7 +61,14 @@ def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) ->
 def intentions_from(store: Store, source: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
     """Return the intentions that apply to calls from a service, in order, and the index to wait from."""
     entries, index = store.config_entries.intentions_from(source.namespace, watch)
-    return logic.for_source(_expand(store, entries, watch), source), index
+    charge(sum(len(entry.sources or ()) for entry in entries) / 10)
+    names = source.name, logic.WILDCARD
+    narrowed = (
+        msgspec.structs.replace(entry, sources=sources)
+        for entry in entries
+        if (sources := [item for item in entry.sources or () if item.name in names])
+    )
+    return logic.for_source(_expand(store, narrowed, watch), source), index
 
 
 def _scope_of(context: Context, args: IntentionQueryRequest | IntentionRequest, named: str) -> Scope:
