@@ -242,7 +242,7 @@ def compile_fields_to_wire(cls: type[Wire]) -> Callable[[Any], Any]:
             expression = f"{expression} if {value} else None"
             omissions.append(f"if not ({value}): del d[{field.name!r}]")
         items.append(f"{field.name!r}: {expression}")
-    return _define("o", [f"d = {{{', '.join(items)}}}", *omissions, "return d"], names)
+    return define_function("o", [f"d = {{{', '.join(items)}}}", *omissions, "return d"], names)
 
 
 def _wire_expression(kind: Any, value: str, optional: bool, names: Globals) -> str:
@@ -269,13 +269,7 @@ def _wire_expression(kind: Any, value: str, optional: bool, names: Globals) -> s
     return f"(None if {value} is None else {inner})" if optional else inner
 
 
-def make_function(source: str, names: Globals) -> Callable[..., Any]:
-    """Compile the source text of a lambda."""
-    function: Callable[..., Any] = eval(source, names.values)  # source generated here, from field names only
-    return function
-
-
-def _define(parameter: str, statements: list[str], names: Globals) -> Callable[[Any], Any]:
+def define_function(parameter: str, statements: list[str], names: Globals) -> Callable[[Any], Any]:
     """Compile a function from the source text of its statements."""
     exec("\n    ".join((f"def convert({parameter}):", *statements)), names.values)  # made from field names only
     function: Callable[[Any], Any] = names.values["convert"]
@@ -298,7 +292,7 @@ def compile_fields_from_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     names = Globals()
     arguments = ", ".join(_read_expression(field, f"{cls.__name__}.{field.name}", names) for field in fields_of(cls))
     require_map = f"if d.__class__ is not dict: d = {names.add(_expect_map)}(d, {cls.__name__!r})"
-    return _define("d", [require_map, f"return {names.add(cls)}({arguments})"], names)
+    return define_function("d", [require_map, f"return {names.add(cls)}({arguments})"], names)
 
 
 def _read_expression(field: Field, where: str, names: Globals) -> str:

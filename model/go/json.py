@@ -24,10 +24,10 @@ from model.codec.wire import (
     Field,
     Globals,
     Wire,
+    define_function,
     fields_of,
     is_nested_deeper,
     is_plain,
-    make_function,
     unwrap,
 )
 from model.go.durations import DurationError, format_duration, parse_duration
@@ -107,32 +107,31 @@ def _compile_to_json(cls: Any) -> Callable[[Any], Any]:
 def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
     """Compile the function from an instance to its JSON object, with fields in their order of declaration."""
     names = Globals()
-    parts: list[str] = []
+    leading: list[str] = []
+    statements: list[str] = []  # Faster than unpacking a dict for each field that may be left out.
+    is_enabled, partition = f"{names.add(NAMESPACES_IN_JSON.get)}()", f"d['Partition'] = {DEFAULT_PARTITION!r}"
     for field in fields_of(cls):
         if field.hidden or field.unshown:
             continue
-        value = f"o.{field.attribute}"
+        value, item = f"o.{field.attribute}", f"d[{field.name!r}]"
         expression = _json_expression(field.kind, field.marker, value, field.optional, names)
-        item = f"{field.name!r}: {expression}" + (" or []" if field.never_null else "")
+        expression += " or []" if field.never_null else ""
         if field.namespace_marker is OWN_NAMESPACE:
-            shown = f"{{{field.name!r}: {value} or {DEFAULT_NAMESPACE!r}, 'Partition': {DEFAULT_PARTITION!r}}}"
-            parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
+            statements.append(f"if {value} or {is_enabled}: {item} = {value} or {DEFAULT_NAMESPACE!r}; {partition}")
         elif field.namespace_marker and cls.__name__ in _SHOWN_WITH_PARTITION:
-            is_remote = " or ".join(f"o.{name}" for name in _SHOWN_WITH_PARTITION[cls.__name__]) or "False"
-            shown = f"{{{item}}} if {is_remote} else {{{item}, 'Partition': {DEFAULT_PARTITION!r}}}"
-            parts.append(f"**(({shown}) if {value} else {_EMPTY})")
+            is_local = "".join(f" and not o.{name}" for name in _SHOWN_WITH_PARTITION[cls.__name__])
+            statements += (f"if {value}: {item} = {expression}", f"if {value}{is_local}: {partition}")
         elif field.is_partition:
-            shown = f"{{{field.name!r}: {value} or {DEFAULT_PARTITION!r}}}"
-            parts.append(f"**({shown} if {value} or {names.add(NAMESPACES_IN_JSON.get)}() else {_EMPTY})")
+            statements.append(f"if {value} or {is_enabled}: {item} = {value} or {DEFAULT_PARTITION!r}")
         elif field.omit:
-            parts.append(f"**({{{item}}} if {_omit_test(field, value, names)} else {_EMPTY})")
+            statements.append(f"if {_omit_test(field, value, names)}: {item} = {expression}")
+        elif statements:
+            statements.append(f"{item} = {expression}")
         else:
-            parts.append(item)
-    names.values[_EMPTY] = {}
-    return make_function(f"lambda o: {{{', '.join(parts)}}}", names)
+            leading.append(f"{field.name!r}: {expression}")
+    return define_function("o", [f"d = {{{', '.join(leading)}}}", *statements, "return d"], names)
 
 
-_EMPTY = "_empty"
 _SHOWN_WITH_PARTITION = {"IngressService": (), "SourceIntention": ("peer", "sameness_group")}
 """References that show `Partition` beside their namespace, unless one of these fields is set.
 
