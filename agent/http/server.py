@@ -255,7 +255,7 @@ class HttpServer:
             WORK.set(measured.label)
             usage.method = measured.label  # Replaced once it makes an RPC.
             started = time.perf_counter()
-            outer = NAMESPACES_IN_JSON.set(self.has_namespaces)
+            outer = NAMESPACES_IN_JSON.set(self._agent.namespaces.enabled)
             try:
                 response = await run_handler(prepared.handler, prepared.request)
                 measured.count_success()

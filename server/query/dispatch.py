@@ -109,8 +109,11 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
     usage = USAGE.get()
     if usage is not None and not usage.is_settled:
         token = getattr(args, "token", "")
-        home = find_home(context, token)
-        usage.name(method, describe_target(args), token, describe_namespace(args, home))
+        home = namespace = ""
+        if context.fsm.store.namespaces.enabled:
+            home = find_home(context, token) if token else ""
+            namespace = describe_namespace(args, home)
+        usage.name(method, describe_target(args), token, namespace)
         if context.request_limits.entries and passed == NOT_FORWARDED:
             context.request_limits.count_request(
                 method,

@@ -51,7 +51,7 @@ class Namespaces:
     @property
     def enabled(self) -> bool:
         """Whether namespaces are enabled."""
-        return DEFAULT_NAMESPACE in self.rows
+        return self.rows.get(DEFAULT_NAMESPACE) is not None
 
     @property
     def index(self) -> int:
