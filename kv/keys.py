@@ -41,6 +41,7 @@ class KvTable:
         history: KvHistory,
         session_exists: Callable[[str, str], bool],
         clock: Callable[[], float],
+        expiring: set[str],
         namespace: str = "",
     ) -> None:
         self.namespace = namespace
@@ -57,6 +58,8 @@ class KvTable:
         )
         self._expiries: Table[int, int] = Table(journal, lambda second: second)
         """The Unix seconds at which keys expire, in order; may include those of keys deleted with their tree."""
+        self._expiring = expiring
+        """The namespaces that have had keys with a TTL; all tables share it, so that the leader can skip the others."""
         self._counted_bytes: int | None = None
         """`stored_bytes`, once a quota needs it at every write."""
         self.history = history
@@ -96,6 +99,7 @@ class KvTable:
             if entry is not None and entry.expiration_time is not None:
                 if (second := entry.expiration_time.seconds) in self._by_expiry:
                     self._expiries.put(second)
+                    self._expiring.add(self.namespace)
                 else:
                     self._expiries.delete(second)
 

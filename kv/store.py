@@ -27,8 +27,8 @@ class KvStore(KvTable):
         clock: Callable[[], float],
     ) -> None:
         history = KvHistory(journal)
-        super().__init__(journal, indexes, history, session_exists, clock)
-        self._make_table = partial(KvTable, journal, indexes, history, session_exists, clock)
+        super().__init__(journal, indexes, history, session_exists, clock, set())
+        self._make_table = partial(KvTable, journal, indexes, history, session_exists, clock, self._expiring)
         self._require_namespace = require_namespace
         self._tables: dict[str, KvTable] = {"": self}
 
@@ -108,6 +108,7 @@ class KvStore(KvTable):
             keys.indexes.set(index, KEYS)
         if not count and (table := self._tables.pop(namespace, None)) is not None:
             self._journal.undo.append((self._tables.__setitem__, namespace, table))
+            self._expiring.discard(namespace)
             self.indexes.set(index, NAMESPACE_EXTINCTION)  # Lists across namespaces no longer have the table's index.
         return count
 
@@ -116,7 +117,7 @@ class KvStore(KvTable):
     @property
     def next_expiry(self) -> int | None:
         """The Unix second before which no key of any namespace expires; None if none ever does."""
-        return min((second for table in self._tables.values() if (second := table.first_expiry)), default=None)
+        return min((second for name in self._expiring if (second := self.within(name).first_expiry)), default=None)
 
     @property
     def newest_tombstone(self) -> int:

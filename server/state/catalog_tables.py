@@ -5,7 +5,7 @@ and tracks on the watch what it has read. Each namespace has tables of instances
 are in those of `default`, and shared by all.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import msgspec
 
@@ -258,6 +258,10 @@ class CatalogTables:
         self._track(watch, topics.service_kind(kind))
         index = self._indexes.get(f"{LOCAL}service_kind.{kind_name(kind)}")
         return self._instances_by_kind.find(kind), index or self._floor()
+
+    def count_kinds(self, kinds: Container[str]) -> int:
+        """Return the number of instances of some kinds."""
+        return sum(len(keys) for kind, keys in self._instances_by_kind.keys.items() if kind in kinds)
 
     def all_instances(self, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all instances, for results that include their nodes and checks."""

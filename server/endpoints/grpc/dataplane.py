@@ -10,7 +10,7 @@ from mesh.envoy.log_format import admin_log
 from model.codec.protobuf import Message
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, ServiceKind
-from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, is_valid_name, partition_problem, resolve, spelled
+from model.namespaces import DEFAULT_PARTITION, is_valid_name, partition_problem, resolve, spelled
 from model.store.watches import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
 from model.uuids import UUID
@@ -216,7 +216,7 @@ def fair_share(store: Store) -> float:
     its share. A single server has no limit.
     """
     servers = len(find_live_servers(store, None))
-    proxies = sum(len(store.catalog.within(ANY_NAMESPACE).instances_of_kind(kind)[0]) for kind in PROXY_KINDS)
+    proxies = sum(part.count_kinds(PROXY_KINDS) for part in (store.catalog, *store.catalog.others.values()))
     return proxies / servers * SHARE_MARGIN + MIN_SHARE if servers > 1 else math.inf
 
 
