@@ -228,7 +228,8 @@ class Writer:
         """Return writes of keys, or a transaction that sets one in two namespaces."""
         if self._dice.random() < 0.85:
             return self.keys()
-        return [writes.transaction(*(writes.key_step("set", "a", self._key(), 0, name) for name in ("shop", "test")))]
+        steps = [writes.key_step("set", "a", self._key(), 0, name) for name in ("shop", "test")]
+        return [writes.transaction(*steps, is_early=not self._history.latest.definitions)]
 
 
 class Workload(NamedTuple):

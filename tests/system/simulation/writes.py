@@ -283,13 +283,17 @@ def set_gate(is_enabled: bool, cas: int) -> Write:
 # Transactions
 
 
-def transaction(*steps: Step) -> Write:
-    """Make all steps or none; the outcome is False, or the keys in the results with their modify indexes."""
+def transaction(*steps: Step, is_early: bool = False) -> Write:
+    """Make all steps or none; the outcome is False, or the keys in the results with their modify indexes.
+
+    Until namespaces are enabled, those of the steps are ignored. If it `is_early`, sent before that, they may be.
+    """
 
     def effect(state: State, entry: Entry) -> list[tuple[str, int]]:
         results = []
+        was_overtaken = is_early and entry.command and b"Namespace" not in entry.command
         for step in steps:
-            part = state.writable(step.namespace)
+            part = state.writable(step.namespace if state.default.definitions and not was_overtaken else "")
             if not step.effect(part):
                 raise Refused
             if step.key:
