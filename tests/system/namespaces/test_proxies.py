@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import multiprocessing
 from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
 from typing import Any, NamedTuple
 
 import grpc
@@ -123,8 +125,14 @@ def test_a_token_shows_only_the_proxy_of_its_own_namespace(namesakes: Namesakes)
     method = "hashicorp.consul.dataplane.DataplaneService/GetEnvoyBootstrapParams"
     request_type, response_type = METHODS[method]
     proxy = {"node_name": agent.json("GET", "/v1/agent/self")["Config"]["NodeName"], "service_id": "db-sidecar-proxy"}
-    with grpc.insecure_channel(f"{HOST}:{agent.ports['grpc']}") as channel:
-        call = channel.unary_unary(f"/{method}")
+    # gRPC connects from its own threads, which an earlier test may have started outside this network namespace.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
         for named, expected in (("", "prod"), ("staging", "staging")):
-            response = call(encode(request_type, proxy | {"namespace": named}), metadata=[("x-consul-token", token)])
+            request = encode(request_type, proxy | {"namespace": named})
+            response = process.submit(call_grpc, agent.ports["grpc"], method, request, token).result()
             assert decode(response_type, response)["namespace"] == expected
+
+
+def call_grpc(port: int, method: str, request: bytes, token: str) -> bytes:
+    with grpc.insecure_channel(f"{HOST}:{port}") as channel:
+        return channel.unary_unary(f"/{method}")(request, metadata=[("x-consul-token", token)], timeout=30)
