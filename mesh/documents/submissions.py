@@ -206,16 +206,14 @@ class _SubmissionParser:
 
 def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return a document without metadata that only Kubernetes needs, and that changes all the time."""
+    content = {key: item for key, item in value.items() if key != "status"}
+    if "metadata" not in value:  # A native entry.
+        return content
     metadata = {key: value["metadata"].get(key) for key in ("name", "namespace", "creationTimestamp")}
-    annotations = value["metadata"].get("annotations") if "metadata" in value else None
+    annotations = value["metadata"].get("annotations")
     if isinstance(annotations, dict):
         metadata["annotations"] = {key: annotations[key] for key in security.ANNOTATIONS if key in annotations}
-    content = {key: item for key, item in value.items() if key != "status"}
-    return (
-        {**content, "metadata": {key: item for key, item in metadata.items() if item}}
-        if "metadata" in value
-        else content
-    )
+    return {**content, "metadata": {key: item for key, item in metadata.items() if item}}
 
 
 # Rows
