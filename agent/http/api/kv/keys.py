@@ -1,5 +1,7 @@
 """/v1/kv and /v1/txn."""
 
+import logging
+from functools import cache
 from typing import Any
 from urllib.parse import urlencode
 
@@ -12,7 +14,7 @@ from model.codec.wire import Wire
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, encode_json, from_json, json_type_name, parse_json
 from model.go.text import go_quote
-from model.namespaces import NAMESPACES_IN_JSON, partition_problem
+from model.namespaces import NAMESPACES_IN_JSON, partition_problem, stored
 from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from model.structs.txn import (
     TxnCheckOp,
@@ -28,6 +30,8 @@ from model.structs.txn import (
     is_write,
 )
 from model.structs.txn import TxnResponse as Results
+
+log = logging.getLogger("lictor.agent.http")
 
 RECURSE = Param("recurse", "All keys with this prefix.", "flag")
 RAW = Param("raw", "Only the value, as it was written.", "flag")
@@ -250,6 +254,8 @@ def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
         raise HttpError(413, f'Value for key "{op.key}" is too large ({size} > {limit} bytes)')
     namespace = op.namespace
     if NAMESPACES_IN_JSON.get() is False:
+        if stored(namespace):
+            _warn_of_ignored_namespace()
         namespace = ""  # Ignored, as in Consul and in earlier releases. The leader has confirmed that there are none.
     elif problem := partition_problem(op.partition):
         raise JsonError(problem)
@@ -257,6 +263,12 @@ def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
         key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index, namespace=namespace
     )
     return TxnKVOp(verb=op.verb, dir_ent=entry)
+
+
+@cache
+def _warn_of_ignored_namespace() -> None:
+    """Log once, since any caller can cause it."""
+    log.warning("A transaction names a namespace, but they are not enabled: its keys are those of default")
 
 
 def _check_unsigned(field: str, value: Any) -> None:
