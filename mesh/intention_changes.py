@@ -140,6 +140,12 @@ def check_unqualified(field: str, name: str, namespace: str) -> None:
         raise RpcError(f'{field}: "/" does not name a namespace here: set the namespace in its own field')
 
 
+def check_sources_unqualified(entry: object) -> None:
+    """Apply `check_unqualified` to an entry, if it has intentions. Only for writes once namespaces are enabled."""
+    for number, source in enumerate((entry.sources if isinstance(entry, Entry) else None) or ()):
+        check_unqualified(f"Sources[{number}].Name", source.name, source.namespace)
+
+
 def check_entry(entry: Entry) -> None:
     """Raise RpcError unless an entry is valid."""
     if "*" in entry.name and entry.name != "*":

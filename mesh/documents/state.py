@@ -30,7 +30,7 @@ ORIGIN, MADE_IN, MADE_OF = "external-source", "external-k8s-cluster", "external-
 """The metadata keys on entries from documents in Kubernetes: "kubernetes", the cluster, and the documents."""
 MAX_MARK_LENGTH = 512
 """Maximum length of a value of metadata."""
-_INTENTION_KINDS = ("ServiceIntentions", EntryKind.SERVICE_INTENTIONS)
+INTENTION_KINDS = ("ServiceIntentions", EntryKind.SERVICE_INTENTIONS)
 
 DocumentId = tuple[str, Reference]
 """A document: its source, and its reference there."""
@@ -184,7 +184,7 @@ def find_narrow_policies(state: State) -> set[str]:
         and WILDCARD in present.sources_of(key.name)
         and WILDCARD not in manual.sources_of(key.name)
         and not present.sources_of(key.name, ANYWHERE)
-        and all(reference.kind not in _INTENTION_KINDS for _, reference in record.documents)
+        and all(reference.kind not in INTENTION_KINDS for _, reference in record.documents)
     }
 
 

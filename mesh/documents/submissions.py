@@ -14,9 +14,20 @@ import msgspec
 from mesh.documents import consul
 from mesh.documents.document import Reference
 from mesh.documents.istio import security
-from mesh.documents.state import FILES, DocumentId, Record, StoredDocument, Submission, SubmissionProblem, Takeover
+from mesh.documents.state import (
+    FILES,
+    INTENTION_KINDS,
+    DocumentId,
+    Record,
+    StoredDocument,
+    Submission,
+    SubmissionProblem,
+    Takeover,
+)
 from mesh.documents.translation import is_supported, read_reference, translate
+from mesh.intention_changes import check_sources_unqualified
 from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
+from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.namespaces import NAMESPACES_IN_JSON
@@ -145,6 +156,13 @@ class _SubmissionParser:
             self._refuse(position, reference, "is defined more than once")
             return
         self._positions[self._body.source, reference] = position
+        if reference.kind in INTENTION_KINDS and NAMESPACES_IN_JSON.get():
+            try:
+                for entry in translate([value]).entries:
+                    check_sources_unqualified(entry.entry)
+            except RpcError as error:
+                self._refuse(position, reference, f"is not valid: {error.text}")
+                return
         if reference.group == consul.NATIVE_GROUP and (
             reference.kind != EntryKind.SERVICE_INTENTIONS or not self._body.owner
         ):

@@ -7,7 +7,7 @@ import msgspec
 
 from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, sameness_groups, traffic
 from mesh.entries.references import check_references
-from mesh.intention_changes import check_entry, check_unqualified
+from mesh.intention_changes import check_entry
 from mesh.intentions import normalize_intentions
 from model.errors import InvalidNamespace, RpcError
 from model.kinds import SHARED_KINDS
@@ -62,9 +62,6 @@ def normalize_entry(entry: Any, has_namespaces: bool = False) -> Any:
         entry = msgspec.structs.replace(entry, namespace=stored(entry.namespace))
         check_namespace(kind_of(entry), entry.namespace)
     check_references(entry, has_namespaces)
-    if has_namespaces and isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
-        for number, source in enumerate(entry.sources or ()):
-            check_unqualified(f"Sources[{number}].Name", source.name, source.namespace)
     if isinstance(entry, ServiceResolverConfigEntry):
         return traffic.normalize_resolver(entry, has_namespaces)
     if isinstance(entry, config_entries.ExportedServicesConfigEntry):

@@ -13,6 +13,7 @@ from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
+from mesh.intention_changes import check_sources_unqualified
 from mesh.services import central_defaults
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
@@ -55,6 +56,8 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
     store = context.fsm.store
     entry, authz = _place_entry(context, args)
     entry = authorize_entry(store, authz, normalize_entry(entry, store.namespaces.enabled))
+    if store.namespaces.enabled:
+        check_sources_unqualified(entry)
     if (reference := next(find_group_references(entry), None)) is not None and lacks_groups_and_namespaces(store):
         raise RpcError(reference.field + reference.refusal)
     require_known_fields(context, entry)

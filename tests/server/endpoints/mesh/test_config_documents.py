@@ -16,6 +16,7 @@ from server.query.context import ServerMember
 from server.query.registry import WRITES
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
 from tests.server.endpoints.fake import FakeServer
+from tests.support.namespaces import create_command
 
 
 def policy(name: str, service: str = "web", **spec: Any) -> dict[str, Any]:
@@ -290,3 +291,18 @@ async def test_a_denial_for_all_services_takes_over_no_manual_intentions(options
     reply = await submit(server, denial, **options)
     (entry,) = (change["After"] for change in reply["Changes"] if change["Name"] == "web")
     assert {source["Name"]: source["Action"] for source in entry["Sources"]} == {"evil": "deny", "*": "allow"}
+
+
+@pytest.mark.parametrize("owner", ["", "team"])
+async def test_a_slash_in_a_source_is_refused_only_in_new_entries_once_there_are_namespaces(owner: str) -> None:
+    def intentions(name: str, source: str) -> dict[str, Any]:
+        return {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": source, "Action": "deny"}]}
+
+    server = FakeServer()
+    assert (await submit(server, intentions("db", "shop/web"), Owner=owner))["Written"]
+    await server.raft.propose(create_command("shop"))
+    refused = await submit(server, intentions("api", "shop/web"), Owner=owner)
+    assert not refused["Written"]
+    assert "does not name a namespace" in str(refused)
+    assert (await submit(server, intentions("api", "web"), Owner=owner))["Written"]
+    assert names(server) == ["api", "db"]
