@@ -21,6 +21,8 @@ from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION, spelled, stor
 
 TOP_LEVEL_DOMAIN = "consul"
 """The last label of every trust domain, whatever the agents' DNS domain is."""
+ACCOUNT_DOMAIN = "cluster.local"
+"""The trust domain in the identities of service accounts, as in Istio."""
 
 
 def qualified_name(service: str, namespace: str, partition: str = DEFAULT_PARTITION) -> str:
@@ -36,6 +38,12 @@ def service_label(name: str, namespace: str) -> str:
     if stored(namespace) or (name.startswith(f"{DEFAULT_PARTITION}/") and name.count("/") > 1):
         return f"{DEFAULT_PARTITION}/{spelled(namespace)}/{name}"
     return name
+
+
+def split_label(label: str) -> tuple[str, str]:
+    """Return the name and the stored namespace of a `service_label`."""
+    partition, *rest = label.split("/", 2)
+    return (rest[1], stored(rest[0])) if partition == DEFAULT_PARTITION and len(rest) == 2 else (label, "")
 
 
 def trust_domain_of(cluster_id: str, domain: str = TOP_LEVEL_DOMAIN) -> str:
@@ -165,6 +173,11 @@ def parse_identity(uri: str) -> Identity:
 def service_uri(service: str, datacenter: str, trust_domain: str, namespace: str) -> str:
     """Return the SPIFFE ID of a service."""
     return ServiceIdentity(trust_domain, spelled(namespace), datacenter, service).uri
+
+
+def account_uri(namespace: str, account: str) -> str:
+    """Return the identity of a Kubernetes service account, which a Pod's certificates have after their service's."""
+    return f"spiffe://{ACCOUNT_DOMAIN}/ns/{namespace}/sa/{account}"
 
 
 # Patterns

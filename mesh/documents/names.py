@@ -4,6 +4,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.services.labels import metadata_key
+
 INVALID_KIND, NOT_PERMITTED, NOT_FOUND = "InvalidKind", "RefNotPermitted", "BackendNotFound"
 WRONG_PROTOCOL, INVALID_TLS = "UnsupportedProtocol", "InvalidBackendTLS"
 """The Gateway API's reason codes for invalid references."""
@@ -93,6 +95,10 @@ class Names:
 
     in_kubernetes = False
     """Whether the documents are those of a Kubernetes cluster, whose controller runs gateways."""
+
+    def namespace(self, namespace: str) -> str:
+        """Return lictor's namespace for a Kubernetes namespace, in stored form."""
+        return ""
 
     def service(self, namespace: str, name: str) -> str:
         """Return the service of a Kubernetes Service."""
@@ -225,7 +231,8 @@ def label_filter(labels: Mapping[str, str]) -> str:
     def quote(text: str) -> str:
         return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
-    return " and ".join(f"Service.Meta[{quote(name)}] == {quote(value)}" for name, value in sorted(labels.items()))
+    pairs = sorted((metadata_key(name), value) for name, value in labels.items())
+    return " and ".join(f"Service.Meta[{quote(key)}] == {quote(value)}" for key, value in pairs)
 
 
 def subset_name(name: str) -> str:

@@ -25,6 +25,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "callers": Callers,
     "listening_ports": list[int],
     "provider": str,
+    "namespace": str,
 }
 """The types of results that are None unless they were recorded."""
 
@@ -83,6 +84,9 @@ class _QueriedNames(Names):
 
     # Releases before 0.7 neither record nor use the lookups below. So the base class's lookups are made too: servers of
     # those releases need their results, and the documents that they stored have no others.
+
+    def namespace(self, namespace: str) -> str:
+        return str(self._query("namespace", namespace) or "")
 
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))

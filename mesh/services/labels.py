@@ -1,0 +1,20 @@
+"""What the metadata of an instance says about its Pod: labels, namespace and account."""
+
+import hashlib
+import re
+
+KUBERNETES_NAMESPACE = "k8s-namespace"
+ACCOUNT = "k8s-service-account"
+POD_UID = "pod-uid"
+MAIN_SERVICE = "k8s-main-service"
+"""Has the value "true" on the one proxy of a Pod as whose service the Pod calls others."""
+_KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
+
+
+def metadata_key(label: str) -> str:
+    """Return the metadata key of a label: `app.kubernetes.io/name` becomes `app_kubernetes_io__name`."""
+    key = label.replace(".", "_").replace("/", "__")
+    if _KEY.fullmatch(key):
+        return key
+    digest = hashlib.sha256(label.encode(errors="replace")).hexdigest()[:16]
+    return f"label-{digest}"
