@@ -26,6 +26,7 @@ from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.installed_gateways import InstalledGateways
+from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.ownership import Ownership, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
 from kubernetes_controller.pods.access_control import Reviewer, allow_logins, is_acl_enabled
@@ -52,7 +53,8 @@ log = logging.getLogger("lictor.kubernetes")
 NAME = "lictor-controller"
 """The name of the Lease, the Secret, the Service and the webhook configuration."""
 TRANSPARENT_BY_DEFAULT = "transparent-by-default"
-"""A key of that Secret."""
+MIRRORING_BY_DEFAULT = "mirroring-by-default"
+"""Keys of that Secret."""
 T = TypeVar("T")
 
 PUBLISH_INTERVAL = 60.0
@@ -69,6 +71,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     listen: tuple[str, int] = ("", 8443)
     auto_transparency: bool = False
     """True if no flag sets transparency; proxies are then transparent unless the installation predates that default."""
+    mirroring: Mirroring = Mirroring()
+    auto_mirroring: bool = False
+    """True if no flag sets mirroring; namespaces are then mirrored unless the installation predates that default."""
     show_in: str = ""
     """The namespace into which the cluster's other services are imported; "" disables this."""
     gateways: bool = False
@@ -95,6 +100,7 @@ class Controller:
             Informer(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice),
             Informer(api, "/api/v1/pods", Pod),
         )
+        self._namespace_map = NamespaceMap(settings.mirroring)
         self._events = EventRecorder(api)
         self._ready = False
         self._webhook = WebhookServer(lambda: self._injection, self._labels, lambda: self._ready)
@@ -135,6 +141,9 @@ class Controller:
             if self._settings.auto_transparency and self._injection.minor >= NATIVE_SIDECARS:
                 is_preferred = stored.get(TRANSPARENT_BY_DEFAULT) == "true"
                 self._injection = msgspec.structs.replace(self._injection, prefers_transparent=is_preferred)
+            if self._settings.auto_mirroring:
+                is_mirrored = stored.get(MIRRORING_BY_DEFAULT) == "true"
+                self._namespace_map.mirroring = self._settings.mirroring._replace(is_enabled=is_mirrored)
             tls, authority = webhook_context(stored, namespace, NAME), stored[AUTHORITY]
             host, port = self._settings.listen
             await self._webhook.start(host, port, tls)

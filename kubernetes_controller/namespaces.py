@@ -5,6 +5,11 @@ from typing import NamedTuple
 
 from model.namespaces import stored
 
+MOVE = "lictor.io/move"
+"""The label that moves a Kubernetes namespace out of the shared namespace, and into one of its own."""
+PREPARE, SWITCH, FINISH = STEPS = "prepare", "switch", "finish"
+"""Its values. Both namespaces serve calls in the first two; from the second on, addresses lead to the new one."""
+
 
 class Mirroring(NamedTuple):
     """The installation's settings, which mean what consul-k8s' `connectInject.consulNamespaces` mean."""
@@ -16,21 +21,55 @@ class Mirroring(NamedTuple):
 
 
 class NamespaceMap:
-    """Maps Kubernetes namespaces to lictor's."""
+    """Maps Kubernetes namespaces to lictor's, which are in stored form."""
 
-    def __init__(
-        self, mirroring: Mirroring = Mirroring(), labels_of: Callable[[str], Mapping[str, str]] = lambda name: {}
-    ) -> None:
-        """`labels_of` returns the labels of a Kubernetes namespace."""
+    def __init__(self, mirroring: Mirroring = Mirroring(), steps: Mapping[str, str] | None = None) -> None:
         self.mirroring = mirroring
-        self._labels_of = labels_of
+        self.steps = dict(steps or {})
+        """The values of the label `MOVE` that are in force, by Kubernetes namespace."""
+        self.on_change: list[Callable[[str], None]] = []
+        """Called with a Kubernetes namespace whose step has changed."""
+
+    def set_step(self, namespace: str, step: str) -> None:
+        """Set the step of a namespace's move; "" if it is not being moved."""
+        if self.steps.get(namespace, "") != step:
+            self.steps[namespace] = step
+            if not step:
+                del self.steps[namespace]
+            for callback in self.on_change:
+                callback(namespace)
+
+    def mirror(self, namespace: str) -> str:
+        """Return the namespace that a Kubernetes namespace has once it is mirrored."""
+        return stored(self.mirroring.prefix + namespace)
 
     def is_mirrored(self, namespace: str) -> bool:
         """Return whether a Kubernetes namespace has a namespace to itself."""
-        return self.mirroring.is_enabled
+        return self.mirroring.is_enabled or self.steps.get(namespace) in (SWITCH, FINISH)
+
+    def is_moving(self, namespace: str) -> bool:
+        """Return whether the services of a Kubernetes namespace are in two namespaces."""
+        return not self.mirroring.is_enabled and self.steps.get(namespace) in (PREPARE, SWITCH)
+
+    def is_shared(self, target: str) -> bool:
+        """Return whether one of lictor's namespaces may have services of several Kubernetes namespaces, or of hosts."""
+        return not target or (not self.mirroring.is_enabled and target == self.mirroring.destination)
 
     def target(self, namespace: str) -> str:
-        """Return lictor's namespace for a Kubernetes namespace, in stored form."""
-        if self.is_mirrored(namespace):
-            return stored(self.mirroring.prefix + namespace)
-        return self.mirroring.destination
+        """Return the namespace to which the addresses of a Kubernetes namespace lead, and as which its Pods call."""
+        return self.mirror(namespace) if self.is_mirrored(namespace) else self.mirroring.destination
+
+    def targets(self, namespace: str) -> tuple[str, ...]:
+        """Return the `target`, and during a move the other namespace after it."""
+        target = self.target(namespace)
+        if not self.is_moving(namespace):
+            return (target,)
+        return target, self.mirroring.destination if self.is_mirrored(namespace) else self.mirror(namespace)
+
+    def before_moves(self) -> "NamespaceMap":
+        """Return the map as it was before the moves that are in progress."""
+        return NamespaceMap(self.mirroring, {name: step for name, step in self.steps.items() if step == FINISH})
+
+    def after_moves(self) -> "NamespaceMap":
+        """Return the map as it will be after the moves that are in progress."""
+        return NamespaceMap(self.mirroring, dict.fromkeys(self.steps, FINISH))

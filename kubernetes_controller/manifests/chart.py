@@ -40,6 +40,9 @@ _VARIABLES = {
     "proxies": "$values.connectInject.proxies",
     "sync": "$values.syncCatalog.enabled",
     "transparent": "$values.connectInject.transparentProxy.defaultEnabled",
+    "namespaces": "$values.global.enableConsulNamespaces",
+    "mirroring": "$values.connectInject.consulNamespaces",
+    "destination": 'ternary "default" $mirroring.consulDestinationNamespace (eq (toString $namespaces) "false")',
     "mesh": "$values.meshGateway",
 }
 """The variables that the documents read, so that their lines stay short."""
@@ -101,6 +104,12 @@ _CHOICES = TemplateValues(
     inject_all=Expression("$values.connectInject.default"),
     names_transparency=Expression('kindIs "bool" $transparent'),
     transparent="{{ $transparent }}",
+    names_mirroring=Expression('or (kindIs "bool" $namespaces) (not $mirroring.mirroringK8S)'),
+    mirror_namespaces="{{ and $mirroring.mirroringK8S $namespaces }}",
+    has_mirror_prefix=Expression("$mirroring.mirroringK8SPrefix"),
+    mirror_prefix="{{ $mirroring.mirroringK8SPrefix }}",
+    names_destination=Expression('ne $destination "default"'),
+    destination_namespace="{{ $destination }}",
     sync=Expression("and $sync $values.syncCatalog.toConsul $values.syncCatalog.default"),
     metrics=Expression("$values.global.metrics.enabled"),
     peering=Expression("$values.global.peering.enabled"),

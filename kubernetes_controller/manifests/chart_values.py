@@ -74,6 +74,13 @@ def object_schema(settings: Iterable[Setting]) -> dict[str, Any]:
 
 SETTINGS = (
     Setting("global.datacenter", "dc1", "Name of the datacenter.", _NAME),
+    Setting(
+        "global.enableConsulNamespaces",
+        None,
+        "Put services into namespaces, as connectInject.consulNamespaces says; false keeps them all in default.\n"
+        "If unset: true, unless lictor was first installed as 0.6 or earlier.",
+        {"type": ["boolean", "null"]},
+    ),
     Setting("global.image", "lictor", "Image of lictor, with Envoy.", {**_TEXT, "pattern": r"^\S+$"}),
     Setting("global.metrics.enabled", False, "Let Prometheus read the metrics of all proxies, on port 20200.", _BOOL),
     Setting("global.peering.enabled", False, "Reconcile PeeringAcceptors and PeeringDialers.", _BOOL),
@@ -116,6 +123,24 @@ SETTINGS = (
         "Redirect all connections of Pods through their proxies, which needs NET_ADMIN.\n"
         "If unset: wherever Pods may have it, unless lictor was first installed as 0.4 or earlier.",
         {"type": ["boolean", "null"]},
+    ),
+    Setting(
+        "connectInject.consulNamespaces.mirroringK8S",
+        True,
+        "Give each Kubernetes namespace a namespace of the same name.",
+        _BOOL,
+    ),
+    Setting(
+        "connectInject.consulNamespaces.mirroringK8SPrefix",
+        "",
+        "Prefix for the names of mirrored namespaces.",
+        {**_TEXT, "pattern": "^([a-z0-9][a-z0-9-]{0,61})?$"},
+    ),
+    Setting(
+        "connectInject.consulNamespaces.consulDestinationNamespace",
+        "default",
+        "Namespace for all services without mirroringK8S.",
+        _NAME,
     ),
     Setting(
         "connectInject.proxies",

@@ -49,6 +49,10 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     """Whether Pods get a proxy unless they opt out; otherwise they must opt in."""
     transparent: bool | None = None
     """None: the controller decides."""
+    mirror_namespaces: bool | None = None
+    """None: the controller decides."""
+    mirror_prefix: str = ""
+    destination_namespace: str = "default"
     proxies: str = "pod"
     """The proxy mode: `pod`, `node`, or `both`."""
     sync: bool = False
@@ -105,6 +109,8 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
         if not 1 <= self.controllers <= 10:
             raise InvalidValue("-controllers: must be from 1 to 10")
         if problem := next(self._gateway_problems(), ""):
+            raise InvalidValue(problem)
+        if problem := mirroring_problem(self.mirror_prefix, self.destination_namespace):
             raise InvalidValue(problem)
 
     def _gateway_problems(self) -> Iterator[str]:
@@ -185,9 +191,24 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             inject_all=self.inject_all,
             names_transparency=self.transparent is not None,
             transparent=str(self.transparent).lower(),
+            names_mirroring=self.mirror_namespaces is not None,
+            mirror_namespaces=str(self.mirror_namespaces).lower(),
+            has_mirror_prefix=bool(self.mirror_prefix),
+            mirror_prefix=self.mirror_prefix,
+            names_destination=self.destination_namespace != "default",
+            destination_namespace=self.destination_namespace,
             sync=self.sync,
             metrics=self.metrics,
         )
+
+
+def mirroring_problem(prefix: str, destination: str) -> str:
+    """Return why the values of -mirror-prefix and -destination-namespace are invalid, or ""."""
+    if _NAME.fullmatch(f"{prefix}a") is None:
+        return f"-mirror-prefix: no namespace can begin with {prefix!r}"
+    if _NAME.fullmatch(destination) is None:
+        return f"-destination-namespace: {destination!r} must consist of a-z, 0-9 and '-'"
+    return ""
 
 
 def _is_port(text: str) -> bool:
@@ -260,6 +281,12 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     inject_all: Condition
     names_transparency: Condition
     transparent: str
+    names_mirroring: Condition
+    mirror_namespaces: str
+    has_mirror_prefix: Condition
+    mirror_prefix: str
+    names_destination: Condition
+    destination_namespace: str
     sync: Condition
     metrics: Condition
     peering: Condition

@@ -65,6 +65,17 @@ GATEWAYS: dict[str, Any] = {
             {"connectInject": {"transparentProxy": {"defaultEnabled": False}}, "ingressGateways": {"enabled": True}},
             Values(transparent=False, ingress_gateways=("ingress-gateway",)),
         ),
+        (
+            {
+                "global": {"enableConsulNamespaces": True},
+                "connectInject": {"consulNamespaces": {"mirroringK8SPrefix": "k8s-"}},
+            },
+            Values(mirror_namespaces=True, mirror_prefix="k8s-"),
+        ),
+        (
+            {"connectInject": {"consulNamespaces": {"mirroringK8S": False, "consulDestinationNamespace": "pods"}}},
+            Values(mirror_namespaces=False, destination_namespace="pods"),
+        ),
         ({"syncCatalog": {"enabled": True, "default": False, "toK8S": False}}, Values()),
         (
             GATEWAYS,

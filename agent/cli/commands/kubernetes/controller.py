@@ -17,6 +17,7 @@ from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiConfig
 from mesh import naming
 from model.go.errors import go_text
+from model.namespaces import stored
 from rpc.contexts import trusting_context
 
 
@@ -119,10 +120,15 @@ def controller(flags: Flags) -> int:
     from http_client.request import Tls
     from kubernetes_controller.client.kubeconfig import AccessError, find_access
     from kubernetes_controller.controller import Settings
+    from kubernetes_controller.manifests.values import mirroring_problem
+    from kubernetes_controller.namespaces import Mirroring
     from kubernetes_controller.pods.access_control import load_reviewer
     from kubernetes_controller.services.registrations import Options
 
     limit_arguments(flags)
+    prefix, destination = flags["mirror-prefix"], flags["destination-namespace"]
+    if problem := mirroring_problem(prefix, destination):
+        return fail(f"Error: {problem}")
     configure_logging(flags["log-level"], flags["log-json"])
     ca = _read_file(flags["ca-file"]) if flags["ca-file"] else ""
     token = _read_file(flags["token-file"]).strip() if flags["token-file"] else ""
@@ -141,6 +147,8 @@ def controller(flags: Flags) -> int:
         injection=_create_injection(flags, ca),
         options=Options(sync=flags["sync"], tag=flags["sync-tag"], prefix=flags["sync-prefix"]),
         auto_transparency=flags["transparent"] is None,
+        mirroring=Mirroring(bool(flags["mirror-namespaces"]), prefix, stored(destination)),
+        auto_mirroring=flags["mirror-namespaces"] is None and not stored(destination),
         listen=("", flags["port"]),
         reviewer=token_reviewer,
         show_in=flags["show-in"],

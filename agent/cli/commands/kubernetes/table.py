@@ -26,6 +26,20 @@ _TRANSPARENT = F(
     "bool",
     None,
 )
+_MIRRORING = (
+    F(
+        "mirror-namespaces",
+        "Give each Kubernetes namespace a namespace of the same name. Without this flag, new installations do so.",
+        "bool",
+        None,
+    ),
+    F("mirror-prefix", "Prefix for the names of mirrored namespaces."),
+    F(
+        "destination-namespace",
+        "Namespace for the services of all unmirrored Kubernetes namespaces.",
+        default="default",
+    ),
+)
 _METRICS = F("metrics", "Serve the metrics of all proxies for Prometheus, on port 20200.", "bool", False)
 _GATEWAYS = F("gateways", "Run Gateways of the Gateway API with lictor's class.", "bool", False)
 _PEERING = F(
@@ -101,6 +115,7 @@ COMMANDS: dict[str, Command] = {
             F("terminating-gateway", "Name of a terminating gateway to run.", "list"),
             F("terminating-secret", "Secret to mount in terminating gateways at /consul/userconfig/NAME.", "list"),
             _TRANSPARENT,
+            *_MIRRORING,
         ),
         about="""
 Prints all objects of an installation: read it, store it in Git, or pipe it into kubectl. It contains no
@@ -171,6 +186,7 @@ consul.hashicorp.com/connect-inject disables it, and prints all other manifests 
             F("token-file", "File with a management token.", names="file"),
             F("token-review", "Directory with the service account that may verify the tokens of Pods.", names="file"),
             _TRANSPARENT,
+            *_MIRRORING,
             _METHOD,
         ),
         about="""
