@@ -4,6 +4,7 @@ Pure.
     intentions     `decide`: who may call whom, for endpoints, proxies, the topology and `explain` alike
     naming         every SPIFFE ID, server name, and name of a proxy's resource
     entries/       validates configuration entries, each by itself and all together, before a change is proposed
+    policies/      selects the workload policies of a proxy, and decides by them
     identity/      certificates and their authorities
     services/      validates registered services, and merges their central defaults
     gateways/      binds gateways to routes and services

@@ -10,7 +10,7 @@ that permission is marked, and no Envoy that holds other services' keys serves a
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -19,9 +19,10 @@ from model.errors import RpcError
 from model.kinds import ServiceKind
 from model.structs.catalog import AccessLogsConfig, ConnectProxyConfig, EnvoyExtension, NodeService
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 UNPRIVILEGED = "lictor_unprivileged_code"
-"""The mark: a key of a registration's `Proxy.Config`, or of the `Meta` of service-defaults. Its value has no effect."""
+"""The mark: a key of a registration's `Proxy.Config`, or of the `Meta` of an entry. Its value has no effect."""
 KEY_HOLDING_KINDS = (ServiceKind.TERMINATING_GATEWAY, ServiceKind.API_GATEWAY)
 """The gateways that hold the keys of other services, or those of certificate entries."""
 NOT_SERVED = (
@@ -31,6 +32,8 @@ NOT_SERVED = (
 _CODE_EXTENSIONS = ("builtin/lua", "builtin/wasm", "builtin/property-override")
 _READING_VARIABLE = re.compile("%(ENVIRONMENT|FILE_CONTENT|SECRET)")
 """The variables of Envoy's formats that read more than the traffic."""
+
+Markable = TypeVar("Markable", bound=ServiceConfigEntry | WorkloadPolicyConfigEntry)
 
 
 class Code(NamedTuple):
@@ -51,6 +54,9 @@ def code_of_entry(entry: object) -> frozenset[Code]:
     if isinstance(entry, ProxyConfigEntry):
         logs = _in_logs(entry.access_logs)
         return frozenset((*_in_extensions(entry.envoy_extensions), *_in_configs([entry.config]), *logs))
+    if isinstance(entry, WorkloadPolicyConfigEntry):
+        custom = entry.authorization.extension if entry.authorization is not None else None
+        return frozenset(_in_extensions((*(entry.envoy_extensions or ()), *filter(None, [custom]))))
     if not isinstance(entry, ServiceConfigEntry):
         return frozenset()
     section = entry.upstream_config
@@ -117,14 +123,14 @@ def mark_service(service: NodeService) -> NodeService:
     return msgspec.structs.replace(service, proxy=msgspec.structs.replace(service.proxy, config=config))
 
 
-def mark_entry(entry: ServiceConfigEntry) -> ServiceConfigEntry:
+def mark_entry(entry: Markable) -> Markable:
     """Return an entry with the mark."""
     return msgspec.structs.replace(entry, meta={**(entry.meta or {}), UNPRIVILEGED: "true"})
 
 
 def unmark_entry(entry: Any) -> Any:
     """Return an entry of any kind without the mark."""
-    if not isinstance(entry, ServiceConfigEntry) or not is_marked(entry.meta):
+    if not isinstance(entry, ServiceConfigEntry | WorkloadPolicyConfigEntry) or not is_marked(entry.meta):
         return entry
     meta = {key: value for key, value in (entry.meta or {}).items() if key != UNPRIVILEGED}
     return msgspec.structs.replace(entry, meta=meta or None)

@@ -33,6 +33,7 @@ class EntryKind(_Text):
     FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
     RATE_LIMIT = "rate-limit"
     SAMENESS_GROUP = "sameness-group"
+    WORKLOAD_POLICY = "workload-policy"
 
 
 ROUTING_KINDS = (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_RESOLVER)

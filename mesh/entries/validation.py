@@ -7,6 +7,7 @@ import msgspec
 
 from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, sameness_groups, traffic
 from mesh.entries.references import check_references
+from mesh.entries.workload_policies import normalize_policy
 from mesh.intention_changes import check_entry
 from mesh.intentions import normalize_intentions
 from model.errors import InvalidNamespace, RpcError
@@ -24,6 +25,7 @@ from model.structs.api_gateway import (
 from model.structs.config_rpc import kind_of
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 
 def _normalize_intentions(
@@ -53,6 +55,7 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
     BoundAPIGatewayConfigEntry: lambda entry: entry,
     config_entries.GlobalRateLimitConfigEntry: rate_limits.normalize_rate_limit,
     config_entries.SamenessGroupConfigEntry: sameness_groups.normalize_group,
+    WorkloadPolicyConfigEntry: normalize_policy,
 }
 
 

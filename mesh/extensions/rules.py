@@ -14,9 +14,10 @@ from model.go.weak_decode import WeakError, decode_ignoring_unknown, format_erro
 from model.structs.catalog import EnvoyExtension
 
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
+EXT_AUTHZ = "builtin/ext-authz"
 KINDS: dict[str, type[Arguments]] = {
     "builtin/aws/lambda": Lambda,
-    "builtin/ext-authz": ExtAuthz,
+    EXT_AUTHZ: ExtAuthz,
     "builtin/lua": Lua,
     "builtin/otel-access-logging": AccessLogging,
     "builtin/property-override": PropertyOverride,

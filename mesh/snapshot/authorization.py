@@ -8,7 +8,8 @@ import msgspec
 from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import provider_problem
 from mesh.intentions import plain_intention
-from mesh.snapshot.dependencies import Entry, Intentions, PeerRoots, Rules
+from mesh.policies.selection import Workload, workload_of
+from mesh.snapshot.dependencies import Entry, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.requests import Authorization, JwtProvider, Permission, Rule
 from model.go.json import to_json
@@ -25,7 +26,8 @@ def compose_authorization(
     With `validated` providers, invalid tokens are rejected regardless of the intentions. `namespace` is the service's,
     in stored form.
     """
-    rules, has_namespaces = draft.require(Intentions(service, draft.datacenter, namespace=namespace)) or Rules()
+    workload = (workload_of(draft.service) or Workload(service))._replace(name=service, namespace=namespace)
+    rules, has_namespaces, _ = draft.rules(workload)
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
     peers = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.proxy_code import code_of_proxy, is_marked
+from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, code_of_proxy, is_marked
 from mesh.snapshot.api_gateway import compose_api_gateway
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import Draft, Registration, Results
@@ -86,10 +86,18 @@ def compose(registration: Registration, results: Results) -> Composition:
         name_servers=tuple(draft.name_servers),
         udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
-        has_unprivileged_code=is_marked(service.proxy.config) and bool(code_of_proxy(service.proxy)),
+        has_unprivileged_code=_has_unprivileged_code(draft),
         namespace=draft.namespace,
     )
     return Composition(snapshot, dependencies)
+
+
+def _has_unprivileged_code(draft: Draft) -> bool:
+    proxy = draft.service.proxy
+    policies = () if draft.service.kind in KEY_HOLDING_KINDS else draft.policies  # Those leave such code out.
+    return (is_marked(proxy.config) and bool(code_of_proxy(proxy))) or any(
+        is_marked(policy.meta) and code_of_entry(policy) for policy in policies
+    )
 
 
 def _with_dual_stack(listeners: list[Listener]) -> list[Listener]:

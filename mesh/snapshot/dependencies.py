@@ -73,6 +73,7 @@ from model.structs.namespace import NamespaceQuery, NamespaceStatus
 from model.structs.operator import IndexedFeatureNames
 from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
 from model.structs.queries import PreparedQueryExecuteRequest, PreparedQueryExecuteResponse
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -198,26 +199,37 @@ class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
 
 
 class Rules(NamedTuple):
-    """The intentions for calls to a service by precedence, and whether the cluster has namespaces enabled."""
+    """The intentions for calls to a service by precedence, and whether the cluster has namespaces enabled.
+
+    `policies` are the workload policies that may select its instances.
+    """
 
     ordered: tuple[Rule, ...] = ()
     has_namespaces: bool = False
+    policies: tuple[WorkloadPolicyConfigEntry, ...] = ()
 
 
 class Intentions(Dependency[Rules], frozen=True):
-    """The intentions for calls to a service."""
+    """The intentions and the workload policies of a service or gateway, for its Pods in a Kubernetes namespace."""
 
     method = "Intention.Match"
     service: str
     datacenter: str
+    kubernetes_namespace: str = ""
 
     def request(self) -> Query:
         entry = IntentionMatchEntry(name=self.service, namespace=spelled(self.namespace))
         match_query = IntentionQueryMatch(type="destination", entries=[entry])
-        return IntentionQueryRequest(match=match_query, datacenter=self.datacenter)
+        return IntentionQueryRequest(
+            match=match_query,
+            datacenter=self.datacenter,
+            enforces_policies=True,
+            kubernetes_namespace=self.kubernetes_namespace,
+        )
 
     def extract(self, reply: IndexedIntentionMatches) -> Rules:
-        return Rules(rules_of(reply.matches[0] if reply.matches else ()), reply.has_namespaces)
+        rules = rules_of(reply.matches[0] if reply.matches else ())
+        return Rules(rules, reply.has_namespaces, tuple(reply.policies or ()))
 
 
 class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):

@@ -5,15 +5,16 @@ Its parts are used only when nothing was missing.
 """
 
 from collections.abc import Iterable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
 from mesh.naming import PREPARED_QUERY, gateway_wildcards
+from mesh.policies.selection import Workload, select, workload_of
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances, NamespacesEnabled
+from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances, Intentions, NamespacesEnabled, Rules
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (
     AppProtocol,
@@ -39,6 +40,7 @@ from model.structs.config_entries import (
     MeshTLSConfig,
     RequestNormalizationMeshConfig,
 )
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 T = TypeVar("T")
 
@@ -124,6 +126,19 @@ class Draft:
         dependency = NamespacesEnabled(self.datacenter)
         # Without an answer from the servers, another namespace must not be taken for `default`.
         return bool(self.require(dependency)) or isinstance(self._results.get(dependency), Unavailable)
+
+    def rules(self, workload: Workload) -> Rules:
+        """Return the intentions to a workload's service, and the policies that select the workload."""
+        place = workload.kubernetes_namespace
+        rules = self.require(Intentions(workload.name, self.datacenter, place, namespace=workload.namespace)) or Rules()
+        charge(len(rules.policies))
+        return rules._replace(policies=tuple(select(rules.policies, workload))) if rules.policies else rules
+
+    @cached_property
+    def policies(self) -> tuple[WorkloadPolicyConfigEntry, ...]:
+        """The workload policies that select the proxy, the most specific first."""
+        workload = workload_of(self.service)
+        return self.rules(workload).policies if workload is not None else ()
 
     def resolve(self, named: str) -> str:
         """Return the stored form of a namespace that the proxy or its entry names; "" means the proxy's own."""

@@ -11,6 +11,7 @@ from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Wasm
 from mesh.extensions.own import Jwt, Mirror, PlainCallers
 from mesh.extensions.rules import KINDS, TRACING, decode_arguments, version_matches
+from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Extension
@@ -25,6 +26,12 @@ def add_extensions(draft: Draft, trust_domain: str) -> None:
     proxy = draft.service.proxy
     for extension in proxy.envoy_extensions or ():
         _add_extension(draft, extension, None, trust_domain)
+    for policy in reversed(draft.policies):  # The most specific comes last, to change what the others have set.
+        if draft.service.kind in KEY_HOLDING_KINDS and is_marked(policy.meta) and code_of_entry(policy):
+            draft.add_problem(f"the workload-policy {policy.name} has code that was written without mesh:write")
+            continue
+        for extension in policy.envoy_extensions or ():
+            _add_extension(draft, extension, None, trust_domain)
     for upstream in draft.upstreams:
         for extension in _upstream_extensions(upstream):
             _add_extension(draft, extension, upstream, trust_domain)

@@ -59,6 +59,7 @@ from model.structs.routing import (
     ServiceSplit,
 )
 from model.structs.txn import TxnRequest
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
     LogFormat.RELEASE_0_3: {
@@ -108,6 +109,7 @@ _NEWER_KINDS: dict[type[Wire], LogFormat] = {
     FileSystemCertificateConfigEntry: LogFormat.RELEASE_0_2,
     GlobalRateLimitConfigEntry: LogFormat.RELEASE_0_4,
     SamenessGroupConfigEntry: LogFormat.RELEASE_0_7,
+    WorkloadPolicyConfigEntry: LogFormat.RELEASE_0_7,
 }
 _NEWER_OIDC_KEYS = (
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", "JWKSURL"),

@@ -172,6 +172,10 @@ def intentions_to(name: ServiceName) -> Topic:
     return "intentions", name
 
 
+MESH_WIDE_POLICIES: Topic = ("mesh-wide-policies",)
+"""The workload policies that select proxies of all namespaces."""
+
+
 def intentions_from(stored: str) -> Topic:
     """Return the topic of the intentions whose source is in a namespace, or for "*" is `*/*`."""
     return "intentions-from", stored

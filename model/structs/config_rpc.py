@@ -50,6 +50,7 @@ from model.structs.config_entries import (
 )
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 
 class ConfigEntryQuery(Query, frozen=True):
@@ -170,6 +171,7 @@ ConfigEntry = (
     | FileSystemCertificateConfigEntry
     | GlobalRateLimitConfigEntry
     | SamenessGroupConfigEntry
+    | WorkloadPolicyConfigEntry
 )
 """Any configuration entry; `mesh` and `exported-services` have no kind field on the wire."""
 
@@ -193,6 +195,7 @@ CONFIG_ENTRY_KINDS: dict[str, type[ConfigEntry]] = {
     EntryKind.FILE_SYSTEM_CERTIFICATE: FileSystemCertificateConfigEntry,
     EntryKind.RATE_LIMIT: GlobalRateLimitConfigEntry,
     EntryKind.SAMENESS_GROUP: SamenessGroupConfigEntry,
+    EntryKind.WORKLOAD_POLICY: WorkloadPolicyConfigEntry,
 }
 
 

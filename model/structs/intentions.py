@@ -6,6 +6,7 @@ from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, NamespaceReference, 
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 from model.structs.catalog import ServiceRef
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 
 class IntentionHTTPHeaderPermission(Wire, frozen=True):
@@ -168,13 +169,19 @@ class IntentionQueryExact(Wire, frozen=True):
 
 
 class IntentionQueryRequest(Query, frozen=True):
-    """Arguments of `Intention.Check`, `Intention.Get`, `Intention.Match`, `Internal.GatewayIntentions`."""
+    """Arguments of `Intention.Check`, `Intention.Get`, `Intention.Match`, `Internal.GatewayIntentions`.
+
+    A caller of `Intention.Match` that `enforces_policies` gets the workload policies of the destinations, except those
+    for Pods of another `kubernetes_namespace`.
+    """
 
     check: IntentionQueryCheck | None = None
     datacenter: str = ""
     exact: IntentionQueryExact | None = None
     intention_id: str = ""
     match: IntentionQueryMatch | None = None
+    enforces_policies: Annotated[bool, WIRE_OMIT] = False
+    kubernetes_namespace: Annotated[str, WIRE_OMIT] = ""
 
 
 class IntentionListRequest(Query, frozen=True):
@@ -202,3 +209,4 @@ class IndexedIntentionMatches(Meta, frozen=True):
 
     matches: list[list[Intention]] | None = None
     has_namespaces: Annotated[bool, WIRE_OMIT] = False
+    policies: Annotated[list[WorkloadPolicyConfigEntry] | None, WIRE_OMIT] = None

@@ -8,8 +8,8 @@ from typing import Annotated, Any, TypeVar
 
 from model.codec.protobuf import Message
 from model.codec.wire import Name, Wire
-from model.structs import catalog_messages, peering_messages
 from model.structs.catalog import CheckServiceNode, PeeredCallers, PeeredDecisions, PeeredPort, ServicePort
+from model.structs.messages import catalog_messages, peering_messages
 from model.structs.peering import ExchangeSecretRequest, ExchangeSecretResponse, RemoteInfo
 
 W = TypeVar("W", bound=Wire)

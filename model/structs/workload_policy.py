@@ -17,7 +17,8 @@ class LabelRequirement(Wire, frozen=True):
 class WorkloadSelector(Wire, frozen=True):
     """The proxies that meet all of these conditions; without any, all sidecars of the entry's namespace.
 
-    Only entries of `default` may set `all_namespaces`. Labels are compared with the metadata of the instance.
+    Only entries of `default` may set `all_namespaces`. Labels are compared with the metadata of the instance. The
+    `kubernetes_namespace` "*" means any Pod. Ingress and API gateways are selected by name, by labels, or as Pods.
     """
 
     all_namespaces: Annotated[bool, OMIT] = False

@@ -30,6 +30,7 @@ from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import IntentionMutation, IntentionRequest
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat import earlier_rules
 from server.compat.releases import Release
 from server.state.namespaces import Namespaces
@@ -89,6 +90,10 @@ def _source_namespaces(entry: Any) -> set[str]:
     return {source_of(entry, source).namespace for source in entry.sources or ()}
 
 
+def _is_mesh_wide(entry: Any) -> bool:
+    return isinstance(entry, WorkloadPolicyConfigEntry) and entry.selector.all_namespaces
+
+
 def _source_index(namespace: str) -> str:
     """Return the name of the index of the intentions from a namespace to those other than `default`."""
     return f"{namespace_prefix(spelled(namespace))}intentions-from"
@@ -127,6 +132,7 @@ class ConfigEntries:
         self._by_source_namespace = self.rows.add_index(_source_namespaces)
         self._by_chained_service = self.rows.add_index(chained_services)
         self._by_served_namespace = self.rows.add_index(_served_namespaces)
+        self._mesh_wide = self.rows.add_index(lambda row: (True,) if _is_mesh_wide(row) else ())
         self._by_intention_id = self.rows.add_index(
             _index_intentions(lambda row: {source.legacy_id for source in row.sources or ()} - {""})
         )
@@ -267,6 +273,15 @@ class ConfigEntries:
         row = self._namespaces.rows.get(namespace)  # Intentions from it may be older than it.
         return entries, max(self._indexes.get(INDEX, *map(_source_index, namespaces)), row.create_index if row else 0)
 
+    def policies_in(self, namespace: str, watch: Watch | None) -> list[WorkloadPolicyConfigEntry]:
+        """Return the workload policies of a namespace, and those for all. The index is `index_in(namespace)`."""
+        own, _ = self.list_kind(EntryKind.WORKLOAD_POLICY, watch, namespace)
+        if namespace in ("", ANY_NAMESPACE):
+            return own
+        if watch is not None:
+            watch.track(topics.MESH_WIDE_POLICIES)
+        return [*own, *self._mesh_wide.find(True)]
+
     def leading_to(self, service: ServiceRef) -> list[Any]:
         """Return the routers, splitters, resolvers and ingress gateways that lead to a service, directly or not."""
         keys: set[EntryKey] = set()
@@ -398,5 +413,7 @@ class ConfigEntries:
             for entry in filter(None, versions):
                 self._indexes.set(index, *self._source_indexes(entry))
                 self._journal.touch(*map(topics.intentions_from, _source_namespaces(entry)))
+        if any(map(_is_mesh_wide, versions)):
+            self._journal.touch(topics.MESH_WIDE_POLICIES)
         for hook in self.on_change:
             hook(index, key)

@@ -12,17 +12,7 @@ from model.errors import RpcError
 from model.store import topics
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
-from model.structs.peering import (
-    DELETING,
-    TERMINATED,
-    ConsulPeering,
-    Peering,
-    PeeringDelete,
-    PeeringSecrets,
-    PeeringTrustBundle,
-    PeeringWrite,
-)
-from model.structs.peering_messages import (
+from model.structs.messages.peering_messages import (
     BUNDLE,
     BUNDLE_WRITE,
     BY_ID,
@@ -32,6 +22,16 @@ from model.structs.peering_messages import (
     SECRETS_STEP,
     WRITE,
     SecretsStep,
+)
+from model.structs.peering import (
+    DELETING,
+    TERMINATED,
+    ConsulPeering,
+    Peering,
+    PeeringDelete,
+    PeeringSecrets,
+    PeeringTrustBundle,
+    PeeringWrite,
 )
 
 PEERINGS = "peering"

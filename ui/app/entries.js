@@ -7,7 +7,7 @@ import { DEFAULT, enc, go, place } from "./place.js";
 
 const KINDS = ["service-defaults", "service-resolver", "service-router", "service-splitter", "service-intentions", "proxy-defaults", "mesh",
   "exported-services", "ingress-gateway", "terminating-gateway", "api-gateway", "http-route", "tcp-route", "inline-certificate", "jwt-provider",
-  "sameness-group", "control-plane-request-limit"];
+  "workload-policy", "sameness-group", "control-plane-request-limit"];
 
 /** Kinds that apply to all namespaces, and so are only in `default`. */
 const SHARED = new Set(["proxy-defaults", "mesh", "exported-services", "jwt-provider", "sameness-group", "control-plane-request-limit"]);

@@ -11,8 +11,8 @@ from model.codec.protobuf import Message
 from model.errors import AccessDenied, PeeringDisabled, RpcError
 from model.go.durations import parse_duration
 from model.kinds import ServiceKind
+from model.structs.messages.peering_messages import BUNDLE, PEERING
 from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
-from model.structs.peering_messages import BUNDLE, PEERING
 from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import unary

@@ -15,8 +15,8 @@ from model.errors import AccessDenied, InvalidNamespace, NamespacesDisabled, Rpc
 from model.go.durations import SECOND
 from model.namespaces import ANY_NAMESPACE, partition_problem, stored
 from model.structs.catalog import CheckServiceNode, Node, NodeService
-from model.structs.catalog_messages import INSTANCE, NODE, SERVICE
 from model.structs.catalog_rpc import ServiceSpecificRequest
+from model.structs.messages.catalog_messages import INSTANCE, NODE, SERVICE
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
 from server.query.context import Context

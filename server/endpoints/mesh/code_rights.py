@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from mesh.policies.selection import may_select_gateways
 from mesh.proxy_code import (
     KEY_HOLDING_KINDS,
     Code,
@@ -17,6 +18,8 @@ from model.feature_gates import RESTRICT_PROXY_CODE
 from model.kinds import EntryKind
 from model.structs.catalog import NodeService
 from model.structs.config_entries import ServiceConfigEntry
+from model.structs.config_rpc import kind_of
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.endpoints.operator.feature_gates import is_enabled
 from server.query.authorizer import Authorizer
 from server.state.store import Store
@@ -27,22 +30,25 @@ _SYNTHETIC_NODE = "synthetic-node"
 
 def authorize_entry_code(store: Store, authz: Authorizer, entry: Any) -> Any:
     """Return an entry as it is stored: marked if it has unprivileged code. Raises RpcError if that is not allowed."""
-    if not isinstance(entry, ServiceConfigEntry):
+    if not isinstance(entry, ServiceConfigEntry | WorkloadPolicyConfigEntry):
         return entry  # The only other kind with code always needs mesh:write.
     code = code_of_entry(entry)
     if not code:
         return unmark_entry(entry)
     if authz.allowed("mesh", "write"):
         return entry
-    if is_enabled(store, RESTRICT_PROXY_CODE) or _holds_keys(store, entry.name, entry.namespace):
+    if is_enabled(store, RESTRICT_PROXY_CODE) or _reaches_keys(store, entry):
         require_mesh_write(authz, code)
-    stored, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, entry.name, None, entry.namespace)
+    stored, _ = store.config_entries.get(kind_of(entry), entry.name, None, entry.namespace)
     is_known = code <= code_of_entry(stored) and not is_marked(stored.meta)
     return entry if is_known else mark_entry(entry)
 
 
-def _holds_keys(store: Store, name: str, namespace: str) -> bool:
-    """Return whether a name is that of a gateway that holds other services' keys."""
+def _reaches_keys(store: Store, entry: ServiceConfigEntry | WorkloadPolicyConfigEntry) -> bool:
+    """Return whether an entry may apply to a gateway that holds other services' keys."""
+    if isinstance(entry, WorkloadPolicyConfigEntry):
+        return may_select_gateways(entry.selector)
+    name, namespace = entry.name, entry.namespace
     return any(
         store.config_entries.get(kind, name, None, namespace)[0] is not None
         or store.catalog.within(namespace).has_instances(kind, name)

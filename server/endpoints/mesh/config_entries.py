@@ -35,10 +35,11 @@ from model.structs.config_rpc import (
     ServiceConfigResponse,
     kind_of,
 )
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
 from server.endpoints.mesh.entry_changes import write_entry
-from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_read, require_write
+from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_change, require_read
 from server.endpoints.operator.rate_limits import check_limit
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
@@ -101,7 +102,8 @@ async def _write(context: Context, authz: Authorizer, request: ConfigEntryReques
 
 async def check_overrides(entry: Any) -> None:
     """Raise RpcError for an entry that changes fields which Envoy does not have."""
-    extensions = entry.envoy_extensions if isinstance(entry, ServiceConfigEntry | ProxyConfigEntry) else None
+    has_extensions = isinstance(entry, ServiceConfigEntry | ProxyConfigEntry | WorkloadPolicyConfigEntry)
+    extensions = entry.envoy_extensions if has_extensions else None
     for number, extension in enumerate(extensions or ()):
         arguments = decode_arguments(extension)
         if isinstance(arguments, PropertyOverride):
@@ -129,7 +131,7 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
     if isinstance(args.entry, ProxyConfigEntry):
         check_proxy_defaults_name(args.entry.name)
     entry, authz = _place_entry(context, args)
-    require_write(authz, entry)
+    require_change(context.fsm.store, authz, entry)
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":
         await confirm_leadership(context)

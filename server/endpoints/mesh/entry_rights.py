@@ -6,10 +6,12 @@ Outside `default` they also need the permission for a service of their name, so 
 
 from typing import Any
 
+from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.references import WILDCARD, find_references, refers_to_entry
 from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE
 from model.structs import config_entries
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
@@ -22,6 +24,7 @@ from model.structs.api_gateway import (
 from model.structs.catalog import ServiceRef
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.endpoints.mesh.code_rights import authorize_entry_code
 from server.query.authorizer import Authorizer
 from server.state.config_entries import entry_key, entry_name
@@ -42,6 +45,7 @@ _MESH_ENTRIES = (
     FileSystemCertificateConfigEntry,
 )
 _PUBLIC_KINDS = frozenset((EntryKind.PROXY_DEFAULTS, EntryKind.MESH))
+_INTENTION_KINDS = (EntryKind.SERVICE_INTENTIONS, EntryKind.WORKLOAD_POLICY)
 _MESH_READ_KINDS = frozenset(
     (
         EntryKind.EXPORTED_SERVICES,
@@ -68,13 +72,46 @@ def require_write(authz: Authorizer, entry: Any) -> None:
         own.require("operator", "write")
     elif isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
         own.require("intention", "write", entry_name(entry))
+    elif isinstance(entry, WorkloadPolicyConfigEntry):
+        own.require("intention", "write", WILDCARD)
     else:
         own.require("service", "write", entry_name(entry))
 
 
+def require_change(store: Store, authz: Authorizer, entry: Any) -> None:
+    """Raise RpcError unless a token may replace or delete the stored entry that has the key of `entry`."""
+    require_write(authz, entry)
+    if isinstance(entry, WorkloadPolicyConfigEntry) and (old := store.config_entries.rows.get(entry_key(entry))):
+        _require_policy(authz, old)
+
+
+def _require_policy(authz: Authorizer, entry: WorkloadPolicyConfigEntry) -> None:
+    """Raise RpcError unless a token could make a policy's settings for every service that it may select."""
+    there = authz.within(ANY_NAMESPACE if entry.selector.all_namespaces else entry.namespace)
+    there.require("intention", "write", WILDCARD)
+    if (
+        entry.mutual_tls
+        or entry.egress
+        or entry.envoy_extensions
+        or (entry.authorization and entry.authorization.extension)
+    ):
+        there.require_every("service", "write")
+
+
+def _require_permissive(store: Store, authz: Authorizer, entry: WorkloadPolicyConfigEntry) -> None:
+    """Raise RpcError if a policy admits callers without TLS, unless the mesh allows that or the token could let it."""
+    tls, (mesh, _) = entry.mutual_tls, store.config_entries.get(EntryKind.MESH, "mesh")
+    is_permissive = tls is not None and PERMISSIVE in (tls.mode, *(tls.ports or {}).values())
+    if is_permissive and not (mesh is not None and mesh.allow_enabling_permissive_mutual_tls):
+        authz.within("").require("mesh", "write")
+
+
 def require_entry(store: Store, authz: Authorizer, entry: Any) -> None:
     """Raise RpcError unless a token may write an entry, and refer to what it refers to."""
-    require_write(authz, entry)
+    require_change(store, authz, entry)
+    if isinstance(entry, WorkloadPolicyConfigEntry):
+        _require_policy(authz, entry)
+        _require_permissive(store, authz, entry)
     _require_references(authz, entry, store.namespaces.enabled)
 
 
@@ -111,11 +148,11 @@ def can_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -> bo
 
 def can_read_all(authz: Authorizer, kind: str) -> bool:
     """Return whether all entries of a kind, or of all kinds, may be read in the namespace of the permissions."""
-    if kind in ("", EntryKind.SERVICE_INTENTIONS) and not authz.allowed_every("intention", "read"):
+    if kind in ("", *_INTENTION_KINDS) and not authz.allowed_every("intention", "read"):
         return False
     if (not kind or kind in _MESH_READ_KINDS) and not authz.allowed("mesh", "read"):
         return False
-    return kind == EntryKind.SERVICE_INTENTIONS or authz.allowed_every("service", "read")
+    return kind in _INTENTION_KINDS or authz.allowed_every("service", "read")
 
 
 def require_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -> None:
@@ -133,6 +170,8 @@ def require_read(authz: Authorizer, kind: str, name: str, namespace: str = "") -
         authz.require("operator", "read")
     elif kind == EntryKind.SERVICE_INTENTIONS:
         authz.require("intention", "read", name)
+    elif kind == EntryKind.WORKLOAD_POLICY:
+        authz.require_every("intention", "read")
     else:
         authz.require("service", "read", name)
 

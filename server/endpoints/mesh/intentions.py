@@ -7,6 +7,7 @@ import msgspec
 
 from mesh import intentions as logic
 from mesh.intention_changes import check_unqualified, find
+from mesh.policies.selection import ANY_POD, may_select
 from mesh.sameness import expand_intentions
 from model.budget import charge
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
@@ -28,6 +29,7 @@ from model.structs.intentions import (
     IntentionRequest,
     SourceIntention,
 )
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
@@ -56,6 +58,13 @@ def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) ->
     """Return the intentions that can apply to calls to a service, in order, and the index to wait from."""
     entries = store.config_entries.intentions_to((destination.name,), watch, destination.namespace)
     return _expand(store, entries, watch), store.config_entries.index_in(destination.namespace)
+
+
+def policies_of(store: Store, service: ServiceRef, watch: Watch | None) -> list[WorkloadPolicyConfigEntry]:
+    """Return the workload policies that may select instances of a service; their index is that of `intentions_to`."""
+    entries = store.config_entries.policies_in(service.namespace, watch)
+    charge(len(entries) / 5)
+    return [entry for entry in entries if may_select(entry, service.name, service.namespace)]
 
 
 def intentions_from(store: Store, source: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
@@ -178,6 +187,7 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         rights.require("intention", "read", entry.name)
         services.append(ServiceRef(entry.name, namespace))
     matches, index = [], store.config_entries.index_in()
+    policies: list[WorkloadPolicyConfigEntry] = []
     for service in services:
         if args.match.type == "source":
             intentions, changed = intentions_from(store, service, watch)
@@ -185,12 +195,23 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         else:
             intentions, changed = intentions_to(store, service, watch)
             matches.append(logic.for_destination(intentions, service))
+            if args.enforces_policies:
+                policies += _narrow(policies_of(store, service, watch), args.kubernetes_namespace)
         index = max(index, changed)
     default, _ = store.namespaces.get("", None if store.namespaces.enabled else watch)
     enabled_at = default.create_index if default is not None else 0
     return IndexedIntentionMatches(
-        matches=matches, index=max(index, enabled_at), has_namespaces=store.namespaces.enabled
+        matches=matches,
+        index=max(index, enabled_at),
+        has_namespaces=store.namespaces.enabled,
+        policies=policies or None,
     )
+
+
+def _narrow(policies: list[WorkloadPolicyConfigEntry], kubernetes_namespace: str) -> list[WorkloadPolicyConfigEntry]:
+    """Leave out the policies for the Pods of other Kubernetes namespaces, which may share one of lictor's."""
+    kept = ("", ANY_POD, kubernetes_namespace)
+    return [entry for entry in policies if not kubernetes_namespace or entry.selector.kubernetes_namespace in kept]
 
 
 def _visible_from(intentions: Iterable[Intention], source: ServiceRef, authz: Authorizer) -> list[Intention]:

@@ -16,6 +16,7 @@ from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
+from model.structs.messages.peering_messages import BUNDLE, PEERING
 from model.structs.peering import (
     DELETING,
     PENDING,
@@ -27,7 +28,6 @@ from model.structs.peering import (
     PeeringTrustBundle,
     PeeringWrite,
 )
-from model.structs.peering_messages import BUNDLE, PEERING
 from server.fsm import Fsm
 from tests.server.state.peering_rows import EAST
 from tests.support.protobuf import field

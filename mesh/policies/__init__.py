@@ -1,0 +1,1 @@
+"""Workload policies: which proxies an entry selects, what its conditions mean, and what it decides."""

@@ -1,0 +1,129 @@
+"""Finds the workload policies of a proxy, and the settings that result from them."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key
+from model.kinds import CONNECT_PROXY, ServiceKind
+from model.structs.catalog import NodeService
+from model.structs.workload_policy import LabelRequirement, PolicyEgress, WorkloadPolicyConfigEntry, WorkloadSelector
+
+ANY_POD = "*"
+"""The `kubernetes_namespace` that selects the Pods of all of them."""
+EDGE_KINDS = (ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY)
+"""The gateways that accept calls from outside the mesh."""
+_APP_KEYS = tuple(map(metadata_key, ("app.kubernetes.io/name", "app", "k8s-app")))
+
+Policies = Sequence[WorkloadPolicyConfigEntry]
+
+
+class Workload(NamedTuple):
+    """What selectors see of an instance: its service or gateway, its namespace in stored form, and its metadata."""
+
+    name: str
+    namespace: str = ""
+    meta: Mapping[str, str] = {}
+    is_gateway: bool = False
+
+    @property
+    def kubernetes_namespace(self) -> str:
+        """That of its Pod; "" if it is no Pod."""
+        return self.meta.get(KUBERNETES_NAMESPACE, "")
+
+    def label(self, name: str) -> str | None:
+        """Return the value of a label. Outside Kubernetes, the labels that name an application default to the name."""
+        key = metadata_key(name)
+        return self.meta.get(key, self.name if key in _APP_KEYS and not self.kubernetes_namespace else None)
+
+
+def workload_of(service: NodeService) -> Workload | None:
+    """Return the workload of an instance or of its proxy; None for the gateways that only the mesh calls."""
+    if service.kind in EDGE_KINDS:
+        return Workload(service.service, service.namespace, service.meta or {}, is_gateway=True)
+    if service.kind == CONNECT_PROXY:
+        return Workload(service.proxy.destination_service_name, service.namespace, service.meta or {})
+    return None if service.kind else Workload(service.service, service.namespace, service.meta or {})
+
+
+def select(policies: Iterable[WorkloadPolicyConfigEntry], workload: Workload | None) -> list[WorkloadPolicyConfigEntry]:
+    """Return the policies that select a workload: the most specific first, then the oldest, as in Istio."""
+    if workload is None:
+        return []
+    selected = (entry for entry in policies if selects(entry, workload))
+    return sorted(selected, key=lambda entry: (_rank(entry), entry.create_index, entry.namespace, entry.name))
+
+
+def _rank(entry: WorkloadPolicyConfigEntry) -> int:
+    selector = entry.selector
+    if entry.is_default:
+        return 4
+    if selector.labels or selector.expressions or selector.services or selector.gateways:
+        return 1 if selector.all_namespaces else 0
+    return 3 if selector.all_namespaces or selector.kubernetes_namespace == ANY_POD else 2
+
+
+def may_select(entry: WorkloadPolicyConfigEntry, name: str, namespace: str) -> bool:
+    """Return whether a policy selects some possible instance of a service or gateway."""
+    selector = entry.selector
+    if entry.namespace != namespace and (entry.namespace or not selector.all_namespaces):
+        return False
+    return not (selector.services or selector.gateways) or _has_name(
+        (*(selector.services or ()), *(selector.gateways or ())), name
+    )
+
+
+def selects(entry: WorkloadPolicyConfigEntry, workload: Workload) -> bool:
+    """Return whether a policy selects a workload."""
+    selector = entry.selector
+    if not may_select(entry, workload.name, workload.namespace) or not _selects_kind(selector, workload):
+        return False
+    wanted, actual = selector.kubernetes_namespace, workload.kubernetes_namespace
+    if wanted and not (wanted in (ANY_POD, actual) if actual else workload.is_gateway and selector.gateways):
+        return False
+    return all(workload.label(name) == value for name, value in (selector.labels or {}).items()) and all(
+        _meets(requirement, workload.label(requirement.key)) for requirement in selector.expressions or ()
+    )
+
+
+def _selects_kind(selector: WorkloadSelector, workload: Workload) -> bool:
+    if selector.services or selector.gateways:
+        return _has_name((selector.gateways if workload.is_gateway else selector.services) or (), workload.name)
+    return not workload.is_gateway or may_select_gateways(selector)
+
+
+def may_select_gateways(selector: WorkloadSelector) -> bool:
+    """Return whether a selector can match a gateway. One for Pods can, as in Istio; an empty one cannot."""
+    if selector.services or selector.gateways:
+        return bool(selector.gateways)
+    return bool(selector.labels or selector.expressions or selector.kubernetes_namespace)
+
+
+def _has_name(names: Iterable[str], name: str) -> bool:
+    return name.lower() in map(str.lower, names)  # The catalog ignores case, so another spelling is the same service.
+
+
+def _meets(requirement: LabelRequirement, value: str | None) -> bool:
+    if requirement.operator in ("Exists", "DoesNotExist"):
+        return (value is not None) == (requirement.operator == "Exists")
+    return (value in (requirement.values or ())) == (requirement.operator == "In")
+
+
+# The functions below take the result of `select`.
+
+
+def default_action(policies: Policies) -> str:
+    """Return "allow" or "deny" for calls that no policy and no intention decides; "" for the cluster's default."""
+    return next((entry.default_action for entry in policies if entry.default_action), "")
+
+
+def mutual_tls_mode(policies: Policies, port: int) -> str:
+    """Return "strict" or "permissive" for a port number; "" if no policy sets it."""
+    for settings in filter(None, (entry.mutual_tls for entry in policies)):
+        if mode := (settings.ports or {}).get(str(port)) or settings.mode:
+            return mode
+    return ""
+
+
+def egress(policies: Policies) -> PolicyEgress | None:
+    """Return the settings for outgoing calls."""
+    return next((entry.egress for entry in policies if entry.egress is not None), None)
