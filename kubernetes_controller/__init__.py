@@ -6,6 +6,7 @@
     documents/          custom resources of the mesh, submitted to the servers
     gateways/           the Gateway API
     installed_gateways  mesh, ingress and terminating gateways: their registrations and permissions
+    other_meshes/       the switches, settings and defaults of Istio and Linkerd
     nodes/              one Envoy for all Pods of a node
     peering/            PeeringAcceptors and PeeringDialers
     manifests/          the installation as YAML or as a Helm chart

@@ -4,6 +4,7 @@ Every replica serves webhooks; only the one that holds the lease writes.
 """
 
 import asyncio
+import contextlib
 import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping
@@ -15,18 +16,29 @@ from eventloop import memory
 from eventloop.tasks import Tasks
 from eventloop.watchdog import WATCHDOG
 from http_client.api.client import AsyncApiClient
-from http_client.api.protocol import ApiError
+from http_client.api.protocol import ApiError, join_path
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.leader_election import LeaderElector
-from kubernetes_controller.client.objects import EndpointSlice, Namespace, Pod, Service, ServiceAccount
+from kubernetes_controller.client.objects import (
+    EndpointSlice,
+    Metadata,
+    Namespace,
+    Pod,
+    Service,
+    ServiceAccount,
+    WebhookConfiguration,
+)
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
+from kubernetes_controller.other_meshes.defaults import keep_defaults, write_defaults
+from kubernetes_controller.other_meshes.monitor import SwitchMonitor
+from kubernetes_controller.other_meshes.switches import running_meshes
 from kubernetes_controller.ownership import Ownership, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
 from kubernetes_controller.pods.access_control import Reviewer, allow_logins, is_acl_enabled
@@ -59,6 +71,9 @@ T = TypeVar("T")
 
 PUBLISH_INTERVAL = 60.0
 """Seconds between two updates of the webhooks' CA."""
+NAMESPACE_TIMEOUT = 2.0
+"""Seconds after which the webhook uses its own copy of a namespace."""
+_INJECTORS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
 RETRY_INTERVAL = 2.0
 """Seconds between attempts; the controller's dependencies may be applied with the same manifests."""
 
@@ -103,7 +118,26 @@ class Controller:
         self._namespace_map = NamespaceMap(settings.mirroring)
         self._events = EventRecorder(api)
         self._ready = False
-        self._webhook = WebhookServer(lambda: self._injection, self._labels, lambda: self._ready)
+        self._injectors = Informer(api, _INJECTORS, WebhookConfiguration)
+        self._webhook = WebhookServer(lambda: self._injection, self._read_namespace, lambda: self._ready)
+
+    async def _read_namespace(self, name: str) -> Metadata:
+        """Return a namespace as it is now: it may have been created or labelled a moment before the Pod."""
+        with contextlib.suppress(KubernetesError, TimeoutError, msgspec.ValidationError):
+            async with asyncio.timeout(NAMESPACE_TIMEOUT):
+                return msgspec.convert(await self._api.get(join_path("/api/v1/namespaces", name)), Namespace).metadata
+        resource = self._namespaces.get(("", name))
+        return resource.metadata if resource is not None else Metadata(name)
+
+    async def _watch_injectors(self) -> None:
+        """Keep track of the other meshes that still inject proxies."""
+
+        def update(before: WebhookConfiguration | None, after: WebhookConfiguration | None) -> None:
+            running = running_meshes(item.metadata.name for item in self._injectors)
+            self._injection = msgspec.structs.replace(self._injection, running=running)
+
+        with self._injectors.subscribe(update):
+            await self._injectors.run()
 
     def _labels(self, namespace: str) -> Mapping[str, str]:
         resource = self._namespaces.get(("", namespace))
@@ -134,6 +168,9 @@ class Controller:
             acl_enabled = await _retry(lambda: is_acl_enabled(self._cluster))
             if not acl_enabled:
                 self._injection = msgspec.structs.replace(self._injection, auth_method="")
+            if self._injection.replaces:
+                self._tasks.keep("watching the webhooks of other meshes", self._watch_injectors)
+                await self._injectors.synced.wait()
             await self._sources.pods.synced.wait()
             stored = await _retry(lambda: ensure_secret(self._api, namespace, NAME, self._begin_installation, KEY))
             # Without native sidecars, a Pod's own init containers would be redirected to a proxy that is not running
@@ -190,6 +227,8 @@ class Controller:
         kubernetes = await _retry(self._cluster_uid)
         if method and reviewer is not None:
             await _retry(lambda: allow_logins(self._cluster, method, kubernetes, reviewer))
+        replacement = self._injection.replacement
+        await _retry(lambda: write_defaults(self._cluster, replacement.entry, replacement.meshes))
         options, defaults = self._settings.options, self._injection.defaults
         namespace, services = self._api.access.namespace, self._sources.services
         identities = ServiceOwners(
@@ -238,6 +277,14 @@ class Controller:
         tasks.keep("keeping the catalog up to date", service_sync.run)
         monitor = StartupMonitor(self._sources.pods, self._events, service_sync.registration_obstacle)
         tasks.keep("watching Pods that wait for their proxies", monitor.run)
+        switches = SwitchMonitor(
+            self._sources.pods, self._namespaces, self._events, lambda: self._injection.replacement
+        )
+        tasks.keep("watching the switches of other meshes", switches.run)
+        if replacement.meshes:
+            tasks.keep(
+                "keeping their defaults", lambda: keep_defaults(self._cluster, replacement.entry, replacement.meshes)
+            )
         tasks.keep("keeping configuration entries up to date", entries.run)
         if method:
             tasks.keep("keeping the permissions of gateways up to date", lambda: installed.run(meshed.synced))

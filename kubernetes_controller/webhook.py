@@ -1,6 +1,7 @@
 """The admission webhooks: one injects the proxy into Pods, one validates configuration entries.
 
-A Pod is never rejected. One that cannot be read is admitted unchanged, with a warning that `kubectl` shows.
+A Pod is rejected only if another mesh adds a proxy beside ours. One that cannot be read is admitted unchanged, with a
+warning that `kubectl` shows.
 """
 
 import asyncio
@@ -9,7 +10,7 @@ import logging
 import ssl
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,10 +18,11 @@ import msgspec
 from aiohttp import web
 
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.objects import Resource
+from kubernetes_controller.client.objects import Metadata, Pod, Resource
 from kubernetes_controller.documents.definitions import PEERING_KINDS
+from kubernetes_controller.other_meshes.takeover import find_second_proxy
 from kubernetes_controller.peering.plan import Refused, parse_request
-from kubernetes_controller.pods.injection import Injection, inject, json_patch, read_pod_settings
+from kubernetes_controller.pods.injection import Injection, admit, json_patch
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 from rpc.contexts import server_context, use_certificate
@@ -47,19 +49,21 @@ class Review(msgspec.Struct):
     request: AdmissionRequest
 
 
-Labels = Callable[[str], Mapping[str, str]]
-"""The labels of a namespace."""
+NamespaceLookup = Callable[[str], Awaitable[Metadata]]
+_Reviewer = Callable[[AdmissionRequest], dict[str, Any]]
 
 
-def review_pod(request: AdmissionRequest, injection: Injection, labels: Mapping[str, str]) -> dict[str, Any]:
+def review_pod(request: AdmissionRequest, injection: Injection, namespace: Metadata) -> dict[str, Any]:
     """Return the response for a new Pod: a patch that adds its proxy."""
     response: dict[str, Any] = {"uid": request.uid, "allowed": True}
     try:
-        injected = inject(request.object, injection, labels)
-        problems = read_pod_settings(request.object, injection, labels).problems
+        injected, problems = admit(request.object, injection, namespace)
+        conflict = find_second_proxy(msgspec.convert({"metadata": {}, **request.object}, Pod))
     except (msgspec.ValidationError, KeyError, TypeError, AttributeError) as error:
         log.warning("cannot read a Pod: namespace=%s error=%s", request.namespace, error)
         return {**response, "warnings": [f"lictor: the Pod gets no proxy: {str(error)[:200]}"]}
+    if conflict:
+        return {**response, "allowed": False, "status": {"code": 409, "reason": "Conflict", "message": conflict}}
     if problems:
         response["warnings"] = [text[:250] for text in problems]
     if injected is not None:
@@ -91,9 +95,11 @@ def _document_problems(document: dict[str, Any]) -> str:
 class WebhookServer:
     """Serves the webhooks and the readiness endpoint."""
 
-    def __init__(self, injection: Callable[[], Injection], labels: Labels, ready: Callable[[], bool]) -> None:
+    def __init__(
+        self, injection: Callable[[], Injection], namespace: NamespaceLookup, ready: Callable[[], bool]
+    ) -> None:
         self._injection = injection
-        self._labels = labels
+        self._namespace = namespace
         self._ready = ready
         self._runner: web.AppRunner | None = None
 
@@ -113,27 +119,26 @@ class WebhookServer:
             await self._runner.cleanup()
 
     async def _inject(self, request: web.Request) -> web.Response:
-        return await _serve_review(
-            request, lambda question: review_pod(question, self._injection(), self._labels(question.namespace))
-        )
+        review = await _read_review(request)
+        namespace = await self._namespace(review.namespace)
+        return await asyncio.to_thread(_respond, review, lambda _: review_pod(review, self._injection(), namespace))
 
     async def _validate(self, request: web.Request) -> web.Response:
-        return await _serve_review(request, review_entry)
+        return await asyncio.to_thread(_respond, await _read_review(request), review_entry)
 
     async def _serve_readiness(self, request: web.Request) -> web.Response:
         return web.Response(status=200 if self._ready() else 503)
 
 
-async def _serve_review(request: web.Request, review: Callable[[AdmissionRequest], dict[str, Any]]) -> web.Response:
-    """Review in a thread: a large object is slow, and the lease has to be renewed meanwhile."""
-    return await asyncio.to_thread(_decode_and_review, await request.read(), review)
-
-
-def _decode_and_review(raw: bytes, review: Callable[[AdmissionRequest], dict[str, Any]]) -> web.Response:
+async def _read_review(request: web.Request) -> AdmissionRequest:
+    """Decode in a thread, like the review itself: a large object is slow, and the lease has to be renewed meanwhile."""
     try:
-        request = msgspec.json.decode(raw, type=Review).request
+        return (await asyncio.to_thread(msgspec.json.decode, await request.read(), type=Review)).request
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        return web.Response(status=400, text=f"not an AdmissionReview: {error}")
+        raise web.HTTPBadRequest(text=f"not an AdmissionReview: {error}") from None
+
+
+def _respond(request: AdmissionRequest, review: _Reviewer) -> web.Response:
     body = {"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": review(request)}
     return web.Response(body=msgspec.json.encode(body), content_type="application/json")
 

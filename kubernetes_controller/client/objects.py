@@ -69,7 +69,9 @@ class PodSpec(_ApiStruct, frozen=True):
     service_account_name: str = ""
     host_users: bool | None = None
     """False if the Pod has its own user namespace, so that its user IDs differ from the node's."""
+    host_network: bool = False
     containers: list[Container] = []
+    init_containers: list[Container] = []
 
 
 class Running(_ApiStruct, frozen=True):
@@ -222,6 +224,12 @@ class EndpointSlice(_ApiStruct, frozen=True):
 
 class Namespace(_ApiStruct, frozen=True):
     """A namespace."""
+
+    metadata: Metadata
+
+
+class WebhookConfiguration(_ApiStruct, frozen=True):
+    """A MutatingWebhookConfiguration."""
 
     metadata: Metadata
 

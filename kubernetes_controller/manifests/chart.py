@@ -44,6 +44,8 @@ _VARIABLES = {
     "mirroring": "$values.connectInject.consulNamespaces",
     "destination": 'ternary "default" $mirroring.consulDestinationNamespace (eq (toString $namespaces) "false")',
     "mesh": "$values.meshGateway",
+    "istio": 'contains "istio" $values.connectInject.replace',
+    "linkerd": 'contains "linkerd" $values.connectInject.replace',
 }
 """The variables that the documents read, so that their lines stay short."""
 
@@ -100,7 +102,10 @@ _CHOICES = TemplateValues(
     several_controllers=Expression("gt $controllers 1"),
     names_storage=Expression("$storageClass"),
     shows=Expression("and $sync $values.syncCatalog.toK8S"),
-    gateways=Expression("$values.apiGateway.enabled"),
+    gateways=Expression("or $values.apiGateway.enabled $istio"),
+    replaces_istio=Expression("$istio"),
+    replaces_linkerd=Expression("$linkerd"),
+    reviews_all_pods=Expression("or $values.connectInject.default $linkerd"),
     inject_all=Expression("$values.connectInject.default"),
     names_transparency=Expression('kindIs "bool" $transparent'),
     transparent="{{ $transparent }}",
@@ -111,7 +116,7 @@ _CHOICES = TemplateValues(
     names_destination=Expression('ne $destination "default"'),
     destination_namespace="{{ $destination }}",
     sync=Expression("and $sync $values.syncCatalog.toConsul $values.syncCatalog.default"),
-    metrics=Expression("$values.global.metrics.enabled"),
+    metrics=Expression("or $values.global.metrics.enabled $istio"),
     peering=Expression("$values.global.peering.enabled"),
     has_mesh_gateway=Expression("$mesh.enabled"),
     mesh_gateway=MeshGateway(

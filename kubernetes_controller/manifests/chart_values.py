@@ -143,6 +143,12 @@ SETTINGS = (
         _NAME,
     ),
     Setting(
+        "connectInject.replace",
+        "",
+        "Follow the switches and defaults of istio, linkerd, or both (separated by a comma).",
+        {**_TEXT, "pattern": "^((istio|linkerd)(,(istio|linkerd))?)?$"},
+    ),
+    Setting(
         "connectInject.proxies",
         "pod",
         "Where proxies run: pod, node, or both. Node proxies need a namespace that allows privileged Pods.",

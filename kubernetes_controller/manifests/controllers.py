@@ -9,6 +9,7 @@ from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
+from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.pods.annotations import INJECT
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
@@ -104,6 +105,8 @@ def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
     configurations = "mutatingwebhookconfigurations validatingwebhookconfigurations"
     needs = "Sets the CA with which the API server verifies the webhooks."
     yield rule(needs, "admissionregistration.k8s.io", configurations, "get update", [NAME])
+    needs = "Finds out whether another mesh still injects proxies."
+    yield rule(needs, "admissionregistration.k8s.io", "mutatingwebhookconfigurations", "list watch")
 
 
 def _reviewer(namespace: str) -> Iterator[str]:
@@ -144,6 +147,8 @@ def _deployment(values: TemplateValues) -> str:
         f"-auth-method={values.auth_method}",
         f"-proxies={values.proxies}",
         Conditional(values.inject_all, "-inject-all"),
+        Conditional(values.replaces_istio, f"-replace={switches.ISTIO}"),
+        Conditional(values.replaces_linkerd, f"-replace={switches.LINKERD}"),
         Conditional(values.names_transparency, f"-transparent={values.transparent}"),
         Conditional(values.names_mirroring, f"-mirror-namespaces={values.mirror_namespaces}"),
         Conditional(values.has_mirror_prefix, f"-mirror-prefix={values.mirror_prefix}"),
@@ -198,9 +203,7 @@ def _deployment(values: TemplateValues) -> str:
 
 
 def _injection_webhook(values: TemplateValues) -> str:
-    annotations = "has(object.metadata.annotations)"
-    is_annotated = f"{annotations} && '{INJECT}' in object.metadata.annotations"
-    annotated_only = {"name": "says-something", "expression": is_annotated}
+    annotated_only = {"name": "says-something", "expression": _has_key("annotations", INJECT)}
     # Host-network Pods never get a proxy, and they provide the cluster's own network, which must not wait for a
     # controller.
     own_network = {"name": "own-network", "expression": "!has(object.spec.hostNetwork) || !object.spec.hostNetwork"}
@@ -226,7 +229,7 @@ def _injection_webhook(values: TemplateValues) -> str:
         "namespaceSelector": {
             "matchExpressions": [other_namespaces, {"key": INJECT, "operator": "NotIn", "values": ["true"]}]
         },
-        "matchConditions": [Conditional(values.inject_all, own_network, annotated_only)],
+        "matchConditions": [Conditional(values.reviews_all_pods, own_network, annotated_only)],
         "failurePolicy": "Fail",
         "reinvocationPolicy": "IfNeeded",
         "timeoutSeconds": 10,
@@ -237,6 +240,7 @@ def _injection_webhook(values: TemplateValues) -> str:
         "namespaceSelector": {"matchExpressions": [other_namespaces], "matchLabels": {INJECT: "true"}},
         "matchConditions": [own_network],
     }
+    of_istio = [Conditional(values.replaces_istio, item) for item in _istio_webhooks(by_namespace, other_namespaces)]
     return document(
         "The API server calls the controller for new Pods that meet the condition below or are in a namespace with\n"
         "the label, and for no others. While no controller responds, these Pods wait and Kubernetes retries.",
@@ -244,9 +248,33 @@ def _injection_webhook(values: TemplateValues) -> str:
             "apiVersion": "admissionregistration.k8s.io/v1",
             "kind": "MutatingWebhookConfiguration",
             "metadata": parts.metadata(NAME),
-            "webhooks": [webhook, by_namespace],
+            "webhooks": [webhook, by_namespace, *of_istio],
         },
     )
+
+
+def _istio_webhooks(webhook: dict[str, Any], namespaces: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield copies of a webhook for the Pods and namespaces that have one of Istio's switches."""
+    keys = switches.ISTIO_INJECT, switches.ISTIO_REVISION, switches.ISTIO_MODE
+    tests = [*(_has_key("labels", key) for key in keys), _has_key("annotations", switches.ISTIO_INJECT)]
+    yield {
+        **webhook,
+        "name": "pods.istio.inject.lictor.io",
+        "namespaceSelector": {"matchExpressions": [namespaces]},
+        "matchConditions": [*webhook["matchConditions"], {"name": "has-switch", "expression": " || ".join(tests)}],
+    }
+    for name, label in (
+        ("sidecars", {"key": switches.ISTIO_INJECTION, "operator": "In", "values": ["enabled"]}),
+        ("revisions", {"key": switches.ISTIO_REVISION, "operator": "Exists"}),
+        ("ambient", {"key": switches.ISTIO_MODE, "operator": "In", "values": [switches.AMBIENT]}),
+    ):
+        selector = {"matchExpressions": [namespaces, label]}
+        yield {**webhook, "name": f"{name}.istio.inject.lictor.io", "namespaceSelector": selector}
+
+
+def _has_key(field: str, key: str) -> str:
+    """Return the condition that a Pod has a label or an annotation."""
+    return f"has(object.metadata.{field}) && '{key}' in object.metadata.{field}"
 
 
 def _validating_webhook(values: TemplateValues) -> str:

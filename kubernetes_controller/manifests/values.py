@@ -8,6 +8,7 @@ import msgspec
 
 from kubernetes_controller.installed_gateways import DEFAULT_PORT
 from kubernetes_controller.manifests.yaml_text import Condition, Expression, Loop
+from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD, MESHES
 from model.kinds import ServiceKind
 
 DATA_PORT = 8501
@@ -47,6 +48,8 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     controllers: int = 2
     inject_all: bool = False
     """Whether Pods get a proxy unless they opt out; otherwise they must opt in."""
+    replaces: tuple[str, ...] = ()
+    """The meshes whose switches and defaults apply."""
     transparent: bool | None = None
     """None: the controller decides."""
     mirror_namespaces: bool | None = None
@@ -106,6 +109,10 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidValue("-servers: must be 1, 3, 5 or 7, so that a majority is left when one is lost; or 0")
         if self.proxies not in PROXIES:
             raise InvalidValue(f"-proxies: must be {', '.join(PROXIES[:-1])} or {PROXIES[-1]}, not {self.proxies!r}")
+        if unknown := [mesh for mesh in self.replaces if mesh not in MESHES]:
+            raise InvalidValue(f"-replace: must be {' or '.join(MESHES)}, not {unknown[0]!r}")
+        if self.replaces and self.transparent is False:
+            raise InvalidValue("-replace needs transparent proxies: remove -transparent=false")
         if not 1 <= self.controllers <= 10:
             raise InvalidValue("-controllers: must be from 1 to 10")
         if problem := next(self._gateway_problems(), ""):
@@ -185,7 +192,10 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             several_controllers=self.controllers > 1,
             names_storage=bool(self.storage_class),
             shows=bool(self.show_in),
-            gateways=self.gateways,
+            gateways=self.gateways or ISTIO in self.replaces,
+            replaces_istio=ISTIO in self.replaces,
+            replaces_linkerd=LINKERD in self.replaces,
+            reviews_all_pods=self.inject_all or LINKERD in self.replaces,
             proxies=self.proxies,
             has_node_proxies=self.proxies != "pod",
             inject_all=self.inject_all,
@@ -198,7 +208,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             names_destination=self.destination_namespace != "default",
             destination_namespace=self.destination_namespace,
             sync=self.sync,
-            metrics=self.metrics,
+            metrics=self.metrics or ISTIO in self.replaces,
         )
 
 
@@ -279,6 +289,10 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     shows: Condition
     gateways: Condition
     inject_all: Condition
+    replaces_istio: Condition
+    replaces_linkerd: Condition
+    reviews_all_pods: Condition
+    """Whether the webhook sees every Pod: it cannot select namespaces by Linkerd's annotation."""
     names_transparency: Condition
     transparent: str
     names_mirroring: Condition

@@ -12,7 +12,8 @@ from typing import Any
 
 import msgspec
 
-from kubernetes_controller.client.objects import Pod
+from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.other_meshes.takeover import Replacement, prepare_pod
 from kubernetes_controller.pods.annotations import (
     EXPOSED,
     MANAGED_BY,
@@ -73,6 +74,15 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
     """Whether proxies are transparent by default, for Pods that can run that way."""
     minor: int = 37
     """The cluster's version: Kubernetes 1.minor."""
+    replaces: tuple[str, ...] = ()
+    """The meshes whose switches and defaults apply."""
+    running: frozenset[str] = frozenset()
+    """Those of them that still inject proxies."""
+
+    @property
+    def replacement(self) -> Replacement:
+        """The settings about other meshes."""
+        return Replacement(self.replaces, self.running, f"{self.auth_method or 'kubernetes'}-defaults")
 
 
 def read_pod_settings(
@@ -80,6 +90,13 @@ def read_pod_settings(
 ) -> PodSettings:
     """Parse a Pod's annotations. Raises msgspec.ValidationError for an invalid Pod."""
     return parse_annotations(msgspec.convert({"metadata": {}, **pod}, Pod), injection.defaults, labels)
+
+
+def admit(pod: Mapping[str, Any], injection: Injection, namespace: Metadata) -> tuple[dict[str, Any] | None, list[str]]:
+    """Return a new Pod with its proxy, None if it stays as it is; and warnings. Raises msgspec.ValidationError."""
+    prepared, warnings = prepare_pod(pod, namespace, injection.replacement, injection.defaults)
+    warnings += read_pod_settings(prepared or pod, injection, namespace.labels).problems
+    return inject(prepared, injection, namespace.labels) if prepared is not None else None, warnings
 
 
 def inject(

@@ -7,7 +7,8 @@ from typing import Any
 import msgspec
 import yaml
 
-from kubernetes_controller.pods.injection import Injection, inject, read_pod_settings
+from kubernetes_controller.client.objects import Metadata
+from kubernetes_controller.pods.injection import Injection, admit
 
 _POD_PATHS = {
     "Pod": (),
@@ -52,18 +53,16 @@ def _documents(texts: Iterable[str]) -> Iterator[dict[str, Any]]:
             yield from document.get("items") or () if document.get("kind") == "List" else (document,)
 
 
-def _inject_document(document: Mapping[str, Any], injection: Injection) -> tuple[dict[str, Any], tuple[str, ...]]:
+def _inject_document(document: Mapping[str, Any], injection: Injection) -> tuple[dict[str, Any], list[str]]:
     result = copy.deepcopy(dict(document))
     path = _POD_PATHS.get(str(result.get("kind")))
     if path is None:
-        return result, ()
+        return result, []
     parent: dict[str, Any] = {"": result}
     key = ""
     for part in path:
         parent, key = parent[key], part
-    pod = parent[key]
-    injected_pod = inject(pod, injection)
-    if injected_pod is None:
-        return result, ()
-    parent[key] = injected_pod
-    return parent[""] if not path else result, read_pod_settings(pod, injection).problems
+    injected_pod, problems = admit(parent[key], injection, Metadata())
+    if injected_pod is not None:
+        parent[key] = injected_pod
+    return parent[""] if not path else result, problems

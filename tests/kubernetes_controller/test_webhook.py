@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from kubernetes_controller.client.objects import Metadata
 from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.webhook import AdmissionRequest, review_entry, review_pod
 
@@ -15,15 +16,15 @@ INJECTION = Injection(image="lictor", servers="a")
 
 
 @pytest.mark.parametrize("pod", [{}, {"metadata": 5}, {"metadata": None, "spec": {"containers": {}}}, {"spec": []}])
-def test_a_pod_is_never_refused(pod: dict[str, Any]) -> None:
-    response = review_pod(AdmissionRequest("u", object=pod), INJECTION, {})
+def test_an_unreadable_pod_is_admitted(pod: dict[str, Any]) -> None:
+    response = review_pod(AdmissionRequest("u", object=pod), INJECTION, Metadata())
     assert response["uid"] == "u" and response["allowed"] is True
 
 
 def test_a_pod_gets_its_proxy_and_warnings_for_invalid_settings() -> None:
     notes = {"consul.hashicorp.com/connect-inject": "true", "consul.hashicorp.com/service-port": "1"}
     pod = {"metadata": {"annotations": notes}, "spec": {"containers": [{"name": "web"}]}}
-    response = review_pod(AdmissionRequest("u", object=pod), INJECTION, {})
+    response = review_pod(AdmissionRequest("u", object=pod), INJECTION, Metadata())
     steps = json.loads(base64.b64decode(response["patch"]))
     assert {"/spec/initContainers", "/spec/volumes"} <= {step["path"] for step in steps}
     assert response["warnings"] == ["consul.hashicorp.com/service-port is unknown"]

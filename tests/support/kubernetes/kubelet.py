@@ -138,7 +138,7 @@ class PodRun:
     def _make_network(self) -> None:
         names = FILES / self.namespace
         names.mkdir(parents=True, exist_ok=True)
-        (names / "hosts").write_text(self.kubelet.hosts)
+        (names / "hosts").write_text(self.kubelet.hosts(self.pod))
         _run("ip", "netns", "add", self.namespace)
         port = f"v{self.pod['metadata']['uid'][:8]}"
         _run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", self.namespace)
@@ -363,7 +363,7 @@ class Kubelet:
         self.api = api
         self.images = images
         self.folder = folder
-        self.hosts = network.hosts((), ())
+        self._named: tuple[list[Service], list[EndpointSlice]] = [], []
         self.pods: dict[str, PodRun] = {}
         self._ending: set[str] = set()
         self._outside: dict[str, str] = {}
@@ -377,6 +377,10 @@ class Kubelet:
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=context), timeout=aiohttp.ClientTimeout(total=10)
         )
+
+    def hosts(self, pod: Mapping[str, Any]) -> str:
+        """The hosts file of a Pod."""
+        return network.hosts(*self._named, pod["metadata"]["namespace"])
 
     def of_node(self, node: str, path: str) -> Path:
         """A folder of a node."""
@@ -460,11 +464,11 @@ class Kubelet:
             self._changed.clear()
             services, slices = list(self._services), list(self._slices)
             await asyncio.to_thread(network.apply, network.rules(services, slices))
-            self.hosts = network.hosts(services, slices)
+            self._named = services, slices
             for service in services:
                 await self._balance(service)
             for pod in self.pods.values():
-                network.tell(pod.namespace, self.hosts)
+                network.tell(pod.namespace, self.hosts(pod.pod))
 
     async def _serve(self) -> None:
         """Answer the API server."""

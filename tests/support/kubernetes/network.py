@@ -55,13 +55,20 @@ ct status dnat masquerade
 """
 
 
-def hosts(services: Iterable[Service], slices: Iterable[EndpointSlice]) -> str:
-    """The names of Services, and of the Pods of headless ones."""
+def hosts(services: Iterable[Service], slices: Iterable[EndpointSlice], own: str = "") -> str:
+    """The names of Services, and of the Pods of headless ones, for a Pod in the namespace `own`.
+
+    A short name is that of its own namespace's Service, if that has one.
+    """
+    services = list(services)
+    taken = {service.metadata.name for service in services if service.metadata.namespace == own}
     lines = ["127.0.0.1 localhost", "10.96.0.1 kubernetes.default.svc"]
     for service in services:
         namespace, name = service.metadata.key
         if service.spec.cluster_ip not in ("", "None"):
-            lines.append(f"{service.spec.cluster_ip} {name}.{namespace}.svc {name}.{namespace} {name}")
+            names = (f"{name}.{namespace}{suffix}" for suffix in (".svc", ".svc.cluster.local", ""))
+            short = [name] if namespace == own or name not in taken else []
+            lines.append(" ".join((service.spec.cluster_ip, *names, *short)))
     for part in slices:
         for endpoint in part.endpoints or ():
             if endpoint.target_ref is not None and endpoint.addresses:

@@ -56,12 +56,15 @@ def chart(flags: Flags) -> int:
 
 def _create_injection(flags: Flags, ca: str) -> Any:
     from kubernetes_controller.manifests.values import PROXIES
+    from kubernetes_controller.other_meshes.switches import MESHES
     from kubernetes_controller.pods.annotations import Defaults
     from kubernetes_controller.pods.injection import Injection
 
     values = flags.values
     if flags["proxies"] not in PROXIES:
         raise CommandError(f"-proxies: must be one of {', '.join(PROXIES)}, not {flags['proxies']!r}")
+    if unknown := [mesh for mesh in flags["replace"] if mesh not in MESHES]:
+        raise CommandError(f"-replace: must be {' or '.join(MESHES)}, not {unknown[0]!r}")
     defaults = Defaults(
         inject=values.get("inject-all", True),
         proxies=flags["proxies"],
@@ -77,6 +80,7 @@ def _create_injection(flags: Flags, ca: str) -> Any:
         ca=ca,
         auth_method=flags["auth-method"],
         defaults=defaults,
+        replaces=tuple(flags["replace"]),
     )
 
 

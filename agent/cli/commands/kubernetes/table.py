@@ -60,6 +60,13 @@ _PROXIES = F(
     default="pod",
     names="|pod|node|both|",
 )
+_REPLACE = F(
+    "replace",
+    "Mesh whose labels and annotations give Pods a proxy: istio or linkerd. As there, calls to Pods are then allowed, "
+    "also without TLS, until a policy says otherwise.",
+    "list",
+    names="|istio|linkerd|",
+)
 _IMAGE = F("image", "Container image of lictor.", default="lictor")
 
 GROUPS = {
@@ -106,6 +113,7 @@ COMMANDS: dict[str, Command] = {
             F("namespace", "Namespace of the installation.", default="lictor"),
             _PEERING,
             _PROXIES,
+            _REPLACE,
             F("server-address", "Address of a server outside the cluster, with -servers=0.", "list"),
             F("servers", "Number of servers in the cluster, each on its own node; 0: none.", "count", 3),
             _SHOW,
@@ -148,6 +156,7 @@ The chart contains the manifests of `lictor kubernetes manifests`. Its values ar
             _CA,
             _LOGIN,
             _PROXIES,
+            _REPLACE,
             F("transparent", "Redirect all connections of Pods, unless an annotation disables it.", "bool", False),
         ),
         about="""
@@ -178,6 +187,7 @@ consul.hashicorp.com/connect-inject disables it, and prints all other manifests 
             _PEERING,
             F("port", "Port of the webhook.", "count", 8443),
             _PROXIES,
+            _REPLACE,
             *_SERVERS,
             _SHOW,
             F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),

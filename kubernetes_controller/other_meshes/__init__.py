@@ -1,0 +1,8 @@
+"""Taking the place of Istio or Linkerd (`-replace`).
+
+switches     their labels and annotations that ask for a proxy
+annotations  their settings of a proxy, as lictor's annotations
+takeover     whose proxy a Pod gets, and why
+monitor      events on Pods that ask for a proxy and have none
+defaults     the entry with their defaults
+"""

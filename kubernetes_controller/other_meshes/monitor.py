@@ -1,0 +1,81 @@
+"""Reports on Pods and namespaces whose switches or settings for another mesh have no effect."""
+
+from collections.abc import Callable, Iterator
+
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod
+from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.other_meshes.switches import OFF, find_switches
+from kubernetes_controller.other_meshes.takeover import DEFAULTS, Replacement, decide, translate_settings
+from kubernetes_controller.pods.annotations import INJECT, STATUS
+
+NO_PROXY = "NoProxy"
+
+
+def describe_pod(pod: Pod, namespace: Metadata, replacement: Replacement) -> Iterator[tuple[str, str]]:
+    """Yield the reasons and texts of a Pod's events."""
+    if STATUS in pod.metadata.annotations:
+        if DEFAULTS in pod.metadata.labels:
+            yield from (
+                ("IgnoredAnnotation", text) for text in translate_settings(pod, namespace, replacement.meshes)[1]
+            )
+        return
+    decision = decide(pod, namespace, replacement)
+    if decision.reason:
+        yield NO_PROXY, decision.reason
+    elif decision.injects and decision.switch is not None:
+        yield NO_PROXY, f"{decision.switch} takes effect when the Pod is replaced: use `kubectl rollout restart`"
+
+
+class SwitchMonitor:
+    """Records these events."""
+
+    def __init__(
+        self,
+        pods: Informer[Pod],
+        namespaces: Informer[Namespace],
+        events: EventRecorder,
+        replacement: Callable[[], Replacement],
+    ) -> None:
+        self._pods = pods
+        self._namespaces = namespaces
+        self._events = events
+        self._replacement = replacement
+        self._queue = WorkQueue[Key]("checking the switches of", self._report)
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        with (
+            self._pods.subscribe(self._pod_changed, present=False),
+            self._namespaces.subscribe(self._namespace_changed),
+        ):
+            await self._pods.replay(self._pod_changed)
+            await self._queue.run()
+
+    def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
+        if before is None and after is not None and any(self._describe(after)):
+            self._queue.add(after.metadata.key)
+
+    def _namespace_changed(self, before: Namespace | None, after: Namespace | None) -> None:
+        if after is not None and find_switches(Metadata(), after.metadata):
+            self._queue.add(after.metadata.key)
+
+    def _describe(self, pod: Pod) -> Iterator[tuple[str, str]]:
+        namespace = self._namespaces.get(("", pod.metadata.namespace))
+        if namespace is not None and pod.status.phase not in ("Succeeded", "Failed"):
+            yield from describe_pod(pod, namespace.metadata, self._replacement())
+
+    async def _report(self, key: Key) -> None:
+        if (pod := self._pods.get(key)) is not None:
+            for reason, text in list(self._describe(pod)):
+                await self._events.warn("Pod", "v1", pod.metadata, reason, text)
+        elif (namespace := self._namespaces.get(key)) is not None:
+            for item in self._pods:
+                if item.metadata.namespace == key[1]:
+                    self._queue.add(item.metadata.key)
+            for switch in find_switches(Metadata(), namespace.metadata):
+                is_honoured = switch.mesh in self._replacement().meshes or INJECT in namespace.metadata.labels
+                if switch.mode != OFF and not is_honoured:
+                    text = f"lictor ignores {switch.text} unless it is installed with -replace={switch.mesh}"
+                    await self._events.warn("Namespace", "v1", namespace.metadata, NO_PROXY, text)
