@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming
+from mesh.extensions.rules import CALL_EXTENSIONS
 from mesh.lookup import Lookup, referred_namespace
 from mesh.sameness import find_members
 from mesh.services.localities import NEAR_FIRST
@@ -21,7 +22,7 @@ from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher
 from model.kinds import EntryKind
 from model.namespaces import DEFAULT_PARTITION, qualified, spelled
-from model.structs.catalog import MeshGatewayConfig, ServiceRef, TransparentProxyConfig
+from model.structs.catalog import EnvoyExtension, MeshGatewayConfig, ServiceRef, TransparentProxyConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.discovery_chain import (
     CompiledDiscoveryChain,
@@ -469,6 +470,7 @@ class _Compiler:
             connect_timeout=self.connect_timeout(
                 subset_definition.connect_timeout or (entry.connect_timeout if entry else 0)
             ),
+            envoy_extensions=self.call_extensions(destination),
             id=target_id,
             service=service,
             service_subset=destination.subset,
@@ -491,6 +493,15 @@ class _Compiler:
         )
         self.targets[target_id] = target
         return target
+
+    def call_extensions(self, destination: _Destination) -> list[EnvoyExtension] | None:
+        """Return the extensions for calls to another service, which saves callers a query for its defaults."""
+        if destination.peer or destination.service == self.service:
+            return None
+        extensions = (
+            item for entry in reversed(self.defaults(destination.service)) for item in entry.envoy_extensions or ()
+        )
+        return [item for item in extensions if item.name in CALL_EXTENSIONS] or None
 
     def connect_timeout(self, configured: int) -> int:
         default = configured or _CONNECT_TIMEOUT

@@ -231,10 +231,6 @@ def _in_subset(service: str, subset: str) -> str:
     return f"{subset}.{service}" if subset else service
 
 
-def is_subset_sni(server_name: str, service: str, subset: str) -> bool:
-    return server_name.startswith(f"{_in_subset(service, subset)}.")
-
-
 def destination_sni(service: str, address: str, datacenter: str, trust_domain: str, namespace: str) -> str:
     """Return the server name of an address outside the mesh that a service stands for."""
     return service_sni(service, datacenter, trust_domain, namespace, address.replace(".", "-").replace(":", "-"))

@@ -223,10 +223,11 @@ def _check_connection_settings(settings: routing.ServiceResolverConfigEntry | ro
     if settings.connect_timeout < 0:
         raise RpcError(f"Bad ConnectTimeout '{format_duration(settings.connect_timeout)}', must be >= 0")
     if settings.load_balancer is not None:
-        _check_balancer(settings.load_balancer)
+        check_balancer(settings.load_balancer)
 
 
-def _check_balancer(balancer: routing.LoadBalancer) -> None:
+def check_balancer(balancer: routing.LoadBalancer) -> None:
+    """Raise RpcError for an invalid load balancer."""
     policy = balancer.policy
     if policy not in _BALANCING:
         raise RpcError(f'Bad LoadBalancer policy: "{policy}" is not supported')

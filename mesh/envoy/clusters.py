@@ -35,7 +35,7 @@ _OVERPROVISIONING = 1_000_000
 """Overprovisioning factor in percent: one healthy endpoint takes all the traffic before any spills over."""
 _MAX_RETRIES = 1024
 """Maximum concurrent retries. Envoy's default of 3 is too low with a dead endpoint; routes set per-request limits."""
-_HTTP = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
+HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 _HTTP2 = pack(http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={"http2_protocol_options": {}}))
 _PINGS = {"interval": duration(5), "timeout": duration(5)}
 """HTTP/2 pings: a UDP sender never notices that the other host is gone, and TCP takes 15 minutes to."""
@@ -67,11 +67,11 @@ def cluster_message(cluster: Cluster) -> Message:
     if cluster.discovery == "original-destination":
         message.lb_policy = cluster_pb2.Cluster.CLUSTER_PROVIDED
     else:
-        _set_balancing(message, cluster.balancing)
+        set_balancing(message, cluster.balancing)
     if cluster.protocol in ("http2", "grpc"):
-        message.typed_extension_protocol_options[_HTTP].CopyFrom(_HTTP2)
+        message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_HTTP2)
     elif cluster.protocol == "tunnel":
-        message.typed_extension_protocol_options[_HTTP].CopyFrom(_TUNNELS)
+        message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_TUNNELS)
     if cluster.tls is not None:
         message.transport_socket.CopyFrom(type(message.transport_socket)(**client_socket(cluster.tls)))
     if cluster.discovery != "static":
@@ -83,16 +83,21 @@ def cluster_message(cluster: Cluster) -> Message:
         message.common_lb_config.update_merge_window.SetInParent()
         _set_outlier_detection(message.outlier_detection, cluster.outliers)
     if cluster.keepalive is not None:
-        probes, idle, interval = cluster.keepalive
-        keepalive = message.upstream_connection_options.tcp_keepalive
-        for field, value in (("probes", probes), ("time", idle), ("interval", interval)):
-            if value:
-                getattr(keepalive, f"keepalive_{field}").value = value
-        keepalive.SetInParent()
+        set_keepalive(message, *cluster.keepalive)
     return message
 
 
-def _set_balancing(message: Message, balancing: Balancing) -> None:
+def set_keepalive(message: Message, probes: int, idle: int, interval: int) -> None:
+    """Enable TCP keep-alive for a cluster; see `Cluster.keepalive`."""
+    keepalive = message.upstream_connection_options.tcp_keepalive
+    for field, value in (("probes", probes), ("time", idle), ("interval", interval)):
+        if value:
+            getattr(keepalive, f"keepalive_{field}").value = value
+    keepalive.SetInParent()
+
+
+def set_balancing(message: Message, balancing: Balancing) -> None:
+    """Set the load balancer of a cluster."""
     message.lb_policy = cluster_pb2.Cluster.LbPolicy.Value(_POLICIES.get(balancing.policy, "ROUND_ROBIN"))
     if balancing.policy == "least_request" and balancing.choices:
         message.least_request_lb_config.choice_count.value = max(2, balancing.choices)

@@ -19,6 +19,7 @@ from mesh.envoy.extensions.apply import (
     extension_clusters,
     select_by_version,
 )
+from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
 from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.http.jwt import jwt_authentication, key_clusters
 from mesh.envoy.http.normalization import refuse_unnormalized
@@ -85,7 +86,7 @@ def translate_snapshot(
     def make_cluster(cluster: Cluster) -> Resource:
         if trusts_system_roots(cluster) and not has_system_roots:
             raise ValueError("the agent's host has no bundle of certificate authorities")
-        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, release)
+        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, envoy_version)
 
     def make_listener(listener: Listener) -> Resource:
         return _translate_listener(listener_with_groups(listener, envoy_version), telemetry, extensions, release)
@@ -113,7 +114,7 @@ def translate_snapshot(
     normalizations = {proxy.routes: proxy.normalization for proxy in proxies if isinstance(proxy, HttpProxy)}
     for table in snapshot.routes:
         normalization = normalizations.get(table.name, Normalization())
-        make_table = functools.partial(_translate_route_table, table, normalization, extensions, taps, release)
+        make_table = functools.partial(_translate_route_table, table, normalization, extensions, taps, envoy_version)
         if not add(ROUTES, f"route table {table.name}", make_table):
             # Envoy ignores the removal of a table, and would keep its earlier rules.
             result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
@@ -162,10 +163,11 @@ def update_endpoints(
 
 
 @functools.lru_cache(CACHE_SIZE)
-def _translate_cluster(cluster: Cluster, extensions: tuple[Extension, ...], release: Release) -> Resource:
+def _translate_cluster(cluster: Cluster, extensions: tuple[Extension, ...], envoy_version: str) -> Resource:
     message = custom_cluster(cluster) if cluster.custom else cluster_message(cluster)
     apply_extensions(message, cluster, extensions)
-    return _encode(cluster.name, message, release)._replace(
+    extend_cluster(message, cluster, envoy_version)
+    return _encode(cluster.name, message, parse_release(envoy_version))._replace(
         comes_last=cluster.discovery == "failover" and not cluster.custom
     )
 
@@ -208,13 +210,14 @@ def _translate_route_table(
     normalization: Normalization,
     extensions: tuple[Extension, ...],
     taps: tuple[TapFilter, ...],
-    release: Release,
+    envoy_version: str,
 ) -> Resource:
     message = route_table_message(table, taps)
     apply_extensions(message, table, extensions)
+    extend_routes(message, table, envoy_version)
     if table.providers or (table.authorization is not None and table.authorization.matches_paths):
         refuse_unnormalized(message, normalization)
-    return _encode(table.name, message, release)
+    return _encode(table.name, message, parse_release(envoy_version))
 
 
 def _encode(name: str, message: Message, release: Release) -> Resource:

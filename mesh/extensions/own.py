@@ -2,10 +2,13 @@
 
 import re
 
+from mesh.entries.traffic import check_balancer
 from mesh.extensions.base import Arguments
 from model.codec.wire import ReadableDuration, Wire
+from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.regexp import RegexpError, compile_regexp
+from model.structs.routing import CallerSelector, LoadBalancer
 
 _ADDRESS = re.compile(r"([A-Za-z0-9_.-]+|\[[0-9a-fA-F:.]+\]):[0-9]{1,5}")
 
@@ -77,11 +80,24 @@ class RateLimit(Arguments, frozen=True):
 class UpstreamArguments(Arguments, frozen=True):
     """Applies to the instances of this service as callers see them, or to those of one `subset`.
 
-    Settings of a subset override those of the service.
+    Settings of a subset override those of the service. They may be for some `callers` only, and for some named ports,
+    where "" is the default port.
     """
 
     upstream = True
+    callers: CallerSelector | None = None
+    except_ports: list[str] | None = None
+    ports: list[str] | None = None
     subset: str = ""
+
+    def covers(self, subset: str, port: str) -> bool:
+        """Return whether they are for calls to a subset at a port."""
+        is_listed = self.ports is None or port in map(str.lower, self.ports)
+        return self.subset in ("", subset) and is_listed and port not in map(str.lower, self.except_ports or ())
+
+
+def _are_counts(*numbers: int) -> bool:
+    return all(0 <= number < 1 << 32 for number in numbers)
 
 
 class Limits(UpstreamArguments, frozen=True):
@@ -90,27 +106,83 @@ class Limits(UpstreamArguments, frozen=True):
     max_connections: int = 0
     max_pending_requests: int = 0
     max_requests: int = 0
+    max_retries: int = 0
 
     def problems(self) -> list[str]:
-        limits = (self.max_connections, self.max_pending_requests, self.max_requests)
-        if any(not 0 <= number < 1 << 32 for number in limits):
-            return ["MaxConnections, MaxPendingRequests and MaxRequests must not be negative"]
+        limits = (self.max_connections, self.max_pending_requests, self.max_requests, self.max_retries)
+        if not _are_counts(*limits):
+            return ["MaxConnections, MaxPendingRequests, MaxRequests and MaxRetries must not be negative"]
         return [] if any(limits) else ["one of MaxConnections, MaxPendingRequests and MaxRequests is required"]
 
 
 class Ejection(UpstreamArguments, frozen=True):
-    """Lets callers eject an instance of this service for a while after several consecutive 5xx or failures."""
+    """Lets callers eject an instance of this service for a while after several consecutive 5xx or failures.
+
+    `gateway_failures` counts only 502, 503 and 504. With `local_failures`, failed connections and timeouts are counted
+    apart from responses. Below `min_healthy_percent` of the instances, ejected ones get calls again.
+    """
 
     failures: int = 0
+    gateway_failures: int = 0
     interval: ReadableDuration = 0
+    local_failures: int = 0
     max_percent: int = 0
+    max_time: ReadableDuration = 0
+    min_healthy_percent: int = 0
     time: ReadableDuration = 0
 
     def problems(self) -> list[str]:
-        result = [] if 0 < self.failures < 1 << 32 else ["Failures must be above 0"]
-        if not 0 <= self.max_percent <= 100:
-            result.append(f"MaxPercent must be between 0 and 100, not {self.max_percent}")
-        return [*result, *(["Interval and Time must not be negative"] if min(self.interval, self.time) < 0 else [])]
+        counts = (self.failures, self.gateway_failures, self.local_failures)
+        result = [] if _are_counts(*counts) and any(counts) else ["Failures must be above 0"]
+        for name, percent in (("MaxPercent", self.max_percent), ("MinHealthyPercent", self.min_healthy_percent)):
+            if not 0 <= percent <= 100:
+                result.append(f"{name} must be between 0 and 100, not {percent}")
+        if min(self.interval, self.time, self.max_time) < 0:
+            result.append("Interval and Time must not be negative")
+        return result
+
+
+class Keepalive(Wire, frozen=True):
+    """TCP keep-alive: the idle `time` before the first probe, and the `interval` between probes; 0 for the system's."""
+
+    interval: ReadableDuration = 0
+    probes: int = 0
+    time: ReadableDuration = 0
+
+
+class Connections(UpstreamArguments, frozen=True):
+    """Sets how callers open and reuse their connections to this service; 0 means the proxy's default.
+
+    An HTTP connection ends after `idle_timeout` without a request, at `max_age`, or after `max_requests`.
+    """
+
+    connect_timeout: ReadableDuration = 0
+    idle_timeout: ReadableDuration = 0
+    keepalive: Keepalive | None = None
+    max_age: ReadableDuration = 0
+    max_requests: int = 0
+    max_streams: int = 0
+
+    def problems(self) -> list[str]:
+        keepalive = self.keepalive or Keepalive()
+        times = (self.connect_timeout, self.idle_timeout, self.max_age, keepalive.interval, keepalive.time)
+        result = [] if _are_counts(*(time // SECOND for time in times)) else ["a duration is out of range"]
+        if not _are_counts(self.max_requests, self.max_streams * 2, keepalive.probes):
+            result.append("MaxRequests, MaxStreams or Keepalive.Probes is out of range")
+        return result
+
+
+class Balancer(UpstreamArguments, frozen=True):
+    """Replaces the load balancer of this service's resolver, for the ports and callers that it names."""
+
+    load_balancer: LoadBalancer = LoadBalancer()
+
+    def problems(self) -> list[str]:
+        try:
+            check_balancer(self.load_balancer)
+        except RpcError as error:
+            return [error.text]
+        return []
 
 
 _UNKNOWN_ORIGINS = ("https://anybody.invalid", "http://anybody.invalid")
@@ -167,10 +239,9 @@ class Mirror(Arguments, frozen=True):
         return [*_percent_problems(self.percent), *([] if self.service else ["Service is required"])]
 
 
-class RetryBudget(Arguments, frozen=True):
+class RetryBudget(UpstreamArguments, frozen=True):
     """Limits the share of retries among a caller's requests to this service, so that they do not overload it."""
 
-    upstream = True
     at_least: int = 3
     percent: float = 20.0
 
@@ -181,9 +252,14 @@ class RetryBudget(Arguments, frozen=True):
 class SlowStart(UpstreamArguments, frozen=True):
     """Raises the share of requests for new instances of this service gradually."""
 
+    aggression: float = 0.0
+    """Above 1, the share rises faster at first."""
+    min_percent: float = 0.0
     window: ReadableDuration = 0
 
     def problems(self) -> list[str]:
+        if not (0 <= self.aggression < 1e6 and 0 <= self.min_percent <= 100):
+            return ["Aggression must not be negative, and MinPercent must be between 0 and 100"]
         return [] if self.window > 0 else ["Window is required"]
 
 

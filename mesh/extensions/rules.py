@@ -15,6 +15,7 @@ from model.structs.catalog import EnvoyExtension
 
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 EXT_AUTHZ = "builtin/ext-authz"
+STICKY = "lictor/sticky"
 KINDS: dict[str, type[Arguments]] = {
     "builtin/aws/lambda": Lambda,
     EXT_AUTHZ: ExtAuthz,
@@ -22,19 +23,23 @@ KINDS: dict[str, type[Arguments]] = {
     "builtin/otel-access-logging": AccessLogging,
     "builtin/property-override": PropertyOverride,
     "builtin/wasm": Wasm,
+    "lictor/connections": own.Connections,
     "lictor/cors": own.Cors,
     "lictor/ejection": own.Ejection,
     "lictor/fault": own.Fault,
     JWT: own.Jwt,
     "lictor/limits": own.Limits,
+    "lictor/load-balancer": own.Balancer,
     "lictor/mirror": own.Mirror,
     PLAIN_CALLERS: own.PlainCallers,
     "lictor/rate-limit": own.RateLimit,
     "lictor/retry-budget": own.RetryBudget,
     "lictor/slow-start": own.SlowStart,
-    "lictor/sticky": own.Sticky,
+    STICKY: own.Sticky,
     TRACING: own.Tracing,
 }
+CALL_EXTENSIONS = frozenset(name for name, kind in KINDS.items() if kind.upstream and kind is not Lambda)
+"""The extensions that every proxy applies to its calls to a service, whether that is a declared upstream or not."""
 _CONSTRAINT = re.compile(r"\s*(=|!=|>|<|>=|<=|~>)?\s*v?(\d+(?:\.\d+)*)(?:-[0-9A-Za-z.~-]+)?(?:\+[0-9A-Za-z.~-]+)?\s*")
 
 

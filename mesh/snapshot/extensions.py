@@ -1,4 +1,7 @@
-"""The extensions of a proxy: those of its own defaults, and those of the services that it calls."""
+"""The extensions of a proxy: those of its own defaults, and AWS Lambda for its upstreams.
+
+The other extensions of called services are part of clusters and routes; see `mesh.snapshot.calls.extensions`.
+"""
 
 import json
 from collections.abc import Iterator
@@ -9,13 +12,12 @@ from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Wasm
-from mesh.extensions.own import Jwt, Mirror, PlainCallers
-from mesh.extensions.rules import KINDS, TRACING, decode_arguments, version_matches
+from mesh.extensions.own import Jwt, PlainCallers
+from mesh.extensions.rules import CALL_EXTENSIONS, KINDS, TRACING, decode_arguments, version_matches
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Extension
-from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
@@ -50,7 +52,7 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     kind = KINDS.get(extension.name)
     if kind is None:  # From a registration; entries have only valid ones.
         draft.add_problem(f"there is no extension {extension.name[:100]!r}")
-    if kind is None or kind.upstream != (upstream is not None):
+    if kind is None or kind.upstream != (upstream is not None) or extension.name in CALL_EXTENSIONS:
         return
     try:
         if not version_matches(extension.consul_version, draft.registration.consul_version):
@@ -63,8 +65,6 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
         return
     namespace = upstream.destination_namespace if upstream is not None else draft.namespace
     target_namespace = resolve(target.namespace, namespace) if draft.has_namespaces else ""
-    if isinstance(decode_arguments(extension), Mirror):  # It need not be an upstream otherwise.
-        chain_traffic(draft, draft.local_chain(target.name, target_namespace), trust_domain, UpstreamOptions())
     target_service = target.name and naming.service_label(target.name, target_namespace)
     cluster = next(
         (item.name for item in draft.clusters.values() if target_service and item.service_label == target_service), ""
@@ -86,8 +86,6 @@ def _called_service(arguments: Arguments) -> ServiceRef:
     """Return the service of the mesh that an extension itself calls; it has no name if there is none."""
     if isinstance(arguments, ExtAuthz | AccessLogging):
         return arguments.target.service
-    if isinstance(arguments, Mirror):
-        return ServiceRef(arguments.service)
     if isinstance(arguments, Wasm):
         remote = arguments.plugin_config.vm_config.code.remote
         return remote.http_uri.service if remote is not None else ServiceRef()

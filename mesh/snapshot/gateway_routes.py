@@ -10,6 +10,7 @@ import msgspec
 from mesh.entries.api_gateways import responds_locally
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot import requests
+from mesh.snapshot.calls.extensions import scale_copies
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options
 from mesh.snapshot.route_filters import compose_fault, compose_persistence
@@ -157,6 +158,11 @@ class RouteComposer:
             cors=cors,
             fault=fault,
             persistence=compose_persistence(filters.session_persistence),
+            extensions=tuple(
+                scale_copies(extension, service.weight / total)
+                for service, service_route in reachable
+                for extension in service_route.extensions
+            ),
         )
 
 

@@ -13,7 +13,15 @@ from typing import Literal
 import msgspec
 
 from mesh import naming
-from mesh.snapshot.requests import Authorization, HashPolicy, Normalization, Part, RouteTable, WeightedCluster
+from mesh.snapshot.requests import (
+    Authorization,
+    HashPolicy,
+    Normalization,
+    Part,
+    RouteTable,
+    UpstreamExtension,
+    WeightedCluster,
+)
 from model.structs.catalog import ServiceRef
 
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
@@ -190,6 +198,7 @@ class Cluster(Part, frozen=True):
     """A custom Envoy cluster as JSON, which replaces this one (`envoy_cluster_json`)."""
     namespace: str = ""
     """That of the service, in stored form."""
+    extensions: tuple[UpstreamExtension, ...] = ()
 
     @property
     def service_label(self) -> str:

@@ -198,6 +198,16 @@ class JwtRequirement(Part, frozen=True):
     claims: tuple[tuple[tuple[str, ...], str], ...] = ()
 
 
+class UpstreamExtension(Part, frozen=True):
+    """An extension of a called service, for a cluster or a route that leads there; the fields are `Extension`'s."""
+
+    name: str
+    arguments: str = "{}"
+    required: bool = False
+    envoy_version: str = ""
+    cluster: str = ""
+
+
 class Route(Part, frozen=True):
     """The clusters for matching requests, and other settings.
 
@@ -228,6 +238,7 @@ class Route(Part, frozen=True):
     persistence: Persistence | None = None
     tokens: tuple[JwtRequirement, ...] = ()
     """Requests need one of these: without a valid token they get 401, with other claims 403."""
+    extensions: tuple[UpstreamExtension, ...] = ()
 
 
 class VirtualHost(Part, frozen=True):

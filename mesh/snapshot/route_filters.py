@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from mesh.extensions.rules import STICKY
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot.parts import HttpProxy
 from mesh.snapshot.requests import Fault, HeaderMatch, Persistence, Route
@@ -34,7 +35,8 @@ def with_filters(proxy: HttpProxy, routes: Iterable[Route]) -> HttpProxy:
         proxy,
         cors=any(route.cors is not None for route in routes),
         faults=any(route.fault is not None for route in routes),
-        persistence=any(route.persistence is not None for route in routes),
+        persistence=any(route.persistence is not None for route in routes)
+        or any(extension.name == STICKY for route in routes for extension in route.extensions),
     )
 
 

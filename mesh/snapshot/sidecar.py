@@ -17,6 +17,7 @@ from mesh.naming import (
     UNKNOWN_STATS,
 )
 from mesh.services.central_defaults import TRANSPARENT
+from mesh.snapshot.calls.extensions import cluster_extensions
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
     Defaults,
@@ -379,12 +380,16 @@ class _TransparentListener:
         server_name = naming.service_sni(name, draft.datacenter, self._trust_domain, namespace)
         identity = naming.service_uri(name, draft.datacenter, self._trust_domain, namespace)
         stat_prefix = naming.upstream_stats(name, draft.datacenter, namespace)
+        chain = None if service.peer else draft.require(draft.local_chain(name, namespace))
         ports = {number: port for port, number in reversed(instances.direct_ports) if number in numbers}
         for number, port in ((0, ""), *ports.items()):
             cluster = naming.direct_cluster(server_name, port)
             alpn = (port_protocol(port),) if port else ()
             tls = ClientTls(server_name, (identity,), alpn=alpn, versions=draft.tls_versions(incoming=False))
-            draft.add_cluster(Cluster(cluster, name, "original-destination", tls=tls, namespace=namespace))
+            extensions = cluster_extensions(draft, (chain and chain.envoy_extensions) or (), port=port)
+            draft.add_cluster(
+                Cluster(cluster, name, "original-destination", tls=tls, namespace=namespace, extensions=extensions)
+            )
             handler = TcpProxy((WeightedCluster(cluster),))
             yield FilterChain(handler, stat_prefix, addresses=instances.direct, port=number)
 

@@ -8,7 +8,15 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS, dialed_routes
+from mesh.extensions import own
 from mesh.services.localities import BY_LOCALITY
+from mesh.snapshot.calls.extensions import (
+    cluster_extensions,
+    compose_extension,
+    decode_extensions,
+    scale_copies,
+    target_extensions,
+)
 from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.locality_order import prioritize_endpoints, sort_targets
@@ -33,6 +41,7 @@ from mesh.snapshot.requests import (
     RequestMatch,
     RetryPolicy,
     Route,
+    UpstreamExtension,
     WeightedCluster,
     header_match,
 )
@@ -42,7 +51,7 @@ from model.go.durations import SECOND
 from model.kinds import ServiceKind
 from model.namespaces import resolve, stored
 from model.structs.api_gateway import HTTPHeaderFilter
-from model.structs.catalog import Upstream
+from model.structs.catalog import EnvoyExtension, Upstream
 from model.structs.discovery_chain import (
     CompiledDiscoveryChain,
     DiscoveryFailover,
@@ -265,7 +274,31 @@ class _ChainTranslator:
             hash_on=hash_policies(balancer),
             fault=compose_fault(destination.fault),
             persistence=compose_persistence(destination.session_persistence),
+            extensions=self._route_extensions(next_key) if self._protocol != "tcp" else (),
         )
+
+    def _route_extensions(self, key: str) -> tuple[UpstreamExtension, ...]:
+        """Return the extensions for a route: those of the called service, and of the others that it leads to."""
+        node, own_extensions = self._nodes[key], self._chain.envoy_extensions or []
+        result = [*self._request_extensions(own_extensions, self._chain.namespace)]
+        for next_key, weight in [(split.next_node, split.weight) for split in node.splits or ()] or [(key, 100)]:
+            resolver = self._nodes[next_key].resolver
+            if weight and resolver is not None and (target := self._targets[resolver.target]).envoy_extensions:
+                others = [item for item in target.envoy_extensions if item not in own_extensions]
+                extensions = self._request_extensions(others, target.namespace)
+                result += [scale_copies(extension, weight / 100) for extension in extensions]
+        return tuple(result)
+
+    def _request_extensions(self, extensions: Iterable[EnvoyExtension], namespace: str) -> Iterator[UpstreamExtension]:
+        """Yield those of a service's extensions that concern requests; `namespace` is the service's."""
+        for extension, arguments in decode_extensions(self._draft, extensions):
+            if isinstance(arguments, own.Sticky):
+                yield compose_extension(extension)
+            elif isinstance(arguments, own.Mirror):
+                mirror = HTTPMirror(arguments.service)
+                copies = list(compose_mirrors(self._draft, [mirror], stored(namespace), self._trust_domain))
+                for copy in copies or [Mirror("")]:
+                    yield scale_copies(compose_extension(extension, copy.cluster), copy.share / 10_000)
 
     def _timeout(self, destination: ServiceRouteDestination, next_key: str) -> float | None:
         """Return a route's own timeout, or the longest of the services that it may lead to."""
@@ -386,6 +419,9 @@ class _ChainTranslator:
             last_resort=near_first and not has_failover,
             custom=self._options.custom if self._chain.default else "",
             namespace=stored(target.namespace),
+            extensions=cluster_extensions(
+                self._draft, target_extensions(self._chain, target), target.service_subset, self._port_of(target)
+            ),
         )
         self._draft.add_cluster(cluster, endpoints)
 

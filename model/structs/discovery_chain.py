@@ -66,11 +66,12 @@ class DiscoveryTarget(Wire, frozen=True):
     """A set of endpoints: service, subset, datacenter.
 
     `port` is the named port that calls go to: "" for the default port, None for the port that the chain was compiled
-    for.
+    for. `envoy_extensions` are those for the callers of a service other than the chain's own.
     """
 
     connect_timeout: Annotated[ReadableDuration, OMIT] = 0
     datacenter: Annotated[str, OMIT] = ""
+    envoy_extensions: Annotated[list[EnvoyExtension] | None, OMIT, WIRE_OMIT] = None
     external: Annotated[bool, OMIT] = False
     id: str = ""
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()

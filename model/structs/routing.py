@@ -56,6 +56,16 @@ class ServiceRouteHTTPMatch(Wire, frozen=True):
     query_param: Annotated[list[ServiceRouteHTTPMatchQueryParam] | None, OMIT] = None
 
 
+class CallerSelector(Wire, frozen=True):
+    """The callers with these `labels` in their metadata, in one of the `namespaces` if there are any.
+
+    The namespace of a Pod is that of Kubernetes. For other callers, the `app` labels also match the service's name.
+    """
+
+    labels: Annotated[dict[str, str] | None, OMIT] = None
+    namespaces: Annotated[list[str] | None, OMIT] = None
+
+
 class ServiceRouteMatch(Wire, frozen=True):
     """The conditions of a route. It applies to calls to the named `port`, or else to the default port.
 

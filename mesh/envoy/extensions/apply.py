@@ -28,14 +28,8 @@ from mesh.envoy.extensions.overrides import apply_patch
 from mesh.envoy.extensions.own import (
     add_cors_filter,
     add_fault,
-    add_mirror,
     add_rate_limit,
-    add_stickiness,
     set_cors_policy,
-    set_limits,
-    set_outlier_detection,
-    set_retry_budget,
-    set_slow_start,
 )
 from mesh.envoy.messages import Message, duration, named_config, pack
 from mesh.extensions import own
@@ -290,32 +284,14 @@ def _apply_cors(message: Message, part: Part, arguments: own.Cors, extension: Ex
         set_cors_policy(message, arguments)
 
 
-def _effect_on(kind: type[Part], change: Callable[[Message, Any, Extension], None]) -> Effect:
-    """Return an effect on parts of one kind, for calls to a service.
-
-    The parts belong to the service's own proxy or, for an upstream extension, to its callers' proxies.
-    """
+def _inbound_effect(change: Callable[[Message, Any], None]) -> Effect:
+    """Return an effect on the listener for calls to the proxy's own service."""
 
     def effect(message: Message, part: Part, arguments: Arguments, extension: Extension) -> None:
-        if not isinstance(part, kind) or _direction(part) != ("outbound" if arguments.upstream else "inbound"):
-            return
-        if isinstance(arguments, own.UpstreamArguments) and not _is_of_subset(part, arguments.subset):
-            return
-        if not arguments.upstream or _called_service(part) == extension.upstream:
-            change(message, arguments, extension)
+        if isinstance(part, Listener) and _direction(part) == "inbound":
+            change(message, arguments)
 
     return effect
-
-
-def _is_of_subset(part: Part, subset: str) -> bool:
-    """Return whether a cluster has the instances of a subset; "" for any."""
-    if not subset:
-        return True
-    return (
-        isinstance(part, Cluster)
-        and part.tls is not None
-        and naming.is_subset_sni(part.tls.server_name, part.service, subset)
-    )
 
 
 _EFFECTS: dict[type[Arguments], Effect] = {
@@ -325,16 +301,8 @@ _EFFECTS: dict[type[Arguments], Effect] = {
     PropertyOverride: _apply_override,
     ExtAuthz: _apply_ext_authz,
     AccessLogging: _apply_access_logging,
-    own.Fault: _effect_on(Listener, lambda message, arguments, _: add_fault(message, arguments)),
-    own.RateLimit: _effect_on(Listener, lambda message, arguments, _: add_rate_limit(message, arguments)),
-    own.Sticky: _effect_on(Listener, lambda message, arguments, _: add_stickiness(message, arguments)),
-    own.Mirror: _effect_on(
-        RouteTable, lambda message, arguments, extension: add_mirror(message, arguments, extension.cluster)
-    ),
-    own.RetryBudget: _effect_on(Cluster, lambda message, arguments, _: set_retry_budget(message, arguments)),
+    own.Fault: _inbound_effect(add_fault),
+    own.RateLimit: _inbound_effect(add_rate_limit),
     own.Tracing: _apply_tracing,
     own.Cors: _apply_cors,
-    own.Limits: _effect_on(Cluster, lambda message, arguments, _: set_limits(message, arguments)),
-    own.Ejection: _effect_on(Cluster, lambda message, arguments, _: set_outlier_detection(message, arguments)),
-    own.SlowStart: _effect_on(Cluster, lambda message, arguments, _: set_slow_start(message, arguments)),
 }

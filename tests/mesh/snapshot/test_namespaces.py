@@ -140,7 +140,8 @@ async def test_an_extension_of_an_upstream_applies_only_to_that_namespace(world:
     mirror = {"Name": "lictor/mirror", "Arguments": {"Service": "audit"}}
     await world.write(Kind="service-defaults", Name="db", Namespace="staging", EnvoyExtensions=[mirror])
     snapshot = await world.compose(await world.sidecar("prod/web", Upstreams=[upstream(1), upstream(2, "staging")]))
-    assert [(item.upstream, item.cluster) for item in snapshot.extensions] == [
+    routes = [(item.name, route) for item in snapshot.routes for route in item.hosts[0].routes]
+    assert [(name, item.cluster) for name, route in routes for item in route.extensions] == [
         ("default/staging/db", sni("staging", "audit"))
     ]
 

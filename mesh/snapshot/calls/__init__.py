@@ -1,0 +1,1 @@
+"""What the entries of a called service ask of the proxies that call it."""
