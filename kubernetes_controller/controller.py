@@ -237,7 +237,13 @@ class Controller:
         gateways, meshed = None, MeshServices(lambda: entries.trigger())
         if self._settings.gateways:
             gateways = GatewayController(
-                self._api, self._injection, services, self._labels, meshed, lambda: entries.trigger()
+                self._api,
+                self._injection,
+                services,
+                self._labels,
+                meshed,
+                lambda: entries.trigger(),
+                lambda: self._injection.replacement.gateway_classes,
             )
             if method:
                 await _retry(lambda: allow_gateways(self._cluster, method, namespace))
@@ -299,7 +305,10 @@ class Controller:
             tasks.keep("importing the catalog's services into Kubernetes", importer.run)
         try:
             # Listeners may accept routes by namespace labels, and must react immediately when those change.
-            with self._namespaces.subscribe(lambda before, after: entries.trigger()):
+            with (
+                self._namespaces.subscribe(lambda before, after: entries.trigger()),
+                self._injectors.subscribe(lambda before, after: entries.trigger()),
+            ):
                 await asyncio.Event().wait()
         finally:
             await tasks.close()

@@ -119,6 +119,14 @@ class KubernetesApi:
         """Return an object. Raises KubernetesError."""
         return _decode_object(await self.call("GET", path))
 
+    async def list_all(self, path: str, **options: str) -> list[dict[str, Any]]:
+        """Return all objects of a collection. Raises KubernetesError."""
+        pages = self._list_pages(path, _decoders(dict).page, options)
+        try:
+            return [item async for page in pages for item in page.items]
+        except _Expired:
+            raise KubernetesError(410, "Expired", f"{path} changed too much while it was read") from None
+
     async def create(self, path: str, body: Any) -> dict[str, Any]:
         """Create an object in a collection. Raises KubernetesError."""
         return _decode_object(await self.call("POST", path, body))

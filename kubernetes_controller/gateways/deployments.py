@@ -14,6 +14,7 @@ import msgspec
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.gateways.attachment import AttachedGateway
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_label
+from kubernetes_controller.gateways.istio import is_istio_gateway
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
 from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
@@ -63,7 +64,7 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
         "spec": {
             "type": "LoadBalancer",
             "selector": selector,
-            "ports": [_service_port(*port) for port in ports],
+            "ports": [*(_service_port(*port) for port in ports), *_istio_ports(gateway, ports)],
             # A Service takes only one address; the status reports the others as missing.
             **({"loadBalancerIP": requested[0]} if requested else {}),
         },
@@ -103,6 +104,13 @@ def _with_digest(service: dict[str, Any], applied: Any) -> dict[str, Any]:
 def _service_port(port: int, transport: str) -> dict[str, Any]:
     protocol = {"protocol": transport} if transport != "TCP" else {}
     return {"name": f"port-{port_label(port, transport)}", "port": port, "targetPort": port, **protocol}
+
+
+def _istio_ports(gateway: AttachedGateway, ports: Sequence[tuple[int, str]]) -> Iterator[dict[str, Any]]:
+    """Yield the further ports of a Gateway of Istio, whose usual Service leads 80 to 8080 and 443 to 8443."""
+    for outer, inner in ((80, 8080), (443, 8443)) if is_istio_gateway(gateway.document) else ():
+        if (inner, "TCP") in ports and (outer, "TCP") not in ports:
+            yield {**_service_port(outer, "TCP"), "targetPort": inner}
 
 
 def _gateway_labels(gateway: AttachedGateway) -> dict[str, str]:

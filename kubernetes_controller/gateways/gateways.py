@@ -113,15 +113,17 @@ class GatewayController:
         labels_of: Callable[[str], Mapping[str, str]],
         mesh_services: MeshServices,
         on_change: Callable[[], None],
+        inherited_classes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """`labels_of` returns a namespace's labels; `on_change` is called when documents have to be translated
-        again.
+        again. `inherited_classes` returns the classes of a replaced mesh, which need no GatewayClass.
         """
         self._api = api
         self._injection = injection
         self._services = services
         self._labels_of = labels_of
         self._on_change = on_change
+        self._inherited_classes = inherited_classes
         self._home = api.access.namespace
         self.backends = Backends(self._home, mesh_services, on_change)
         self.certificates = Certificates(api)
@@ -155,8 +157,9 @@ class GatewayController:
             if spec.controller_name == CONTROLLER
         }
         grants = ReferenceGrants(by_kind.get("ReferenceGrant", ()))
+        class_names = (*classes, *self._inherited_classes())
         own_gateways = [
-            resource for resource in by_kind.get("Gateway", ()) if resource.spec.get("gatewayClassName") in classes
+            resource for resource in by_kind.get("Gateway", ()) if resource.spec.get("gatewayClassName") in class_names
         ]
         listener_sets: dict[Key, list[tuple[Resource, ListenerSetSpec]]] = {}
         for resource in by_kind.get(LISTENER_SET, ()):

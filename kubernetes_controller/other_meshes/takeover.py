@@ -29,6 +29,11 @@ class Replacement(NamedTuple):
     running: Collection[str] = ()
     entry: str = ""
 
+    @property
+    def gateway_classes(self) -> tuple[str, ...]:
+        """The classes whose Gateways lictor runs in place of a mesh that is gone."""
+        return (ISTIO,) if ISTIO in self.meshes and ISTIO not in self.running else ()
+
 
 class Decision(NamedTuple):
     """Whether a Pod gets lictor's proxy; `switch` asks for one, and `reason` says why it is not followed."""
@@ -82,8 +87,13 @@ def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: 
     return Decision(False, asking)
 
 
+def is_gateway(pod: Pod) -> bool:
+    """Return whether a Pod is an injected gateway of Istio."""
+    return pod.metadata.annotations.get("inject.istio.io/templates") == "gateway"
+
+
 def _describe_other_proxy(pod: Pod, mesh: str) -> str:
-    if pod.metadata.annotations.get("inject.istio.io/templates") == "gateway":
+    if is_gateway(pod):
         return "it is a gateway of Istio, and lictor runs its own for each Gateway: this Deployment is not needed"
     return f"it has a proxy of {mesh.title()}, and gets none of lictor while it has that"
 

@@ -38,6 +38,8 @@ READY_PORT = 21000
 """The port of the proxy's readiness endpoint."""
 FIRST_EXPOSED_PORT = 20300
 """The first port for probes that bypass mTLS."""
+RESERVED_PORTS = (15001, 19000, INBOUND_PORT, 20200, FIRST_EXPOSED_PORT, READY_PORT)
+"""The ports on which a Pod's own proxy listens by default."""
 NATIVE_SIDECARS, PRESTOP_SLEEP = 29, 30
 """The Kubernetes minor versions that introduced native sidecars and the preStop sleep action."""
 DEFAULT_GRACE_PERIOD = 30

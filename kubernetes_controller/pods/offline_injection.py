@@ -10,7 +10,7 @@ import yaml
 from kubernetes_controller.client.objects import Metadata
 from kubernetes_controller.pods.injection import Injection, admit
 
-_POD_PATHS = {
+POD_PATHS: dict[str, tuple[str, ...]] = {
     "Pod": (),
     "CronJob": ("spec", "jobTemplate", "spec", "template"),
     **dict.fromkeys(
@@ -55,7 +55,7 @@ def _documents(texts: Iterable[str]) -> Iterator[dict[str, Any]]:
 
 def _inject_document(document: Mapping[str, Any], injection: Injection) -> tuple[dict[str, Any], list[str]]:
     result = copy.deepcopy(dict(document))
-    path = _POD_PATHS.get(str(result.get("kind")))
+    path = POD_PATHS.get(str(result.get("kind")))
     if path is None:
         return result, []
     parent: dict[str, Any] = {"": result}

@@ -25,16 +25,22 @@ def can_default_to_transparent(pods: Iterable[Pod]) -> bool:
 
 def find_obstacle(pod: Mapping[str, Any], settings: PodSettings, labels: Mapping[str, str]) -> str:
     """Return why a Pod would not run with a transparent proxy, or "". `labels` are those of its namespace."""
-    if (level := labels.get(_POD_SECURITY)) in ("baseline", "restricted"):
+    if level := forbidding_level(labels):
         return f"its namespace enforces the Pod Security Standard {level}, which does not allow NET_ADMIN"
     if settings.additional_services:
         return "it has several services"
-    if ports := sorted(set(_https_probe_ports(pod)).difference(settings.open_ports)):
+    if ports := sorted(set(https_probe_ports(pod)).difference(settings.open_ports)):
         return f"its HTTPS probe would fail unless {TRANSPARENT}-exclude-inbound-ports names the port {ports[0]}"
     return ""
 
 
-def _https_probe_ports(pod: Mapping[str, Any]) -> Iterator[int]:
+def forbidding_level(labels: Mapping[str, str]) -> str:
+    """Return the Pod Security Standard of a namespace if it forbids NET_ADMIN; else ""."""
+    return level if (level := labels.get(_POD_SECURITY, "")) in ("baseline", "restricted") else ""
+
+
+def https_probe_ports(pod: Mapping[str, Any]) -> Iterator[int]:
+    """Yield the ports of the probes that a proxy cannot take over."""
     spec = pod.get("spec") or {}
     for container in (*(spec.get("initContainers") or ()), *(spec.get("containers") or ())):
         ports = {port.get("name"): port.get("containerPort") for port in container.get("ports") or ()}

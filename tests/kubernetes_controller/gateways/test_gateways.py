@@ -19,6 +19,7 @@ from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
 from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
 from kubernetes_controller.gateways.references import ReferenceGrants
+from kubernetes_controller.other_meshes.takeover import Replacement
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate
@@ -221,3 +222,12 @@ def test_a_gateways_alias_replaces_no_service_and_is_deleted_with_it(api: Api) -
     settle(found, gateway("a"), gateway("b"))
     assert [path for path in api.applied if "/shop/" in path] == ["/api/v1/namespaces/shop/services/b-ours"]
     assert api.deleted == ["/api/v1/namespaces/shop/services/gone-ours"]
+
+
+@pytest.mark.parametrize(("meshes", "is_run"), [((), False), (("istio",), True)])
+def test_the_class_of_a_replaced_mesh_is_run_once_that_is_gone(api: Api, meshes: tuple[str, ...], is_run: bool) -> None:
+    assert not Replacement(meshes, running=meshes).gateway_classes
+    found = running(api)
+    found._inherited_classes = lambda: Replacement(meshes).gateway_classes
+    settle(found, gateway("a", gatewayClassName="istio"))
+    assert any(path.endswith("/shop/services/a-istio") for path in api.applied) == is_run

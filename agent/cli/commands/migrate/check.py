@@ -1,4 +1,4 @@
-"""`migrate check`: checks a running Consul and its files for incompatibilities with lictor, or vice versa."""
+"""`migrate check`: finds obstacles to replacing Consul, Istio or Linkerd, and to returning to Consul."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ from agent.cli.commands.migrate.findings import (
     check_policy,
     exit_code,
 )
+from agent.cli.commands.migrate.manifests import are_manifests, read_cluster, read_manifests
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.snapshot_files import download
@@ -64,6 +65,8 @@ def check(flags: Flags) -> int:
         return fail(f"Unknown format: {flags['format']}\n\nAvailable formats are: json, pretty")
     if flags["back"] or flags["snapshot"]:
         return _check_return(flags)
+    if flags["kubernetes"] or flags["kubeconfig"] or are_manifests(flags.arguments):
+        return _check_kubernetes(flags)
     if flags["offline"] and not flags.arguments and not flags["data-dir"]:
         return fail("With -offline, specify configuration files or a -data-dir")
     findings: list[Finding] = []
@@ -92,6 +95,31 @@ def check(flags: Flags) -> int:
         print("\nFor a return to Consul, which decides the exit code only with -back:")
         _print_findings(losses, _RETURN_TITLES)
     print(f"\n{'For the move to lictor: ' if losses else ''}{_VERDICTS[code]}")
+    return code
+
+
+def _check_kubernetes(flags: Flags) -> int:
+    """Print what would behave otherwise than under Istio or Linkerd."""
+    from agent.cli.commands.migrate.mesh_findings import review_objects
+
+    if flags["data-dir"] or (flags["kubeconfig"] and flags.arguments):
+        return fail("Check either manifests or a Kubernetes cluster, without -data-dir")
+    objects, findings = read_manifests(flags.arguments) if flags.arguments else read_cluster(flags["kubeconfig"])
+    review = review_objects(objects)
+    findings += review.findings
+    code = exit_code(findings)
+    summary = {
+        "Objects": len(objects),
+        "Workloads": len(review.workloads),
+        "Install": " ".join(("lictor kubernetes manifests", *review.flags)),
+    }
+    if flags["format"] == "json":
+        print(json.dumps({"Ready": code == 0, "Kubernetes": summary, "Findings": _to_rows(findings)}, indent=4))
+        return code
+    for name, value in summary.items():
+        print(f"{name + ':':<13}{value}")
+    _print_findings(findings, _TITLES)
+    print(f"\n{_VERDICTS[code]}")
     return code
 
 

@@ -1,0 +1,179 @@
+"""Derives from Kubernetes objects what would behave otherwise under lictor than under Istio or Linkerd. Pure."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.other_meshes import switches, takeover
+from kubernetes_controller.pods.annotations import PREFIX, Defaults
+from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, USER, Injection, read_pod_settings
+from kubernetes_controller.pods.offline_injection import POD_PATHS
+from kubernetes_controller.pods.transparency import forbidding_level, https_probe_ports
+
+_SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
+_ISTIO_USER, _LINKERD_USER = 1337, 2102
+_PROXY_API = re.compile(r"(?:localhost|127\.0\.0\.1):(?:15000|15020|15021|4191)\b|\blinkerd-await\b")
+_Object = Mapping[str, Any]
+
+
+class Workload(NamedTuple):
+    """The Pods of one Deployment or the like; `raw` is their template."""
+
+    subject: str
+    raw: _Object
+    pod: Pod
+    namespace: Metadata
+
+
+class Review(NamedTuple):
+    """The flags to install with, the workloads that would get a proxy, and the findings."""
+
+    flags: list[str]
+    workloads: list[Workload]
+    findings: list[Finding]
+
+
+def review_objects(objects: Sequence[_Object]) -> Review:
+    """Check all objects. Pods in a namespace that is not among them count as in the mesh, unless they opt out."""
+    findings: list[Finding] = []
+    valid = []
+    for item in objects:
+        try:
+            valid.append((item, msgspec.convert(_without_nulls(item.get("metadata") or {}), Metadata)))
+        except msgspec.ValidationError as error:
+            findings.append(Finding(UNKNOWN, str(item.get("kind")), f"has invalid metadata: {error}"))
+    namespaces = {about.name: about for item, about in valid if item.get("kind") == "Namespace"}
+    everything = takeover.Replacement(switches.MESHES)
+    meshes = {mesh for mesh in switches.MESHES for item, _ in valid if f"{mesh}.io/" in str(item["apiVersion"])}
+    workloads, is_ambient = [], False
+    for item, about in valid:
+        name = about.namespace or "default"
+        if item.get("kind") not in POD_PATHS or about.owner_references or name in _SYSTEM:
+            continue
+        try:
+            workload = _read_workload(item, about, namespaces.get(name, Metadata(name)))
+        except KeyError as error:
+            advice = "If it is a patch, check the result: kubectl kustomize … | lictor migrate check -"
+            findings.append(Finding(UNKNOWN, _subject(item, about), f"has no field {error}", advice))
+            continue
+        except (msgspec.ValidationError, TypeError) as error:
+            findings.append(Finding(UNKNOWN, _subject(item, about), f"has no valid Pod: {error}"))
+            continue
+        decision = takeover.decide(workload.pod, workload.namespace, everything, name not in namespaces)
+        if decision.switch is not None:
+            meshes.add(decision.switch.mesh)
+            is_ambient |= decision.switch.mode == switches.AMBIENT
+        if decision.injects:
+            workloads.append(workload)
+            findings += _check_workload(workload)
+        elif takeover.other_proxy(workload.pod) and item["kind"] != "Pod":
+            findings.append(_check_fixed_proxy(workload))
+    meshed = {workload.namespace.name for workload in workloads}
+    for item, about in valid:
+        findings += _check_network(item, about, meshed)
+    flags = [*(f"-replace={mesh}" for mesh in sorted(meshes)), *(["-proxies=both"] if is_ambient else [])]
+    return Review(flags, workloads, findings)
+
+
+def _without_nulls(value: Any) -> Any:
+    """Return an object without its empty fields, which the API server would drop."""
+    if isinstance(value, dict):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    return [_without_nulls(item) for item in value] if isinstance(value, list) else value
+
+
+def _subject(item: _Object, about: Metadata) -> str:
+    return f"{item.get('kind')} {about.namespace or 'default'}/{about.name}"
+
+
+def _read_workload(item: _Object, about: Metadata, namespace: Metadata) -> Workload:
+    raw = _without_nulls(dict(item))
+    for part in POD_PATHS[item["kind"]]:
+        raw = raw[part]
+    spec = {"serviceAccountName": "default", **raw["spec"]}
+    raw = {"metadata": {**raw.get("metadata", {}), "name": about.name, "namespace": namespace.name}, "spec": spec}
+    return Workload(_subject(item, about), raw, msgspec.convert(raw, Pod), namespace)
+
+
+def _check_fixed_proxy(workload: Workload) -> Finding:
+    """Return the finding for a template that has another mesh's proxy."""
+    labels = workload.pod.metadata.labels
+    if (
+        "gateway" in labels.get("istio", "")
+        or "gateway.istio.io/managed" in labels
+        or takeover.is_gateway(workload.pod)
+    ):
+        text = "is a gateway of Istio; lictor runs its own for each Gateway, at a new address"
+        return Finding(DIFFERS, workload.subject, text, "Point DNS at the new address before you remove Istio.")
+    advice = "Remove it from the template: `istioctl kube-uninject` or `linkerd uninject`."
+    return Finding(MUST, workload.subject, "has the proxy of another mesh in its template, and gets no other", advice)
+
+
+def _check_workload(workload: Workload) -> Iterator[Finding]:
+    subject, raw, pod, namespace = workload
+    annotations, ignored = takeover.translate_settings(pod, namespace, switches.MESHES)
+    translated = {**raw, "metadata": {"annotations": {**annotations, **pod.metadata.annotations}}}
+    settings = read_pod_settings(translated, Injection(image="", servers="", defaults=Defaults(proxies="both")))
+    yield from (Finding(DIFFERS, subject, text) for text in (*ignored, *settings.problems))
+    if level := forbidding_level(namespace.labels):
+        text = f"its namespace enforces the Pod Security Standard {level}, and lictor's init container needs NET_ADMIN"
+        yield Finding(MUST, subject, text, "Allow privileged Pods there; lictor has no CNI plugin.")
+    containers = [*raw["spec"].get("initContainers", ()), *raw["spec"].get("containers", ())]
+    ports = {port.container_port for item in (*pod.spec.init_containers, *pod.spec.containers) for port in item.ports}
+    for port in sorted(ports.intersection(RESERVED_PORTS)):
+        yield Finding(MUST, subject, f"listens on the port {port}, which lictor's proxy needs")
+    for port in sorted(set(https_probe_ports(raw)).difference(settings.open_ports)):
+        advice = f"Exempt the port with `portLevelMtls`, or with {PREFIX}transparent-proxy-exclude-inbound-ports."
+        yield Finding(DIFFERS, subject, f"its HTTPS probe of the port {port} fails once mutual TLS is required", advice)
+    if any("tcpSocket" in item.get(f"{name}Probe", ()) for item in containers for name in ("liveness", "readiness")):
+        yield Finding(DIFFERS, subject, "its TCP probe reaches the proxy, and passes even if the program is down")
+    users = {str(item.get("securityContext", {}).get("runAsUser")) for item in (raw["spec"], *containers)}
+    if str(USER) in users:
+        yield Finding(MUST, subject, f"runs as the user {USER} of lictor's proxy, whose connections bypass the mesh")
+    for user in (user for user in (_ISTIO_USER, _LINKERD_USER) if str(user) in users):
+        advice = f"To keep them outside, set {PREFIX}transparent-proxy-exclude-uids."
+        yield Finding(DIFFERS, subject, f"connections of the user {user} no longer bypass the proxy", advice)
+    if match := _PROXY_API.search(
+        str([(item.get("command"), item.get("args"), item.get("lifecycle")) for item in containers])
+    ):
+        advice = "Remove that: lictor's proxy starts before the containers, and ends after them."
+        yield Finding(MUST, subject, f"calls the proxy of its mesh ({match[0]})", advice)
+
+
+def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator[Finding]:
+    """Check NetworkPolicies, Ingresses and Gateways; `meshed` are the namespaces with proxies."""
+    subject, kind, spec = _subject(item, about), item.get("kind"), item.get("spec")
+    if not isinstance(spec, dict):
+        return
+    if kind == "NetworkPolicy" and (about.namespace or "default") in meshed:
+        if any(_omits_proxy_port(rule) for rule in _list(spec.get("ingress"))):
+            text = f"admits only some ports, but calls in the mesh arrive at the port {INBOUND_PORT}"
+            yield Finding(MUST, subject, text, "Add that port.")
+        if "egress" in spec or "Egress" in _list(spec.get("policyTypes")):
+            text = f"must let Pods reach lictor's servers (8501, 8503), and the port {INBOUND_PORT} of those they call"
+            yield Finding(DIFFERS, subject, text)
+    elif kind == "Ingress" and "istio" in (
+        spec.get("ingressClassName"),
+        about.annotations.get("kubernetes.io/ingress.class"),
+    ):
+        yield Finding(MUST, subject, "lictor serves no Ingress", "Use a Gateway, or another ingress controller.")
+    elif kind == "Gateway" and spec.get("gatewayClassName") == "istio-waypoint":
+        yield Finding(DIFFERS, subject, "is not run: lictor's proxies apply routes and policies themselves")
+    elif kind == "Gateway" and (spec.get("gatewayClassName") == "istio" or "istio.io/" in str(item["apiVersion"])):
+        yield Finding(DIFFERS, subject, "gets Pods and a load balancer of its own, in lictor's namespace")
+
+
+def _list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else []
+
+
+def _omits_proxy_port(rule: Any) -> bool:
+    ports = [port for port in _list(rule.get("ports") if isinstance(rule, dict) else None) if isinstance(port, dict)]
+    bounds = [(port.get("port", 0), port.get("endPort", port.get("port", 65535))) for port in ports]
+    return bool(ports) and not any(
+        isinstance(first, int) and isinstance(last, int) and first <= INBOUND_PORT <= last for first, last in bounds
+    )

@@ -1,0 +1,74 @@
+"""`migrate check` on manifests that were written for Istio and Linkerd."""
+
+import json
+
+import pytest
+import yaml
+
+from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN
+from agent.cli.commands.migrate.manifests import are_manifests, read_manifests
+from agent.cli.commands.migrate.mesh_findings import review_objects
+
+SHOP = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {"istio-injection": "enabled"}}}
+
+
+def document(kind, spec, version="v1", name="web"):
+    return {
+        "apiVersion": version,
+        "kind": kind,
+        "metadata": {"name": name, "namespace": "shop"},
+        "spec": yaml.safe_load(spec),
+    }
+
+
+def deployment(container="", metadata=""):
+    template = f"{{metadata: {{labels: {{app: web}}, {metadata}}}, spec: {{containers: [{{name: web, {container}}}]}}}}"
+    return document("Deployment", f"template: {template}", "apps/v1")
+
+
+def test_an_ordinary_application_needs_only_the_flag():
+    review = review_objects([SHOP, deployment("ports: [{containerPort: 80}], env: null")])
+    assert (review.flags, len(review.workloads), review.findings) == (["-replace=istio"], 1, [])
+
+
+@pytest.mark.parametrize(
+    ("item", "level", "words"),
+    [
+        (deployment(metadata="annotations: {sidecar.istio.io/userVolume: x}"), DIFFERS, "userVolume has no effect"),
+        (deployment("ports: [{containerPort: 20000}]"), MUST, "port 20000"),
+        (deployment("readinessProbe: {httpGet: {scheme: HTTPS, port: 443}}"), DIFFERS, "HTTPS probe"),
+        (deployment("livenessProbe: {tcpSocket: {port: 443}}"), DIFFERS, "TCP probe"),
+        (deployment("securityContext: {runAsUser: 5995}"), MUST, "bypass the mesh"),
+        (deployment("args: ['curl -X POST localhost:15020/quitquitquit']"), MUST, "localhost:15020"),
+        (deployment("image: a}, {name: istio-proxy"), MUST, "in its template"),
+        (deployment("ports: 5"), UNKNOWN, "no valid Pod"),
+        (document("NetworkPolicy", "ingress: [{ports: [{port: 80}]}]", "networking.k8s.io/v1"), MUST, "port 20000"),
+        (document("Ingress", "ingressClassName: istio", "networking.k8s.io/v1"), MUST, "no Ingress"),
+    ],
+)
+def test_what_would_behave_otherwise_is_listed(item, level, words):
+    [finding] = review_objects([SHOP, item, deployment()]).findings
+    assert finding.level == level and words in finding.text and finding.subject == f"{item['kind']} shop/web"
+
+
+def test_pods_outside_the_mesh_are_not_checked():
+    plain = {**SHOP, "metadata": {"name": "shop"}}
+    assert review_objects([plain, deployment("ports: [{containerPort: 20000}]")]).findings == []
+
+
+def test_a_restricted_ambient_namespace_needs_a_change_and_node_proxies():
+    labels = {"istio.io/dataplane-mode": "ambient", "pod-security.kubernetes.io/enforce": "restricted"}
+    review = review_objects([{**SHOP, "metadata": {"name": "shop", "labels": labels}}, deployment()])
+    assert review.flags == ["-replace=istio", "-proxies=both"]
+    assert [(one.level, "NET_ADMIN" in one.text) for one in review.findings] == [(MUST, True)]
+
+
+def test_an_unreadable_file_does_not_hide_the_others(tmp_path):
+    (tmp_path / "consul.json").write_text("{}")
+    assert not are_manifests([str(tmp_path)])
+    (tmp_path / "apps").mkdir()
+    (tmp_path / "apps" / "shop.yaml").write_text(json.dumps(SHOP))
+    (tmp_path / "apps" / "template.yaml").write_text("kind: {{ .Values.kind }\n")
+    assert are_manifests([str(tmp_path)])
+    objects, [finding] = read_manifests([str(tmp_path)])
+    assert objects == [SHOP] and finding.level == UNKNOWN and finding.subject.endswith("template.yaml")
