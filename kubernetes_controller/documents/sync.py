@@ -389,7 +389,8 @@ def _content(resource: Resource) -> dict[str, Any]:
     about["creationTimestamp"] = metadata.creation_timestamp
     if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
         about["annotations"] = annotations
-    spec = {"spec": resource.defect or resource.spec} if resource.defect or resource.spec else {}
+    field = "data" if resource.kind == "ConfigMap" else "spec"
+    spec = {field: resource.defect or resource.spec} if resource.defect or resource.spec else {}
     return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}
 
 

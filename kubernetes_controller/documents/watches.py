@@ -2,8 +2,10 @@
 
 import contextlib
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
+
+from msgspec.structs import force_setattr
 
 from eventloop.tasks import Tasks
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
@@ -11,13 +13,26 @@ from kubernetes_controller.client.informer import Handler, Informer
 from kubernetes_controller.client.objects import Resource, timestamp
 from kubernetes_controller.documents.definitions import Definition
 from mesh.documents.consul import GROUP
-from mesh.documents.istio import security
+from mesh.documents.istio import mesh_config, security
+from mesh.documents.names import ISTIO_ROOT
 
 log = logging.getLogger("lictor.kubernetes")
 
 MIGRATE = f"{GROUP}/migrate-entry"
 FINALIZER = f"finalizers.{GROUP}"
 """The finalizer that consul-k8s leaves on documents, which would block their deletion."""
+CONFIG_MAPS = "/api/v1/configmaps"
+
+
+class _MeshConfigMap(Resource, frozen=True):
+    """Istio's ConfigMap, whose `spec` is the part of its data that is translated."""
+
+    data: Mapping[str, str] = {}
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "kind", "ConfigMap")
+        force_setattr(self, "api_version", "v1")
+        force_setattr(self, "spec", {mesh_config.KEY: self.data.get(mesh_config.KEY, "")})
 
 
 class Documents:
@@ -89,6 +104,11 @@ class Documents:
                 informer.synced.set()  # Nothing has to wait for them.
             tasks = self._watches[new] = Tasks(log)
             tasks.keep(f"watching {new}", lambda: self._watch(informer))
+        if after is not None and after.spec.group.endswith(".istio.io") and CONFIG_MAPS not in self._kinds:
+            selector = f"metadata.namespace={ISTIO_ROOT},metadata.name={mesh_config.CONFIG_MAP}"
+            settings: Informer[Resource] = Informer(self._api, CONFIG_MAPS, _MeshConfigMap, fieldSelector=selector)
+            self._kinds[CONFIG_MAPS], self._watches[CONFIG_MAPS] = settings, Tasks(log)
+            self._watches[CONFIG_MAPS].keep("watching Istio's settings", lambda: self._watch(settings))
 
     async def _watch(self, informer: Informer[Resource]) -> None:
         with informer.subscribe(self._notify):
@@ -100,7 +120,8 @@ class Documents:
 
     async def update_status(self, path: str, resource: Resource, status: dict[str, Any]) -> None:
         """Merge fields into the status of a document of the kind at `path`."""
-        await self._patch(f"{document_path(path, resource)}/status", {"status": status})
+        if path != CONFIG_MAPS:  # They have none.
+            await self._patch(f"{document_path(path, resource)}/status", {"status": status})
 
     async def release(self, path: str, resource: Resource) -> None:
         """Remove consul-k8s' finalizer from a deleted document, if nothing else blocks the deletion."""

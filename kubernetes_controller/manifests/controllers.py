@@ -13,7 +13,7 @@ from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.pods.annotations import INJECT
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
-from mesh.documents.istio import security
+from mesh.documents.istio import mesh_config, security
 
 PEERING_ROLE = "lictor-peering"
 REVIEWER = "lictor-token-review"
@@ -100,6 +100,9 @@ def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
     )
     yield rule("Documents that generate configuration entries.", " ".join(api_groups()), "*", _READ)
     yield rule("Their status.", f"{GROUP} {security.GROUP}", "*/status", "patch")
+    yield rule(
+        "Istio's settings, which define providers.", "core", "configmaps", "list watch", [mesh_config.CONFIG_MAP]
+    )
     yield rule("Removes the finalizers that consul-k8s has left.", GROUP, " ".join(PLURALS), "patch")
     yield rule("The owner of what it creates in other namespaces.", parts.RBAC, "clusterroles", "get", [NAME])
     configurations = "mutatingwebhookconfigurations validatingwebhookconfigurations"

@@ -1,7 +1,8 @@
-"""Definitions, other than entries, that gateway documents share with documents of the same source."""
+"""Definitions, other than entries, that documents share with others of the same source."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from mesh.documents.document import Document
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayPolicy
@@ -37,10 +38,22 @@ class IstioListener(NamedTuple):
     namespaces: frozenset[str]
 
 
+class ExtensionProvider(NamedTuple):
+    """A provider in Istio's settings for the mesh: its type, such as envoyExtAuthzHttp, and its settings."""
+
+    kind: str
+    settings: Mapping[str, Any]
+
+
 @dataclass(frozen=True)
 class Definitions:
     """The definitions so far."""
 
+    extension_providers: dict[str, ExtensionProvider] = field(default_factory=dict)
+    default_providers: dict[str, list[str]] = field(default_factory=dict)
+    """The names of Istio's default providers for tracing, metrics and accessLogging."""
+    trust_domains: set[str] = field(default_factory=set)
+    """The names that Istio's settings give the mesh's own trust domain."""
     authorities: dict[Key, str] = field(default_factory=dict)
     """The certificates in ConfigMaps."""
     gateways: dict[Key, APIGatewayConfigEntry] = field(default_factory=dict)

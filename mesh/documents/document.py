@@ -213,7 +213,10 @@ class Fields:
         return [self._child(item, f"{name}[{number}]") for number, item in enumerate(items)]
 
     def _child(self, value: Mapping[str, Any], name: str) -> "Fields":
-        inner = Fields(value, self.path_of(name), self.document)
+        return self.attach(Fields(value, self.path_of(name), self.document))
+
+    def attach(self, inner: "Fields") -> "Fields":
+        """Return `inner`, whose unread fields now count among these."""
         self._inner.append(inner)
         return inner
 

@@ -225,7 +225,7 @@ class _SubmissionParser:
 def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return a document without metadata that only Kubernetes needs, and that changes all the time."""
     content = {key: item for key, item in value.items() if key != "status"}
-    if "metadata" not in value:  # A native entry.
+    if not isinstance(value.get("metadata"), dict):  # A native entry, or an IstioOperator.
         return content
     metadata = {key: value["metadata"].get(key) for key in ("name", "namespace", "creationTimestamp")}
     annotations = value["metadata"].get("annotations")

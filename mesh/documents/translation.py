@@ -8,8 +8,8 @@ from mesh.documents.access import Baseline
 from mesh.documents.document import UNSAFE, Document, DocumentRefused, Problem, Reference
 from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overlay_part
 from mesh.documents.enforcement import Enforcement
-from mesh.documents.gateway_api import kinds
-from mesh.documents.istio import security, services
+from mesh.documents.gateway_api import kinds, listeners
+from mesh.documents.istio import mesh_config, security, services
 from mesh.documents.names import Names
 from mesh.documents.timeouts import Timeouts
 from mesh.entries.plan import key_of, write_sort_key
@@ -17,9 +17,16 @@ from mesh.entries.validation import normalize_entry
 from model.errors import RpcError
 from model.names import EntryKey
 
+
+def _translate_config_map(document: Document, draft: Draft) -> None:
+    (mesh_config if mesh_config.is_mesh_config(document) else listeners).translate_config_map(document, draft)
+
+
 Translator = Callable[[Document, Draft], None]
 TRANSLATORS: dict[tuple[str, str], Translator] = {
     # Order matters: later kinds need the definitions of earlier ones.
+    ("", "ConfigMap"): _translate_config_map,
+    **mesh_config.KINDS,
     **kubernetes.KINDS,
     **consul.KINDS,
     **services.KINDS,
@@ -148,6 +155,8 @@ def _read_document(value: Any, position: int, names: Names) -> Document:
         return consul.native_document(value, position, names)
     metadata = value.get("metadata")
     metadata = metadata if isinstance(metadata, dict) else {}
+    if value.get("kind") == mesh_config.OPERATOR:  # istioctl needs no name.
+        metadata = {"name": mesh_config.CONFIG_MAP, **metadata}
     texts = {"apiVersion": value["apiVersion"], "kind": value.get("kind"), "metadata.name": metadata.get("name")}
     for field, text in texts.items():
         if not isinstance(text, str) or not text:

@@ -216,7 +216,6 @@ def _translate_listener_set(document: Document, draft: Draft) -> None:
 KINDS = {
     # Order matters: later kinds need the definitions of earlier ones.
     (CORE, "Secret"): listeners.translate_secret,
-    (CORE, "ConfigMap"): listeners.translate_config_map,
     (GROUP, "ReferenceGrant"): listeners.translate_reference_grant,
     (GROUP, "GatewayClass"): _ignore_gateway_class,
     (GROUP, "Gateway"): listeners.translate_gateway,

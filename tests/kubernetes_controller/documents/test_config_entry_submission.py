@@ -19,7 +19,7 @@ from kubernetes_controller.client.objects import Metadata, Resource, Service, Se
 from kubernetes_controller.documents import sync
 from kubernetes_controller.documents.definitions import Definition, DefinitionSpec, Names, Version
 from kubernetes_controller.documents.sync import ConfigEntrySync
-from kubernetes_controller.documents.watches import Documents
+from kubernetes_controller.documents.watches import CONFIG_MAPS, Documents
 from kubernetes_controller.services.mesh_services import MeshServices
 
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -116,6 +116,7 @@ async def running(kubernetes: Kubernetes, servers: Servers) -> AsyncIterator[Inf
     meshed.synced.set()
     kubernetes.list(DEFINITIONS, definition("v1beta1"))
     kubernetes.list(POLICIES % "v1beta1", policy("a"))
+    kubernetes.list(CONFIG_MAPS)
     cluster = cast(AsyncApiClient, servers)
     documents = Documents(api)
     entries = ConfigEntrySync(documents, cluster, EventRecorder(api), services, lambda *_: "", "here", meshed, "")
