@@ -180,6 +180,11 @@ def account_uri(namespace: str, account: str) -> str:
     return f"spiffe://{ACCOUNT_DOMAIN}/ns/{namespace}/sa/{account}"
 
 
+def kubernetes_host(service: str, namespace: str) -> str:
+    """Return the DNS name of a Kubernetes Service."""
+    return f"{service}.{namespace}.svc.cluster.local"
+
+
 # Patterns
 
 ANY_IDENTITY_GLOB = "spiffe://*"

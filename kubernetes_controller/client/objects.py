@@ -1,6 +1,7 @@
 """The fields of Kubernetes' objects that are read; all others are skipped while decoding."""
 
 import datetime
+import re
 from typing import Any
 
 import msgspec
@@ -21,7 +22,10 @@ class _ApiStruct(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True
 
 
 class OwnerReference(_ApiStruct, frozen=True, gc=False):
-    """The owner of an object; only its presence matters."""
+    """The owner of an object."""
+
+    kind: str = ""
+    name: str = ""
 
 
 class Metadata(_ApiStruct, frozen=True):
@@ -108,6 +112,17 @@ class Pod(_ApiStruct, frozen=True):
     metadata: Metadata
     spec: PodSpec = PodSpec()
     status: PodStatus = PodStatus()
+
+    @property
+    def workload(self) -> str:
+        """The name of its Deployment, StatefulSet, CronJob or other owner; without one, its own."""
+        if not self.metadata.owner_references:
+            return self.metadata.name
+        owner, labels = self.metadata.owner_references[0], self.metadata.labels
+        if owner.kind == "Job":  # A CronJob appends the scheduled time.
+            return re.sub("-[0-9]{8,10}$", "", owner.name)
+        template = labels.get("pod-template-hash") or labels.get("rollouts-pod-template-hash")
+        return owner.name.removesuffix(f"-{template}") if owner.kind == "ReplicaSet" and template else owner.name
 
     def resolve_port(self, text: str) -> int:
         """Resolve a container port's name or number to a number; 0 if it is invalid."""

@@ -17,7 +17,14 @@ from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_lab
 from kubernetes_controller.gateways.istio import is_istio_gateway
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
 from kubernetes_controller.pods.annotations import PREFIX
-from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
+from kubernetes_controller.pods.injection import (
+    METRICS_FLAG,
+    READY_PORT,
+    SCRAPE_ANNOTATIONS,
+    Injection,
+    proxy_container,
+    volumes,
+)
 
 ACCOUNT = "lictor-gateway"
 """The service account of all gateways."""
@@ -46,13 +53,14 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
     user_annotations = _user_metadata(infrastructure.annotations)
     annotations = {**user_annotations, GATEWAY_ANNOTATION: f"{namespace}/{name}"}
     metadata = {"name": object_name, "namespace": home, "labels": labels, "annotations": annotations}
+    pod_annotations = {**SCRAPE_ANNOTATIONS, **user_annotations} if injection.defaults.metrics else user_annotations
     deployment = {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
         "metadata": metadata,
         "spec": {
             "selector": {"matchLabels": selector},
-            "template": {"metadata": {"labels": labels, "annotations": user_annotations}, "spec": _pod_spec(injection)},
+            "template": {"metadata": {"labels": labels, "annotations": pod_annotations}, "spec": _pod_spec(injection)},
         },
     }
     requested = gateway.spec.requested_addresses
@@ -129,7 +137,7 @@ def _user_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
 
 def _pod_spec(injection: Injection) -> dict[str, Any]:
     container = {
-        **proxy_container(injection),
+        **proxy_container(injection, flags=[METRICS_FLAG] if injection.defaults.metrics else []),
         "name": "gateway",
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
         "lifecycle": {"preStop": {"sleep": {"seconds": DRAIN}}},

@@ -15,7 +15,14 @@ from kubernetes_controller.manifests.yaml_text import (
     documents_if,
     items_for,
 )
-from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
+from kubernetes_controller.pods.injection import (
+    METRICS_FLAG,
+    READY_PORT,
+    SCRAPE_ANNOTATIONS,
+    Injection,
+    proxy_container,
+    volumes,
+)
 from model.kinds import ServiceKind
 
 _FILES = "/consul/userconfig"
@@ -92,6 +99,7 @@ def _workload(
     )
     container |= {
         "name": "gateway",
+        "args": [*container["args"], Conditional(values.metrics, METRICS_FLAG)],
         **({"ports": ports} if ports else {}),
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
         "lifecycle": Commented(
@@ -118,7 +126,11 @@ def _workload(
         "volumes": [*volumes(), parts.AUTHORITY_VOLUME, *sources],
     }
     labels = _selector(gateway)
-    template = {"metadata": {"labels": labels, "annotations": {installed.KIND: kind, **annotations}}, "spec": pod}
+    scraped = {name: Conditional(values.metrics, value) for name, value in SCRAPE_ANNOTATIONS.items()}
+    template = {
+        "metadata": {"labels": labels, "annotations": {installed.KIND: kind, **scraped, **annotations}},
+        "spec": pod,
+    }
     spec = {"replicas": gateway.replicas, "selector": {"matchLabels": labels}, "template": template}
     yield document(
         "", {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": _metadata(values, gateway), "spec": spec}

@@ -5,10 +5,9 @@ from collections.abc import Iterator
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import DATA_PORT, XDS_PORT, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
-from kubernetes_controller.pods.injection import READY_PORT
+from kubernetes_controller.pods.injection import METRICS_FLAG, METRICS_PORT, READY_PORT, SCRAPE_ANNOTATIONS
 
 NAME = "lictor-node"
-_METRICS = 20200
 _NETWORKS, _STATE = "/var/run/netns", "/run/lictor-proxy"
 _PRIORITY = "system-node-critical"
 _RIGHTS = (
@@ -44,10 +43,10 @@ def documents(values: TemplateValues) -> Iterator[str]:
             f"-ca-file={parts.AUTHORITY_FILE}",
             f"-networks={_NETWORKS}",
             f"-state={_STATE}",
-            Conditional(values.metrics, f"-metrics-port={_METRICS}"),
+            Conditional(values.metrics, METRICS_FLAG),
         ],
         "env": [parts.field_variable("NODE_NAME", "spec.nodeName")],
-        "ports": [{"name": "ready", "containerPort": READY_PORT}, {"name": "metrics", "containerPort": _METRICS}],
+        "ports": [{"name": "ready", "containerPort": READY_PORT}, {"name": "metrics", "containerPort": METRICS_PORT}],
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 3},
         "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
         "securityContext": {
@@ -82,7 +81,6 @@ def documents(values: TemplateValues) -> Iterator[str]:
             {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
         ],
     }
-    scraped = {"prometheus.io/scrape": "true", "prometheus.io/port": str(_METRICS)}
     yield document(
         "One Envoy for all Pods of a node. A new one takes over before the old one ends.",
         {
@@ -96,7 +94,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
                     "rollingUpdate": {"maxSurge": "10%", "maxUnavailable": 0},
                 },
                 "template": {
-                    "metadata": {"labels": labels, "annotations": Conditional(values.metrics, scraped)},
+                    "metadata": {"labels": labels, "annotations": Conditional(values.metrics, SCRAPE_ANNOTATIONS)},
                     "spec": pod,
                 },
             },

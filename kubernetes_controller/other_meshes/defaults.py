@@ -7,7 +7,9 @@ from typing import Any
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
+from kubernetes_controller.other_meshes.switches import ISTIO
 from kubernetes_controller.other_meshes.takeover import DEFAULTS
+from mesh.extensions.rules import ISTIO_METRICS
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -29,21 +31,38 @@ def compose_defaults(name: str, meshes: Collection[str]) -> dict[str, Any]:
     }
 
 
+def compose_metrics(name: str) -> dict[str, Any]:
+    """Return the entry that gives all Pods and gateways Istio's metrics."""
+    extension = {"Name": ISTIO_METRICS, "Required": False, "Arguments": None, "ConsulVersion": "", "EnvoyVersion": ""}
+    return {
+        "Kind": _KIND,
+        "Name": f"{name}-metrics",
+        "Meta": _MARK,
+        "Selector": {"AllNamespaces": True, "KubernetesNamespace": "*"},
+        "IsDefault": True,
+        "EnvoyExtensions": [extension],
+    }
+
+
 async def write_defaults(cluster: AsyncApiClient, name: str, meshes: Collection[str]) -> None:
-    """Write the entry unless it is up to date; without `meshes`, delete it. Raises ApiError."""
-    path = f"/v1/config/{_KIND}/{name}"
+    """Write the entries unless they are up to date, and delete those that `meshes` do not need. Raises ApiError."""
+    await _write(cluster, compose_defaults(name, meshes), is_wanted=bool(meshes))
+    await _write(cluster, compose_metrics(name), is_wanted=ISTIO in meshes)
+
+
+async def _write(cluster: AsyncApiClient, entry: dict[str, Any], is_wanted: bool) -> None:
+    path = f"/v1/config/{_KIND}/{entry['Name']}"
     try:
         present = await cluster.get(path)
     except ApiError as error:
-        if meshes or error.status != 400:  # Older servers do not know the kind.
+        if is_wanted or error.status != 400:  # Older servers do not know the kind.
             raise
         return
-    entry = compose_defaults(name, meshes)
     if present is not None and present.get("Meta") != _MARK:
         return  # An operator has taken it over.
-    if meshes and (present is None or any(present.get(key) != value for key, value in entry.items())):
+    if is_wanted and (present is None or any(present.get(key) != value for key, value in entry.items())):
         await cluster.put("/v1/config", entry)
-    elif present is not None and not meshes:
+    elif present is not None and not is_wanted:
         await cluster.call("DELETE", path)
 
 

@@ -56,6 +56,10 @@ _UNPRIVILEGED: dict[str, Any] = {
 """The security context of containers that run as the proxy's user."""
 _VARIABLE = re.compile(r"[A-Z_.][A-Z0-9_.]*")
 """Matches valid environment variable names."""
+METRICS_PORT = 20200
+METRICS_FLAG = f"-metrics-port={METRICS_PORT}"
+SCRAPE_ANNOTATIONS = {"prometheus.io/scrape": "true", "prometheus.io/port": str(METRICS_PORT)}
+"""The flag and the annotations with which Prometheus scrapes a gateway or a node's proxy."""
 
 
 class Injection(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,6 +26,7 @@ from kubernetes_controller.pods.annotations import (
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.injection import INBOUND_PORT
 from mesh.proxy_code import UNPRIVILEGED, is_raw_setting
+from mesh.services.labels import WORKLOAD
 from mesh.services.metadata import MAX_PAIRS, metadata_problem
 from mesh.services.ports import MAX_PORTS
 from model.go.booleans import FALSE, TRUE
@@ -205,6 +206,7 @@ def origin_metadata(service: Service, pod: Pod) -> dict[str, str]:
     return {
         "pod-name": pod.metadata.name,
         "pod-uid": pod.metadata.uid,
+        WORKLOAD: pod.workload,
         "k8s-service-name": service.metadata.name,
         "k8s-namespace": service.metadata.namespace,
         "managed-by": MANAGER,

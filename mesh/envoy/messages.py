@@ -5,7 +5,7 @@ from typing import Any
 
 from envoy.config.core.v3 import config_source_pb2, extension_pb2
 from envoy.service.discovery.v3 import discovery_pb2
-from google.protobuf import any_pb2, descriptor_pool, duration_pb2, message_factory
+from google.protobuf import any_pb2, descriptor_pool, duration_pb2, message_factory, wrappers_pb2
 
 from mesh.envoy.resource import Resource
 
@@ -52,6 +52,16 @@ def duration(seconds: float) -> Message:
     """Convert seconds to protobuf's duration."""
     whole_seconds = int(seconds)
     return duration_pb2.Duration(seconds=whole_seconds, nanos=round((seconds - whole_seconds) * 1e9))
+
+
+def encode_field(number: int, value: bytes) -> bytes:
+    """Encode a string or message as a field, for `MergeFromString`: the generated modules lack the newest fields."""
+    return bytes([number << 3 | 2]) + wrappers_pb2.BytesValue(value=value).SerializeToString()[1:] if value else b""
+
+
+def escape_format(text: str) -> str:
+    """Return a string as a format of Envoy's without variables."""
+    return text.replace("%", "%%")
 
 
 def encode_resource(name: str, message: Message) -> Resource:

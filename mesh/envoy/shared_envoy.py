@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.config.route.v3 import route_components_pb2, route_pb2
+from envoy.extensions.access_loggers.stats.v3 import stats_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import HttpFilter
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 from envoy.extensions.transport_sockets.tls.v3 import secret_pb2
@@ -164,6 +165,8 @@ def _set_network(message: Message, kind: str, network: Network) -> None:
 def _prefix_names(message: Message, owner: str) -> None:
     """Prefix the names in a message and its nested messages with the owner's name."""
     if isinstance(message, any_pb2.Any):
+        if message.Is(stats_pb2.Config.DESCRIPTOR):  # It is large, and references nothing.
+            return
         inner = unpack(message)
         _prefix_names(inner, owner)
         message.CopyFrom(pack(inner))

@@ -12,8 +12,10 @@ from mesh.envoy.clusters import assignment_message, cluster_message
 from mesh.envoy.custom import custom_authorization, custom_cluster, custom_listener
 from mesh.envoy.datagrams import udp_listener_message
 from mesh.envoy.downgrade import downgrade
+from mesh.envoy.extensions import istio_metrics
 from mesh.envoy.extensions.apply import (
     Assignment,
+    add_metrics,
     apply_extensions,
     endpoint_extensions,
     extension_clusters,
@@ -30,7 +32,8 @@ from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
-from mesh.envoy.versions import Release, parse_release
+from mesh.envoy.versions import Release, describe_requirement, parse_release
+from mesh.extensions.rules import ISTIO_METRICS
 from mesh.snapshot.parts import (
     Cluster,
     Endpoint,
@@ -86,12 +89,16 @@ def translate_snapshot(
     def make_cluster(cluster: Cluster) -> Resource:
         if trusts_system_roots(cluster) and not has_system_roots:
             raise ValueError("the agent's host has no bundle of certificate authorities")
-        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, envoy_version)
+        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, envoy_version, in_kubernetes)
 
     def make_listener(listener: Listener) -> Resource:
         return _translate_listener(listener_with_groups(listener, envoy_version), telemetry, extensions, release)
 
     telemetry = snapshot.telemetry
+    if telemetry.workload is not None and release < istio_metrics.RELEASE:
+        problem(describe_requirement(f"the extension {ISTIO_METRICS}", istio_metrics.RELEASE))
+        telemetry = msgspec.structs.replace(telemetry, workload=None)
+    in_kubernetes = bool(telemetry.workload.host) if telemetry.workload is not None else None
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     authorizations += [item for item in map(custom_authorization, snapshot.listeners) if item and item.providers]
     providers = {item for authorization in authorizations for item in authorization.providers}
@@ -144,15 +151,18 @@ def update_endpoints(
     if admin is not None:
         snapshot = guard_endpoints(snapshot, admin, problem)
     clusters = current[CLUSTER]
+    has_labels = snapshot.telemetry.workload is not None
     endpoints = {
-        name: _translate_endpoints(name, ones) for name, ones in snapshot.endpoints.items() if name in clusters
+        name: _translate_endpoints(name, ones, has_labels)
+        for name, ones in snapshot.endpoints.items()
+        if name in clusters
     }
     if extensions := endpoint_extensions(select_by_version(snapshot.extensions, envoy_version)):
         for cluster in snapshot.clusters:
             if cluster.name in endpoints:
                 try:
                     endpoints[cluster.name] = _translate_extended_endpoints(
-                        cluster, snapshot.endpoints[cluster.name], extensions
+                        cluster, snapshot.endpoints[cluster.name], extensions, has_labels
                     )
                 except ValueError as error:
                     problem(f"endpoints of {cluster.name} are left out: {error}")
@@ -163,8 +173,13 @@ def update_endpoints(
 
 
 @functools.lru_cache(CACHE_SIZE)
-def _translate_cluster(cluster: Cluster, extensions: tuple[Extension, ...], envoy_version: str) -> Resource:
+def _translate_cluster(
+    cluster: Cluster, extensions: tuple[Extension, ...], envoy_version: str, in_kubernetes: bool | None
+) -> Resource:
+    """Translate a cluster. `in_kubernetes` is None unless the proxy has Istio's metrics."""
     message = custom_cluster(cluster) if cluster.custom else cluster_message(cluster)
+    if in_kubernetes is not None:
+        istio_metrics.label_cluster(message, cluster, in_kubernetes)
     apply_extensions(message, cluster, extensions)
     extend_cluster(message, cluster, envoy_version)
     return _encode(cluster.name, message, parse_release(envoy_version))._replace(
@@ -173,15 +188,22 @@ def _translate_cluster(cluster: Cluster, extensions: tuple[Extension, ...], envo
 
 
 @functools.lru_cache(CACHE_SIZE)
-def _translate_endpoints(cluster: str, endpoints: tuple[Endpoint, ...]) -> Resource:
-    return encode_resource(cluster, assignment_message(cluster, endpoints))
+def _translate_endpoints(cluster: str, endpoints: tuple[Endpoint, ...], has_labels: bool = False) -> Resource:
+    return encode_resource(cluster, _assignment(cluster, endpoints, has_labels))
+
+
+def _assignment(cluster: str, endpoints: tuple[Endpoint, ...], has_labels: bool) -> Message:
+    message = assignment_message(cluster, endpoints)
+    if has_labels:
+        istio_metrics.label_endpoints(message, endpoints)
+    return message
 
 
 @functools.lru_cache(CACHE_SIZE)
 def _translate_extended_endpoints(
-    cluster: Cluster, endpoints: tuple[Endpoint, ...], extensions: tuple[Extension, ...]
+    cluster: Cluster, endpoints: tuple[Endpoint, ...], extensions: tuple[Extension, ...], has_labels: bool
 ) -> Resource:
-    message = assignment_message(cluster.name, endpoints)
+    message = _assignment(cluster.name, endpoints, has_labels)
     apply_extensions(message, Assignment(cluster), extensions)
     return encode_resource(cluster.name, message)
 
@@ -193,6 +215,8 @@ def _translate_listener(
     message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
     message.name = listener.name
     apply_extensions(message, listener, extensions)
+    if telemetry.workload is not None:
+        add_metrics(message, listener, telemetry.workload, extensions)
     return _encode(listener.name, message, release)
 
 

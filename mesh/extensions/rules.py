@@ -9,6 +9,7 @@ from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lambda, Lua, PropertyOverride, Wasm
+from mesh.extensions.istio_metrics import IstioMetrics
 from model.errors import RpcError
 from model.go.weak_decode import WeakError, decode_ignoring_unknown, format_errors
 from model.structs.catalog import EnvoyExtension
@@ -16,6 +17,7 @@ from model.structs.catalog import EnvoyExtension
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 EXT_AUTHZ = "builtin/ext-authz"
 STICKY = "lictor/sticky"
+ISTIO_METRICS = "lictor/istio-metrics"
 KINDS: dict[str, type[Arguments]] = {
     "builtin/aws/lambda": Lambda,
     EXT_AUTHZ: ExtAuthz,
@@ -27,6 +29,7 @@ KINDS: dict[str, type[Arguments]] = {
     "lictor/cors": own.Cors,
     "lictor/ejection": own.Ejection,
     "lictor/fault": own.Fault,
+    ISTIO_METRICS: IstioMetrics,
     JWT: own.Jwt,
     "lictor/limits": own.Limits,
     "lictor/load-balancer": own.Balancer,

@@ -6,6 +6,8 @@ import re
 KUBERNETES_NAMESPACE = "k8s-namespace"
 ACCOUNT = "k8s-service-account"
 POD_UID = "pod-uid"
+WORKLOAD = "k8s-workload"
+"""The name of what runs the Pod, such as its Deployment."""
 MAIN_SERVICE = "k8s-main-service"
 """Has the value "true" on the one proxy of a Pod as whose service the Pod calls others."""
 _KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")

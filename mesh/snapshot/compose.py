@@ -9,14 +9,16 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.extensions.rules import ISTIO_METRICS
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, code_of_proxy, is_marked
 from mesh.snapshot.api_gateway import compose_api_gateway
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import Draft, Registration, Results
+from mesh.snapshot.endpoints import workload_labels
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
 from mesh.snapshot.ingress import compose_ingress
-from mesh.snapshot.parts import AccessLog, Listener, Snapshot, Telemetry
+from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, WorkloadLabels
 from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.kinds import CONNECT_PROXY, ServiceKind
@@ -82,7 +84,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         endpoints=draft.endpoints,
         certificates=tuple(draft.certificates.values()),
         extensions=tuple(draft.extensions),
-        telemetry=Telemetry(logs, draft.settings.string("envoy_listener_tracing_json")),
+        telemetry=Telemetry(logs, draft.settings.string("envoy_listener_tracing_json"), _own_labels(draft, leaf)),
         name_servers=tuple(draft.name_servers),
         udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
@@ -98,6 +100,14 @@ def _has_unprivileged_code(draft: Draft) -> bool:
     return (is_marked(proxy.config) and bool(code_of_proxy(proxy))) or any(
         is_marked(policy.meta) and code_of_entry(policy) for policy in policies
     )
+
+
+def _own_labels(draft: Draft, leaf: Leaf) -> WorkloadLabels | None:
+    """Return the proxy's labels only if they are needed: without them, proxies share more of their resources."""
+    if all(extension.name != ISTIO_METRICS for extension in draft.extensions):
+        return None
+    labels = workload_labels(draft.service)
+    return msgspec.structs.replace(labels, principal=labels.principal or leaf.uri)
 
 
 def _with_dual_stack(listeners: list[Listener]) -> list[Listener]:

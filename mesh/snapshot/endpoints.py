@@ -8,9 +8,12 @@ import functools
 import ipaddress
 from collections.abc import Iterable, Sequence
 
+from mesh import naming
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.ports import find_port_number
-from mesh.snapshot.parts import Endpoint
+from mesh.snapshot.parts import Endpoint, WorkloadLabels
 from model.kinds import CONNECT_PROXY, CRITICAL, SERVICE_MAINTENANCE, WARNING
+from model.namespaces import spelled
 from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 
 CLUSTER = "virtual"
@@ -19,6 +22,11 @@ EXPOSES_SERVERS = "consul-wan-federation"
 """The metadata key of a mesh gateway that also exposes servers; its value is "1"."""
 MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
+_WORKLOAD_KEYS = (
+    *(WORKLOAD, KUBERNETES_NAMESPACE, ACCOUNT, "app", "version"),
+    *map(metadata_key, ("service.istio.io/canonical-name", "app.kubernetes.io/name")),
+    *map(metadata_key, ("service.istio.io/canonical-revision", "app.kubernetes.io/version")),
+)
 
 
 @functools.lru_cache(65536)
@@ -134,4 +142,28 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
             address, port = tagged.address, port if number and service.kind != CONNECT_PROXY else tagged.port or port
         elif not service.address:
             address = (node.tagged_addresses or {}).get("wan") or node.address
-    return Endpoint(address, port, min(weight, MAX_WEIGHT)) if is_reachable(address, port) else None
+    if not is_reachable(address, port):
+        return None
+    workload = workload_labels(service) if service.meta and WORKLOAD in service.meta else None
+    return Endpoint(address, port, min(weight, MAX_WEIGHT), workload=workload)
+
+
+def workload_labels(service: NodeService) -> WorkloadLabels:
+    """Return the labels of an instance or its proxy. The instances of one workload share the result."""
+    name = service.proxy.destination_service_name or service.service
+    return _workload_labels(name, service.namespace, *map((service.meta or {}).get, _WORKLOAD_KEYS))
+
+
+@functools.lru_cache(16_384)
+def _workload_labels(service: str, namespace: str, *values: str | None) -> WorkloadLabels:
+    workload, pod_namespace, account, app, version, name, common_name, revision, common_version = values
+    return WorkloadLabels(
+        name=workload or service,
+        namespace=pod_namespace or spelled(namespace),
+        principal=naming.account_uri(pod_namespace, account) if pod_namespace and account else "",
+        app=app or common_name or "",
+        version=version or common_version or "",
+        canonical_service=name or common_name or app or workload or service,
+        canonical_revision=revision or common_version or version or "latest",
+        host=naming.kubernetes_host(service, pod_namespace) if pod_namespace else "",
+    )

@@ -120,6 +120,19 @@ class ClientTls(Part, frozen=True):
     certificate: str = ""
 
 
+class WorkloadLabels(Part, frozen=True):
+    """What metrics say about an instance; "" where that is unknown. `host` is the DNS name of a Pod's Service."""
+
+    name: str = ""
+    namespace: str = ""
+    principal: str = ""
+    app: str = ""
+    version: str = ""
+    canonical_service: str = ""
+    canonical_revision: str = ""
+    host: str = ""
+
+
 class Endpoint(Part, frozen=True):
     """The address of an instance: a host and port, or a Unix socket's path with port 0.
 
@@ -130,6 +143,8 @@ class Endpoint(Part, frozen=True):
     port: int
     weight: int = 1
     priority: int = 0
+    workload: WorkloadLabels | None = None
+    """That of a Pod."""
 
 
 class Limits(Part, frozen=True):
@@ -368,6 +383,8 @@ class Telemetry(Part, frozen=True):
 
     access_log: AccessLog | None = None
     tracing: str = ""
+    workload: WorkloadLabels | None = None
+    """The proxy's own, if an extension reports it."""
 
 
 class Extension(Part, frozen=True):

@@ -312,8 +312,10 @@ def _metrics_listeners(options: Bootstrap) -> list[dict[str, Any]]:
             prometheus = key == "envoy_prometheus_bind_addr"
             cluster = "prometheus_backend" if prometheus and options.metrics_backend else "self_admin"
             listener = _listener(name, address, match, target, cluster)
+            if prometheus and not options.for_others:
+                _add_script(listener, _ISTIO_SCRIPT)
             if prometheus and options.service_metrics is not None:
-                _append_service_metrics(listener, options.service_metrics_path)
+                _add_script(listener, _APPEND_SCRIPT.replace("PATH", json.dumps(options.service_metrics_path)))
             if prometheus and options.metrics_tls is not None:
                 listener["filter_chains"][0]["transport_socket"] = _metrics_tls(*options.metrics_tls)
             listeners.append(listener)
@@ -357,13 +359,27 @@ function envoy_on_response(answer)
   answer:body():setBytes(own .. text)
 end
 """
+"""Appends the service's metrics to Envoy's: Prometheus scrapes only one endpoint per Pod."""
+_ISTIO_SCRIPT = r"""
+local function label(name) return name ~= "grpc_response_status" and name .. '="unknown"' end
+local function series(line) return "\nistio_" .. line:gsub('%f[%w_]([%w_]+)=""', label) end
+function envoy_on_request(request) request:headers():remove("accept") end
+function envoy_on_response(response)
+  local body = response:body()
+  local text = body and body:getBytes(0, body:length()) or ""
+  if not text:find("\nenvoy_istio_", 1, true) then return end
+  response:headers():remove("content-length")
+  text = text:gsub("# TYPE envoy_istio_", "# TYPE istio_"):gsub("\nenvoy_istio_([^\n]*)", series)
+  body:setBytes(text)
+end
+"""
+"""Spells the series of lictor/istio-metrics as Istio does. Without `Accept`, Envoy responds in the text format."""
 MAX_METRICS_BYTES = 64 << 20
 """Maximum size of a response with metrics; a proxy of many clusters has several megabytes."""
 
 
-def _append_service_metrics(listener: dict[str, Any], path: str) -> None:
-    """Append the service's metrics to the listener's responses: Prometheus scrapes only one endpoint per Pod."""
-    code = _APPEND_SCRIPT.replace("PATH", json.dumps(path))
+def _add_script(listener: dict[str, Any], code: str) -> None:
+    """Let a script change the listener's responses, after those that it has already."""
     lua = {
         "@type": f"{_TYPE}extensions.filters.http.lua.v3.Lua",
         "default_source_code": {"inline_string": code},

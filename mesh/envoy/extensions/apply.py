@@ -21,7 +21,7 @@ from google.protobuf import json_format, wrappers_pb2
 from mesh import naming
 from mesh.envoy.clusters import assignment_message
 from mesh.envoy.custom import CustomError
-from mesh.envoy.extensions import ext_authz, otel_access_log, tracing
+from mesh.envoy.extensions import ext_authz, istio_metrics, otel_access_log, tracing
 from mesh.envoy.extensions.external_services import retry_policy
 from mesh.envoy.extensions.filters import ROUTER, TCP_PROXY, add_http_filter, add_network_filter, position_before
 from mesh.envoy.extensions.overrides import apply_patch
@@ -37,9 +37,10 @@ from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
-from mesh.extensions.rules import KINDS, TRACING, version_matches
+from mesh.extensions.istio_metrics import IstioMetrics
+from mesh.extensions.rules import ISTIO_METRICS, KINDS, TRACING, version_matches
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
-from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener
+from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener, WorkloadLabels
 from mesh.snapshot.requests import RouteTable
 from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
@@ -87,6 +88,19 @@ def apply_extensions(message: Message, part: Part, extensions: Sequence[Extensio
             if extension.required:
                 raise CustomError(reason) from None
             log.warning("%s: %s", part.name, reason)
+
+
+def add_metrics(message: Message, part: Listener, workload: WorkloadLabels, extensions: Sequence[Extension]) -> None:
+    """Apply all extensions lictor/istio-metrics of a proxy together."""
+    own = tuple(extension for extension in extensions if extension.name == ISTIO_METRICS)
+    if own and (direction := _reporting_direction(part)):
+        istio_metrics.add_metrics(message, direction, workload, own)
+
+
+def _reporting_direction(listener: Listener) -> str:
+    """Like `_direction`, but a terminating gateway reports as a caller, as the other gateways do."""
+    is_terminating = listener.direction == "inbound" and not naming.is_exposed_routes(listener.name)
+    return _direction(listener) or ("outbound" if is_terminating else "")
 
 
 def endpoint_extensions(extensions: Sequence[Extension]) -> tuple[Extension, ...]:
@@ -303,6 +317,7 @@ _EFFECTS: dict[type[Arguments], Effect] = {
     AccessLogging: _apply_access_logging,
     own.Fault: _inbound_effect(add_fault),
     own.RateLimit: _inbound_effect(add_rate_limit),
+    IstioMetrics: lambda *_: None,  # See `add_metrics`.
     own.Tracing: _apply_tracing,
     own.Cors: _apply_cors,
 }

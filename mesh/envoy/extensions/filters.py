@@ -43,30 +43,39 @@ def terminates_tunnels(chain: Message) -> bool:
 
 def add_http_filter(listener: Message, filter_: dict[str, Any], find_position: FindPosition) -> int:
     """Insert an HTTP filter into every chain that has a connection manager; returns their number."""
-    return change_http_managers(listener, lambda manager: _insert_filter(manager.http_filters, filter_, find_position))
+    return change_http_managers(listener, lambda manager: insert_filter(manager.http_filters, filter_, find_position))
 
 
 def change_http_managers(listener: Message, change: Callable[[Message], None]) -> int:
     """Change the HTTP connection manager of every chain that has one; returns their number."""
-    return _change_filters(listener, _HTTP, change)
+    return len(_change_filters(listener, _HTTP, lambda _, manager: change(manager)))
 
 
 def change_proxies(listener: Message, change: Callable[[Message], None]) -> None:
     """Change the terminal filter of every chain: an HTTP connection manager or a TCP proxy."""
-    _change_filters(listener, _HTTP, change)
-    _change_filters(listener, tcp_proxy_pb2.TcpProxy, change)
+    change_chain_proxies(listener, lambda _, proxy: change(proxy))
 
 
-def _change_filters(listener: Message, kind: Any, change: Callable[[Message], None]) -> int:
-    count = 0
+def change_chain_proxies(listener: Message, change: Callable[[Message, Message], None]) -> list[Message]:
+    """Like `change_proxies`; `change` gets the chain and its filter. Returns these chains."""
+    return [*_change_filters(listener, _HTTP, change), *_change_filters(listener, tcp_proxy_pb2.TcpProxy, change)]
+
+
+def speaks_http(proxy: Message) -> bool:
+    """Return whether a terminal filter is an HTTP connection manager."""
+    return isinstance(proxy, _HTTP)
+
+
+def _change_filters(listener: Message, kind: Any, change: Callable[[Message, Message], None]) -> list[Message]:
+    changed = []
     for chain in (*listener.filter_chains, listener.default_filter_chain):
         for network_filter in () if terminates_tunnels(chain) else chain.filters:
             config = kind()
             if network_filter.typed_config.Is(kind.DESCRIPTOR) and network_filter.typed_config.Unpack(config):
-                change(config)
+                change(chain, config)
                 network_filter.typed_config.CopyFrom(pack(config))
-                count += 1
-    return count
+                changed.append(chain)
+    return changed
 
 
 def add_network_filter(listener: Message, filter_: dict[str, Any], find_position: FindPosition) -> None:
@@ -75,10 +84,11 @@ def add_network_filter(listener: Message, filter_: dict[str, Any], find_position
         if terminates_tunnels(chain) or not any(
             network_filter.typed_config.Is(_HTTP.DESCRIPTOR) for network_filter in chain.filters
         ):
-            _insert_filter(chain.filters, filter_, find_position)
+            insert_filter(chain.filters, filter_, find_position)
 
 
-def _insert_filter(filters: Any, filter_: dict[str, Any], find_position: FindPosition) -> None:
+def insert_filter(filters: Any, filter_: dict[str, Any], find_position: FindPosition) -> None:
+    """Insert a filter into a list of network filters or HTTP filters."""
     present = list(filters)
     position = find_position([item.name for item in present])
     del filters[:]

@@ -121,6 +121,7 @@ def test_a_pod_is_a_service_and_its_proxy_as_consul_k8s_has_them() -> None:
         "Meta": {
             "pod-name": "web-1",
             "pod-uid": "u1",
+            "k8s-workload": "web-1",
             "k8s-service-name": "web",
             "k8s-namespace": "shop",
             "managed-by": "consul-k8s-endpoints-controller",

@@ -43,6 +43,8 @@ def run(flags: Flags) -> int:
         login = PodLogin(servers, pod, flags["auth-method"], credential, flags["service"], flags["number"])
         proxy = _wait_for_registration(login)
     settings = proxy["Proxy"].get("Config") or {}
+    if flags["metrics-port"]:
+        settings.setdefault("envoy_prometheus_bind_addr", f"0.0.0.0:{flags['metrics-port']}")
     metrics_port, slash, metrics_path = flags["service-metrics"].partition("/")
     if flags["service-metrics"] and not (metrics_port.isdigit() and 0 < int(metrics_port) < 65536 and slash):
         return fail("-service-metrics must be a port with a path, such as 8080/metrics")

@@ -236,6 +236,7 @@ token, and stores them in a Secret.
             ),
             F("envoy-binary", "Envoy's binary. By default, the installed one.", names="file"),
             F("metrics-path", "Path for Prometheus.", default="/metrics"),
+            F("metrics-port", "Port for Prometheus, unless the proxy's configuration has one; 0: none.", "count", 0),
             _NUMBER,
             F("service-metrics", "Port and path of the Pod's own metrics, to append to the proxy's."),
             F("service", "Name of the service, in a Pod with several services."),
