@@ -270,11 +270,14 @@ class Controller:
             identities.owner_of,
             kubernetes,
             meshed,
-            namespace if method else "",
+            namespace,
             gateways,
             self._sources.pods,
             identities.grants,
+            has_acls=bool(method),
+            namespaces=self._namespace_map,
         )
+        self._namespace_map.on_change.append(lambda name: entries.trigger())
         await _retry(identities.refresh)
         tasks = Tasks(log)
         tasks.keep("watching documents", documents.run)

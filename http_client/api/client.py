@@ -55,10 +55,10 @@ class AsyncApiClient:
         """Return the JSON in the response. Raises ApiError for error statuses."""
         return await self._send(method, path, params, body, lambda response: _decode(method, path, response))
 
-    async def get_items(self, path: str) -> list[msgspec.Raw]:
+    async def get_items(self, path: str, **params: Any) -> list[msgspec.Raw]:
         """Return the items of a long list, to be decoded one by one."""
         kind = list[msgspec.Raw]
-        return await self._send("GET", path, None, None, lambda response: _decode("GET", path, response, kind) or [])
+        return await self._send("GET", path, params, None, lambda response: _decode("GET", path, response, kind) or [])
 
     async def blocking_get(self, path: str, index: int, wait: str, **params: Any) -> tuple[Any, int]:
         """Return a path's JSON once it has changed since `index`, or after `wait`; and the index for the next query."""

@@ -25,6 +25,18 @@ Key = tuple[str, str]
 """Namespace and name."""
 
 
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Objects(Protocol[T_co]):
+    """The objects of a kind."""
+
+    def get(self, key: Key, /) -> T_co | None:
+        """Return an object, None if there is none."""
+
+    def __iter__(self) -> Iterator[T_co]: ...
+
+
 class Informer(Generic[T]):
     """A local copy of all objects of a kind, by namespace and name."""
 

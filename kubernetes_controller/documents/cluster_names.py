@@ -1,36 +1,22 @@
-"""Resolves the names in documents for this cluster, and decides which namespace may configure a service."""
+"""Resolves the names in documents for this cluster."""
 
-import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
-from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.informer import Key, Objects
 from kubernetes_controller.client.objects import Service
+from kubernetes_controller.documents.owners import Owners
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
 from kubernetes_controller.gateways.service_ports import resolve_port
-from kubernetes_controller.pods.identities import OwnerLookup
+from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.workloads import Workloads
-from kubernetes_controller.services.mesh_services import MeshServices, SelectorIndex
-from mesh.documents import consul
-from mesh.documents.document import Problem, Reference
-from mesh.documents.istio import security
-from mesh.documents.names import (
-    ISTIO_ROOT,
-    NOT_PERMITTED,
-    Callers,
-    Names,
-    Part,
-    Place,
-    Port,
-    Selection,
-    Unresolved,
-    consumer_namespace,
-)
+from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.documents.names import Callers, Names, Place, Port, Selection, catalog_service
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.state import MADE_OF
-from mesh.documents.translation import Translation
 from mesh.lookup import bind_lookup
-from model.kinds import ROUTING_KINDS, EntryKind
+from mesh.naming import service_label
+from model.kinds import EntryKind
 from model.names import EntryKey
 
 
@@ -41,31 +27,75 @@ class ClusterNames(Names):
 
     def __init__(
         self,
-        services: Informer[Service],
+        services: Objects[Service],
         entries: Mapping[EntryKey, Any],
-        owner_of: OwnerLookup,
+        owners: Owners,
         mesh_services: MeshServices,
+        namespaces: NamespaceMap,
         destinations: Destinations | None = None,
         deleted: Sequence[Service] = (),
         workloads: Workloads | None = None,
+        providers: Container[Key] = (),
     ) -> None:
-        """`deleted` are Services that may be recreated; policies keep applying to them in the meantime."""
+        """`deleted` are Services that may be recreated; policies keep applying to them in the meantime.
+
+        `providers` are consul-k8s' JWTProviders.
+        """
         self._services = services
         self._selectable: dict[str, list[Service]] = {}
         """By namespace."""
         for service in (*services, *(service for service in deleted if services.get(service.metadata.key) is None)):
             if service.spec.selector:
                 self._selectable.setdefault(service.metadata.namespace, []).append(service)
-        self._workloads = workloads or Workloads(services=list(services), owner_of=owner_of)
+        self._workloads = workloads or Workloads(services=list(services), owner_of=owners.shared_owner)
         self._callers: dict[tuple[str, ...], Callers] = {}
-        self._selections = SelectorIndex(services, mesh_services)
         self._mesh_services = mesh_services
         self._entries = entries
-        self._owner_of = owner_of
+        self._owners = owners
+        self._owner_of = owners.shared_owner
+        self._namespaces = namespaces
         self._destinations = destinations
+        self._providers = providers
+
+    def namespace(self, namespace: str) -> str:
+        """Return lictor's namespace for a Kubernetes namespace."""
+        return self._namespaces.target(namespace)
+
+    def is_mirrored(self, namespace: str) -> bool:
+        """Return whether a Kubernetes namespace has a namespace to itself."""
+        return self._namespaces.is_mirrored(namespace)
+
+    def locate(self, namespace: str, name: str) -> str:
+        """Return the namespace of the service that a Kubernetes namespace's documents mean by a name.
+
+        In lictor's own namespace, and in one that was moved, a name without a Service stays that of a host's service.
+        """
+        key = namespace, name
+        if namespace == self._owners.home:
+            is_own = bool(self._mesh_services.name(key))
+        else:
+            is_own = namespace not in self._namespaces.steps or self.has_service(*key)
+        return self.namespace(namespace) if is_own else self._namespaces.mirroring.destination
+
+    def owns(self, namespace: str, service: str) -> bool:
+        """Return whether the documents of a Kubernetes namespace may write the entries of a service."""
+        return not self._owners.owner(service, namespace)
+
+    def has_service(self, namespace: str, name: str) -> bool:
+        """Return whether a Kubernetes Service exists."""
+        return self._services.get((namespace, name)) is not None
+
+    def service(self, namespace: str, name: str) -> str:
+        """Return the service of a Kubernetes Service; for an alias of a name in the catalog, that service."""
+        service = self._services.get((namespace, name))
+        if service is not None and (aliased := catalog_service(service.spec.external_name)):
+            return aliased
+        return service_label(self._mesh_services.name((namespace, name)) or name, self.locate(namespace, name))
 
     def resource(self, namespace: str, name: str) -> str:
         """Return the entry name for a gateway that is not run here; it never collides with one that is."""
+        if self.is_mirrored(namespace):
+            return f"{namespace}.{name}_unused"
         return f"istio.{name}" if name.startswith("gateway.") else name
 
     def istio_gateway(self, namespace: str, name: str) -> str:
@@ -76,28 +106,14 @@ class ClusterNames(Names):
         """Return the name of the entry that a document of the Gateway API becomes."""
         return config_entry_name(kind, namespace, name)
 
-    def part(self, namespace: str, name: str) -> Part | None:
-        """Return the subset of a mesh service that a Kubernetes Service stands for. Raises Unresolved."""
-        service = self._services.get((namespace, name))
-        subset = self._selections.find_subset(service) if service is not None else None
-        if subset is not None and (owner := self._owner_of(name, namespace)):
-            raise Unresolved(NOT_PERMITTED, f"has the same name as the service {name!r} of the namespace {owner!r}")
-        return subset
-
-    def parts(self) -> Iterator[Service]:
-        """Yield the Services that are subsets of others, the oldest first."""
-        for service in sorted(
-            self._services, key=lambda service: (service.metadata.creation_timestamp, service.metadata.key)
-        ):
-            with contextlib.suppress(Unresolved):  # Documents that refer to it report why.
-                if self.part(*service.metadata.key) is not None:
-                    yield service
-
     def backend(self, namespace: str, name: str, port: int | None) -> Place:
         """Return where a gateway finds a port of a Kubernetes Service. Raises Unresolved."""
         assert self._destinations is not None, "without them nothing is bound to gateways"
-        place = self._destinations.resolve(namespace, name, port, self.part(namespace, name))
-        return place if place.outside else place._replace(protocol=self.protocol(place.service, place.port) or "tcp")
+        place = self._destinations.resolve(namespace, name, port)
+        if place.outside:
+            return place
+        service = self.service(namespace, name)
+        return place._replace(service=service, protocol=self.protocol(service, place.port) or "tcp")
 
     def udp_backend(self, namespace: str, name: str, port: int | None) -> Place:
         """Like `backend`, for a UDP port. Raises Unresolved."""
@@ -106,11 +122,8 @@ class ClusterNames(Names):
 
     def port(self, namespace: str, name: str, port: int | str) -> Port | None:
         """Return a port of a Kubernetes Service; None if there is no such Service. Raises Unresolved."""
-        service, part = self._services.get((namespace, name)), self.part(namespace, name)
-        whole = self._services.get(part.like) if part is not None else service
-        if service is None or whole is None:
-            return None
-        return resolve_port(service, port, whole, self._mesh_services.ports(whole.metadata.key))
+        service = self._services.get((namespace, name))
+        return None if service is None else resolve_port(service, port, self._mesh_services.ports((namespace, name)))
 
     def is_applied(self) -> bool:
         """Return True: Kubernetes has accepted its documents."""
@@ -130,7 +143,8 @@ class ClusterNames(Names):
                 if labels.items() <= item.labels.items()
             ),
         ]
-        return sorted(name for name in set(names) if not self._owner_of(name, namespace))
+        own = (name for name in set(names) if not self._owner_of(name, namespace))
+        return sorted(service_label(name, self.namespace(namespace)) for name in own)
 
     def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection:
         """Return the services and gateways whose Pods have `labels`, in a namespace or `everywhere`."""
@@ -138,7 +152,7 @@ class ClusterNames(Names):
         namespaces = {*self._selectable, *workloads} if everywhere else {namespace}
         services = {service for item in namespaces for service in self.selected(item, labels)}
         others = {
-            workload.service
+            service_label(workload.service, self.namespace(item))
             for item in namespaces
             for workload in workloads.get(item, ())
             if not labels.items() <= workload.labels.items()
@@ -156,7 +170,7 @@ class ClusterNames(Names):
         workloads = self._workloads.by_namespace.get(namespace, ())
         if service is not None and service.spec.selector and all(item.service != name for item in workloads):
             return self.selection(namespace, service.spec.selector, False)._replace(gateways=())
-        return Selection(() if self._owner_of(name, namespace) else [name])
+        return Selection(() if self._owner_of(name, namespace) else [self.service(namespace, name)])
 
     def callers(self, patterns: Sequence[str]) -> Callers:
         """Return the services of the identities that match any pattern."""
@@ -176,12 +190,18 @@ class ClusterNames(Names):
             name if meta.get(MADE_OF, "").startswith(f"RequestAuthentication {namespace}/") else f"{name}.{namespace}"
         )
 
+    def jwt_provider(self, namespace: str, name: str) -> str:
+        """Return a namespace-qualified name for a JWTProvider of a mirrored namespace; any other is for all."""
+        is_private = self.is_mirrored(namespace) and not self._owners.is_root(namespace)
+        return f"{name}.{namespace}" if is_private and (namespace, name) in self._providers else name
+
     def account(self, namespace: str, name: str) -> str:
         """Return the service that a service account identifies.
 
         If another namespace owns that service, the returned name matches no service.
         """
-        return f"{name}.{namespace}" if self._owner_of(name, namespace) else name  # Service names have no dots.
+        is_foreign = self._owner_of(name, namespace)  # Service names have no dots.
+        return f"{name}.{namespace}" if is_foreign else service_label(name, self.namespace(namespace))
 
     def inside(self, namespace: str) -> Sequence[str] | None:
         """Return all services of a namespace."""
@@ -190,87 +210,3 @@ class ClusterNames(Names):
     def protocol(self, service: str, port: str = "") -> str:
         """Return a service's protocol according to its entries. TCP implies nothing about its other ports."""
         return configured_protocol(bind_lookup(self._entries.get), service, port)
-
-
-def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> dict[int, Problem]:
-    """Return, by position, the documents about services of other namespaces, which they must not change."""
-    problems = {}
-    for entry in translation.entries:
-        linked = (
-            [item.name for item in entry.entry.services or ()]
-            if entry.key.kind == EntryKind.TERMINATING_GATEWAY
-            else []
-        )
-        # A terminating gateway receives the identities and the traffic of its services.
-        keys = [entry.key, *(EntryKey(EntryKind.SERVICE_DEFAULTS, name) for name in linked if name != "*")]
-        for document, position in zip(entry.documents, entry.positions, strict=True):
-            for key in keys:
-                if problem := check_ownership(document, key, owner_of):
-                    problems[position] = problem
-    return problems
-
-
-def check_ownership(document: Reference, key: EntryKey, owner_of: OwnerLookup) -> Problem | None:
-    """Return the problem if a document must not define an entry.
-
-    consul-k8s' kinds for the whole mesh may be in any namespace: Kubernetes' RBAC decides who writes them.
-    """
-    kind, name, _ = key
-    if document.group == security.GROUP and document.namespace == ISTIO_ROOT:
-        return None
-    if kind == EntryKind.PROXY_DEFAULTS and document.group != consul.GROUP:
-        name = "*"
-    elif not kind.startswith("service-"):
-        return None
-    if owner := owner_of(name, document.namespace):
-        subject = "all services, which belong" if name == "*" else f"the service {name!r}, which belongs"
-        return Problem(document, "", f"is about {subject} to the namespace {owner!r}", refused=True)
-    return None
-
-
-def with_documented_services(
-    translation: Translation, services: Informer[Service], owner_of: OwnerLookup, home: str
-) -> OwnerLookup:
-    """Return an owner lookup that also covers services without Pods, such as canaries and routing-only services.
-
-    Among the namespaces whose documents describe such a service, the one with the oldest Service of that name owns it;
-    otherwise routes in other namespaces could divert its callers. Documents in the namespace `home` may configure any
-    service.
-    """
-    claims: dict[str, tuple[str, str]] = {}
-    for entry in translation.entries:
-        kind, name, _ = entry.key
-        if not kind.startswith("service-") or owner_of(name, ""):
-            continue
-        for namespace in {document.namespace for document in entry.documents} - {home}:
-            if (service := services.get((namespace, name))) is not None:
-                claimant = service.metadata.creation_timestamp, namespace
-                claims[name] = min(claims.get(name, claimant), claimant)
-
-    def find_owner(service: str, namespace: str) -> str:
-        if consumer := consumer_namespace(service):
-            return "" if namespace in (consumer, home) else consumer
-        first = claims[service][1] if service in claims and namespace != home else namespace
-        return owner_of(service, namespace) or ("" if first == namespace else first)
-
-    return find_owner
-
-
-def routed_addresses(
-    translation: Translation, services: Informer[Service], mesh_services: MeshServices
-) -> dict[str, str]:
-    """Return the cluster IPs of the services that documents describe and that have no Pods.
-
-    Services that fail over are included too: their callers must not lose the address when the last Pod goes away.
-    """
-    addresses = {}
-    for entry in translation.entries:
-        kind, name, _ = entry.key
-        for document in entry.documents if kind in ROUTING_KINDS else ():
-            service = services.get((document.namespace, name))
-            if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:
-                continue
-            fails_over = kind == EntryKind.SERVICE_RESOLVER and entry.entry.failover
-            if fails_over or mesh_services.name(service.metadata.key) != name:
-                addresses[name] = service.spec.cluster_ip
-    return addresses

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any, NamedTuple
 
 import msgspec
@@ -22,31 +22,31 @@ from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Pod, Resource, Service
-from kubernetes_controller.documents.cluster_names import (
-    ClusterNames,
-    check_ownership,
-    find_foreign_documents,
-    routed_addresses,
-    with_documented_services,
-)
-from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.submission import Submission, encode_submission
+from kubernetes_controller.documents.translation import (
+    Cluster,
+    ClusterTranslation,
+    is_mesh_document,
+    reference_to,
+    translate_cluster,
+)
 from kubernetes_controller.documents.watches import Documents, may_take_over, synced_status
-from kubernetes_controller.gateways.gateways import Binding, Destinations, GatewayController
-from kubernetes_controller.gateways.service_ports import service_documents
+from kubernetes_controller.gateways.gateways import Binding, GatewayController
+from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
-from kubernetes_controller.pods.workloads import PodTemplates, Workloads
+from kubernetes_controller.pods.workloads import PodTemplates
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents import smi
 from mesh.documents.consul import GROUP
 from mesh.documents.document import DENIES_MORE, Problem, Reference
 from mesh.documents.istio import security
-from mesh.documents.names import Names
-from mesh.documents.recorded_names import RecordingNames
-from mesh.documents.translation import SourceDocument, translate_all
+from mesh.documents.state import NO_NAMESPACE
 from mesh.entries.plan import key_of
+from mesh.naming import split_label
+from model.errors import NamespacesDisabled
 from model.kinds import EntryKind
 from model.names import EntryKey
+from model.namespaces import ANY_NAMESPACE, qualified, split_namespace
 from model.parsers.config_entry_input import parse_entry
 
 log = logging.getLogger("lictor.kubernetes")
@@ -66,6 +66,10 @@ MAX_LOGGED_REASONS = 10
 """Maximum reasons to log when the servers reject all documents."""
 
 
+async def _assume_namespace(namespace: str) -> str:
+    return ""
+
+
 class ConfigEntrySync:
     """Syncs documents to configuration entries."""
 
@@ -82,10 +86,15 @@ class ConfigEntrySync:
         gateways: GatewayController | None = None,
         pods: Informer[Pod] | None = None,
         grants: Callable[[], Collection[Grant] | None] = lambda: None,
+        *,
+        has_acls: bool = True,
+        namespaces: NamespaceMap | None = None,
+        ensure_namespace: Callable[[str], Awaitable[str]] = _assume_namespace,
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
-        namespace `home` may configure any service; "" allows that in every namespace, as when ACLs are disabled.
+        namespace `home` may configure any service; without ACLs, so may all that share its namespace of lictor.
         Without `gateways`, Gateway API documents are ignored. Policies are resolved using `pods` and `grants`.
+        `ensure_namespace` creates lictor's namespace for one of Kubernetes, and returns why it cannot, or "".
         """
         self._documents = documents
         self._cluster = cluster
@@ -95,6 +104,9 @@ class ConfigEntrySync:
         self._owner_of = owner_of
         self._mesh_services = mesh_services
         self._home = home
+        self._has_acls = has_acls
+        self._namespaces = namespaces or NamespaceMap()
+        self._ensure_namespace = ensure_namespace
         self._gateways = gateways
         self._pods = pods
         self._grants = grants
@@ -165,7 +177,13 @@ class ConfigEntrySync:
     async def _read_entries(self) -> dict[EntryKey, Any]:
         """Read all entries; those that have not changed are not parsed again."""
         entries = {}
-        for raw in await self._cluster.get_items("/v1/config/"):
+        try:
+            rows = await self._cluster.get_items("/v1/config/", ns=ANY_NAMESPACE)
+        except ApiError as error:
+            if not isinstance(error.cause, NamespacesDisabled):
+                raise
+            rows = await self._cluster.get_items("/v1/config/")
+        for raw in rows:
             await checkpoint()
             digest = hashlib.blake2b(raw, digest_size=16).digest()
             entries[digest] = self._entries.get(digest) or parse_entry(msgspec.json.decode(raw))
@@ -191,16 +209,35 @@ class ConfigEntrySync:
         present = list(self._documents)
         self._has_policies = any(item.api_version.startswith(_POLICY_GROUPS) for _, item in present)
         pods = list(self._templates) if self._has_policies else []
-        draft = await asyncio.to_thread(self._translate, present, entries, deleted, pods, self._grants())
-        resources, binding, destinations = draft.resources, draft.binding, draft.destinations
-        if self._gateways is not None and destinations is not None:
-            await self._gateways.backends.require_ports(destinations.ports)
-        problems = await self._submit(draft, versions)
+        cluster = Cluster(
+            self._services,
+            self._mesh_services,
+            self._namespaces,
+            self._home,
+            self._owner_of,
+            self._grants(),
+            entries,
+            pods,
+            deleted,
+            has_acls=self._has_acls,
+        )
+        draft = await asyncio.to_thread(self._translate, cluster, present)
+        resources, translation, binding = draft.resources, draft.translation, draft.binding
+        if self._gateways is not None:
+            await self._gateways.backends.require_ports(translation.ports)
+        obstacles = {name: await self._ensure_namespace(name) for name in sorted(translation.namespaces)}
+        problems = [
+            item._replace(reason=f"{item.reason}: {obstacle}")
+            if item.code == NO_NAMESPACE and (obstacle := obstacles.get(item.document.namespace))
+            else item
+            for item in await self._submit(draft, versions)
+        ]
         is_refused = any(problem.refused for problem in problems)
-        if is_refused and self._home:
+        if is_refused and self._has_acls:
             await self._withdraw_foreign(draft)
-        await self._assign_addresses(draft.addresses)
-        problems = [*problems, *draft.foreign, *(binding.problems if binding is not None else ())]
+        await self._assign_addresses(translation.addresses)
+        problems += [*translation.foreign, *(problem for _, problem in self._withdrawn.values())]
+        problems += binding.problems if binding is not None else ()
         self._observed = {key: number for key, number in self._observed.items() if key in resources}
         by_document: dict[Reference, list[Problem]] = {}
         for problem in problems:
@@ -210,80 +247,41 @@ class ConfigEntrySync:
             await self._report(path, resource, by_document.get(reference, []))
         for problem in problems:
             target = problem.document
-            subset_service = (
-                self._services.get((target.namespace, target.name)) if target[:2] == ("", "Service") else None
-            )
-            if subset_service is not None:
+            service = self._services.get((target.namespace, target.name)) if target[:2] == ("", "Service") else None
+            if service is not None:
                 text = f"{problem.field} {problem.reason}".strip()
-                await self._events.warn("Service", "v1", subset_service.metadata, "NotTranslated", text)
-        if self._gateways is not None and binding is not None and destinations is not None:
-            await self._gateways.apply(binding, destinations.ports, problems)
+                await self._events.warn("Service", "v1", service.metadata, "NotTranslated", text)
+        if self._gateways is not None and binding is not None:
+            await self._gateways.apply(binding, translation.ports, problems)
         self._last_sync = versions, now
         return not is_refused
 
-    def _translate(
-        self,
-        present: list[tuple[str, Resource]],
-        entries: dict[EntryKey, Any],
-        deleted: list[Service],
-        pods: Sequence[Pod] = (),
-        grants: Collection[Grant] | None = None,
-    ) -> "_Draft":
+    def _translate(self, cluster: Cluster, present: list[tuple[str, Resource]]) -> "_Draft":
         """Translate all documents, the oldest first. This is slow: call it in a thread."""
         present.sort(key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key))
         resources = {
-            _reference_to(resource): (path, resource) for path, resource in present if _is_mesh_document(resource)
+            reference_to(resource): (path, resource) for path, resource in present if is_mesh_document(resource)
         }
         withdrawn = self._withdrawn = {
             reference: item
             for reference, item in self._withdrawn.items()
             if reference in resources and resources[reference][1].spec == item[0]
         }
-        documents = [
-            _content(item)
-            for reference, (_, item) in resources.items()
-            if item.metadata.deletion_timestamp is None and reference not in withdrawn
+        live = [
+            item
+            for _, item in present
+            if item.metadata.deletion_timestamp is None and reference_to(item) not in withdrawn
         ]
-        destinations = binding = None
-        live_documents = [item for _, item in present if item.metadata.deletion_timestamp is None]
+        binding = None
         if self._gateways is not None:
             is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
-            binding = self._gateways.bind(live_documents, is_experimental)
-            destinations = Destinations(self._services, self._gateways.backends, binding.istio)
-            documents += binding.documents
-        running = binding.running if binding is not None else []
-        services = [*deleted, *self._services]
-
-        def names_for(owner_of: OwnerLookup) -> ClusterNames:
-            workloads = Workloads(pods, services, grants, owner_of, running)
-            return ClusterNames(
-                self._services, entries, owner_of, self._mesh_services, destinations, deleted, workloads
-            )
-
-        names, owner_of = names_for(self._owner_of), self._owner_of
-        subset_services = list(names.parts())
-        documents += service_documents(subset_services, live_documents, self._services.get)
-        written = _to_written(documents, names)
-        translation = translate_all(written, is_survey=True)
-        if self._home:
-            owner_of = with_documented_services(translation, self._services, self._owner_of, self._home)
-        is_contested = any(owner_of(service.metadata.name, service.metadata.namespace) for service in subset_services)
-        foreign = [problem for _, problem in withdrawn.values()]
-        if is_contested or find_foreign_documents(translation, owner_of):
-            # Neither a policy nor a gateway route may mistake another namespace's service for a Service of the same
-            # name.
-            names = names_for(owner_of)
-            while True:
-                written = _to_written(documents, names)
-                translation = translate_all(written, is_survey=True)
-                if not (problems := find_foreign_documents(translation, owner_of)):
-                    break
-                foreign += problems.values()
-                documents = [document for position, document in enumerate(documents) if position not in problems]
+            binding = self._gateways.bind(live, is_experimental)
+            cluster = cluster._replace(gateways=(binding, self._gateways.backends))
+        translation = translate_cluster(cluster, live)
         migrated = {reference for reference, (_, resource) in resources.items() if may_take_over(resource)}
-        submission = encode_submission(f"kubernetes/{self._kubernetes}", written, migrated, names)
-        addresses = routed_addresses(translation, self._services, self._mesh_services)
-        return _Draft(resources, submission, foreign, addresses, binding, destinations, owner_of)
+        source = f"kubernetes/{self._kubernetes}"
+        submission = encode_submission(source, translation.documents, migrated, translation.names)
+        return _Draft(resources, translation, submission, binding)
 
     def trigger(self) -> None:
         """Sync again: something that documents depend on has changed."""
@@ -306,11 +304,12 @@ class ConfigEntrySync:
         for change in reply["Changes"]:
             await checkpoint()
             verb = "deleted" if change["After"] is None else "wrote"
-            log.info("%s a configuration entry: %s/%s", verb, change["Kind"], change["Name"])
+            name = qualified(change["Name"], change.get("Namespace", ""))
+            log.info("%s a configuration entry: %s/%s", verb, change["Kind"], name)
         problems = submission.problems(reply["Problems"])
         if reply["Changes"]:
             self.trigger()  # Service protocols determine where other routes may lead.
-        else:
+        elif all(problem.code != NO_NAMESPACE for problem in problems):
             self._submitted = digest, problems
         return problems
 
@@ -324,8 +323,9 @@ class ConfigEntrySync:
             reference = Reference(stored["Group"], stored["Kind"], stored["Namespace"], stored["Name"])
             if stored["Source"] != f"kubernetes/{self._kubernetes}" or reference not in draft.resources:
                 continue
-            for kind, _, name in (text.partition("/") for text in stored.get("Entries") or ()):
-                if problem := check_ownership(reference, EntryKey(kind, name), draft.owner_of):
+            for kind, _, path in (text.partition("/") for text in stored.get("Entries") or ()):
+                namespace, name = split_namespace(path)
+                if problem := draft.translation.owners.check(reference, EntryKey(kind, name, namespace)):
                     self._withdrawn[reference] = draft.resources[reference][1].spec, problem
                     self.trigger()
 
@@ -334,9 +334,11 @@ class ConfigEntrySync:
         needed are released: Kubernetes reuses them for other Services.
         """
         for name in {name for name, _ in addresses.items() ^ self._addresses.items()}:
-            body = {"Service": name, "ManualVIPs": [addresses[name]] if name in addresses else []}
+            service, namespace = split_label(name)
+            body = {"Service": service, "ManualVIPs": [addresses[name]] if name in addresses else []}
             try:
-                is_found = (await self._cluster.put("/v1/internal/service-virtual-ip", body))["Found"]
+                params = {"ns": namespace} if namespace else {}
+                is_found = (await self._cluster.put("/v1/internal/service-virtual-ip", body, **params))["Found"]
             except ApiError as error:
                 if error.status == 0:
                     raise
@@ -360,7 +362,7 @@ class ConfigEntrySync:
         if resource.metadata.deletion_timestamp is not None:
             await self._documents.release(path, resource)
             return
-        reference = _reference_to(resource)
+        reference = reference_to(resource)
         is_refused = any(problem.refused for problem in problems)
         failure = "Refused" if is_refused else DENIES_MORE if any(item.code == DENIES_MORE for item in problems) else ""
         status = synced_status(resource, bool(failure), text, self._observed.get(reference, -1), failure)
@@ -374,43 +376,6 @@ class _Draft(NamedTuple):
 
     resources: dict[Reference, tuple[str, Resource]]
     """The documents that are about the mesh, with the paths of their kinds."""
+    translation: ClusterTranslation
     submission: Submission
-    foreign: list[Problem]
-    addresses: dict[str, str]
     binding: Binding | None
-    destinations: Destinations | None
-    owner_of: OwnerLookup
-
-
-def _content(resource: Resource) -> dict[str, Any]:
-    """Return the part of a document that the servers store, so that other changes cause no recompilation."""
-    metadata = resource.metadata
-    about: dict[str, Any] = {"name": metadata.name, "namespace": metadata.namespace}
-    about["creationTimestamp"] = metadata.creation_timestamp
-    if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
-        about["annotations"] = annotations
-    field = "data" if resource.kind == "ConfigMap" else "spec"
-    spec = {field: resource.defect or resource.spec} if resource.defect or resource.spec else {}
-    return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}
-
-
-def _to_written(documents: Sequence[Any], names: Names) -> list[SourceDocument]:
-    """Wrap documents for the translation; each records the names that it looks up."""
-    return [SourceDocument(document, RecordingNames(names)) for document in documents]
-
-
-def _is_mesh_document(resource: Resource) -> bool:
-    """Return whether a document concerns the mesh.
-
-    For the Gateway API, only routes between services do: the rest may be for other controllers, and
-    `GatewayController.bind` picks ours.
-    """
-    if not resource.api_version.startswith(GATEWAY_API):
-        return resource.kind not in PEERING_KINDS
-    parents = resource.spec.get("parentRefs")
-    return isinstance(parents, list) and all(isinstance(to, dict) and to.get("kind") == "Service" for to in parents)
-
-
-def _reference_to(resource: Resource) -> Reference:
-    group = resource.api_version.rpartition("/")[0]
-    return Reference(group, resource.kind, resource.metadata.namespace or "default", resource.metadata.name)

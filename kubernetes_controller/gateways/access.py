@@ -1,4 +1,4 @@
-"""Lets gateways log in: their account may act as any gateway, and read the services behind them."""
+"""Lets gateways log in: their account may act as any gateway, and read the services of all namespaces."""
 
 from http_client.api.client import AsyncApiClient
 from kubernetes_controller.gateways.deployments import ACCOUNT
@@ -10,6 +10,9 @@ service_prefix "{SERVICE_PREFIX}" {{ policy = "write" }}
 service_prefix "" {{ policy = "read" }}
 node_prefix "" {{ policy = "read" }}
 mesh = "read"
+namespace_prefix "" {{
+  service_prefix "" {{ policy = "read" }}
+}}
 """
 
 

@@ -19,7 +19,7 @@ from kubernetes_controller.services.registrations import (
     pod_address,
 )
 from mesh.documents.kubernetes import APP_PROTOCOLS
-from mesh.documents.names import NOT_FOUND, Part, Place, Unresolved
+from mesh.documents.names import NOT_FOUND, Place, Unresolved
 from model.kinds import ServiceKind
 
 GATEWAY_ANNOTATION = "lictor.io/gateway"
@@ -67,10 +67,8 @@ class Backends:
         self.ready_gateways: set[Key] = set()
         """The Services of gateways with at least one Pod that accepts connections."""
 
-    def resolve(
-        self, service: Service | None, port: int | None, subset: Part | None = None, transport: str = "TCP"
-    ) -> Place:
-        """Resolve a Service port for gateways; the Service may be a `subset` of one in the mesh.
+    def resolve(self, service: Service | None, port: int | None, transport: str = "TCP") -> Place:
+        """Resolve a Service port for gateways.
 
         Without a port number, its only port is used. Raises Unresolved.
         """
@@ -80,9 +78,9 @@ class Backends:
         if len(targets) != 1 or service.spec.type == "ExternalName":
             raise Unresolved(NOT_FOUND, "refers to a port that the Service does not have")
         key, target = service.metadata.key, targets[0]
-        name = key[1] if subset is not None else self._mesh_services.name(key)
+        name = self._mesh_services.name(key)
         if name and transport == "TCP":
-            is_named = target.name in self._mesh_services.ports(subset.like if subset else key)
+            is_named = target.name in self._mesh_services.ports(key)
             return Place(name, port=target.name if is_named else "", section=target.name)
         outside = port_service_name(key, port_label(target.port, transport))
         return Place(outside, True, APP_PROTOCOLS.get(target.app_protocol) or "http", section=target.name)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.informer import Informer, Objects
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways import deployments, statuses, translation
 from kubernetes_controller.gateways.attachment import (
@@ -46,7 +46,7 @@ from kubernetes_controller.pods.workloads import RunningGateway
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio.services import GROUP as ISTIO_GROUP
-from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Part, Place
+from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Place
 
 log = logging.getLogger("lictor.kubernetes")
 T = TypeVar("T")
@@ -384,7 +384,7 @@ def _parse_or_skip(resource: Resource, parse: Callable[[Resource], T]) -> Iterat
 class Destinations:
     """Resolves the destinations of routes for one translation, and records their ports."""
 
-    def __init__(self, services: Informer[Service], backends: Backends, istio_gateways: Iterable[Key] = ()) -> None:
+    def __init__(self, services: Objects[Service], backends: Backends, istio_gateways: Iterable[Key] = ()) -> None:
         self._services = services
         self._backends = backends
         self._istio_gateways = frozenset(istio_gateways)
@@ -394,13 +394,9 @@ class Destinations:
         """Return the service of an Istio Gateway; "" if it is not run."""
         return gateway_service_name(*running_key(key)) if key in self._istio_gateways else ""
 
-    def resolve(
-        self, namespace: str, name: str, port: int | None, subset: Part | None = None, transport: str = "TCP"
-    ) -> Place:
-        """Resolve a port of a Service, which may be a `subset` of one in the mesh, for gateways. Raises
-        Unresolved.
-        """
-        resolved = self._backends.resolve(self._services.get((namespace, name)), port, subset, transport)
+    def resolve(self, namespace: str, name: str, port: int | None, transport: str = "TCP") -> Place:
+        """Resolve a port of a Service for gateways. Raises Unresolved."""
+        resolved = self._backends.resolve(self._services.get((namespace, name)), port, transport)
         if resolved.outside:
             self._ports.setdefault((namespace, name), set()).add(resolved.service.rpartition(".")[2])
         return resolved

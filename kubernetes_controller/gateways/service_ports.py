@@ -10,14 +10,14 @@ from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.names import NOT_FOUND, Port, Unresolved
 
 
-def resolve_port(service: Service, wanted: int | str, whole: Service, named: Set[str]) -> Port:
+def resolve_port(service: Service, wanted: int | str, named: Set[str]) -> Port:
     """Return a Service's port, by its number or name. Raises Unresolved.
 
-    `whole` is the Service of all Pods of its mesh service, and `named` has the names of its non-default ports.
+    `named` has the names of its mesh service's non-default ports.
     Transparent proxies send all other port numbers to the default port.
     """
     ports = [port for port in service.spec.ports if port.protocol == "TCP"]
-    targets = {port.target_port or port.port: port.name for port in whole.spec.ports if port.name in named}
+    targets = {port.target_port or port.port: port.name for port in service.spec.ports if port.name in named}
     names = {port.port: targets.get(port.target_port or port.port, "") for port in ports}
     number = next((port.port for port in ports if wanted in (port.port, port.name)), None)
     if number is None:
@@ -30,13 +30,13 @@ def resolve_port(service: Service, wanted: int | str, whole: Service, named: Set
 
 
 def service_documents(
-    parts: Iterable[Service], resources: Iterable[Resource], service_of: Callable[[Key], Service | None]
+    resources: Iterable[Resource], service_of: Callable[[Key], Service | None]
 ) -> list[dict[str, Any]]:
-    """Return documents for the Services that are `parts` of others, and for those that consumers have routes for.
+    """Return documents for the Services that consumers have routes for.
 
     A consumer may not set the protocol of another namespace's service; the Service does, if it declares one.
     """
-    ports: dict[Key, dict[int, str]] = {service.metadata.key: {} for service in parts}
+    ports: dict[Key, dict[int, str]] = {}
     for key, wanted in (item for resource in resources for item in _consumed_ports(resource)):
         service = service_of(key)
         candidates = service.spec.ports if service is not None else []
@@ -47,7 +47,7 @@ def service_documents(
     for (namespace, name), protocols in ports.items():
         declared = [{"port": number, "appProtocol": protocol} for number, protocol in sorted(protocols.items())]
         head = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": namespace}}
-        documents.append({**head, "spec": {"ports": declared}} if declared else head)
+        documents.append({**head, "spec": {"ports": declared}})
     return documents
 
 

@@ -106,4 +106,4 @@ class SelectorIndex:
             raise Unresolved(
                 INVALID_KIND, f"selects part of {mesh_name!r} by the label {unknown[0]}, which is not in the catalog"
             )
-        return Part(mesh_name, extra_labels, base)
+        return Part(mesh_name, extra_labels)

@@ -8,6 +8,7 @@
     translation        `translate(documents)`: the entries that they generate, and what has no counterpart
     document           a document, its problems, and access to its fields
     names              the service that a host, a label or an account refers to
+    namespaces         converts between the namespace fields of entries and the labels of a translation
     recorded_names     these names, stored with a document of Kubernetes
     draft              the entries of a translation in progress
     definitions        definitions that gateway documents share

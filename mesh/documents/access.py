@@ -7,8 +7,8 @@ it, including those for all sources and all services.
 Manual intentions are kept, and no document overrides them: a manual denial takes precedence over what documents allow,
 and deny-only documents leave everything else as it would be without them.
 
-Rules name only services in `default`. Callers in other namespaces are "everybody else": one intention from `*/*` has
-the rules for them.
+Rules name only callers in the destination's namespace. Those of others are "everybody else": one intention from `*/*`
+has the rules for them.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -18,9 +18,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.documents.tokens import Token, refuse_invalid_tokens
+from mesh.naming import service_label, split_label
 from model.kinds import EntryKind
 from model.names import EntryKey
-from model.namespaces import ANY_NAMESPACE, qualified, stored
+from model.namespaces import ANY_NAMESPACE, qualified, spelled, stored
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     IntentionHTTPPermission,
@@ -69,7 +70,7 @@ DENY_ALL, ALLOW_NOTHING = AccessRule(False, (WILDCARD,)), AccessRule(True, ())
 
 
 class Origin(NamedTuple):
-    """Where the callers of an intention are. Access rules name only those `HERE`: in this cluster's `default`."""
+    """Where the callers of an intention are. Rules name only those `HERE`: in the destination's namespace."""
 
     peer: str = ""
     sameness_group: str = ""
@@ -86,8 +87,13 @@ HERE, ANYWHERE = Origin(), Origin(namespace=ANY_NAMESPACE)
 
 
 def origin_of(source: SourceIntention) -> Origin:
-    """Return where the callers of an intention for a service in `default` are."""
-    return Origin(source.peer, source.sameness_group, stored(source.namespace))
+    """Return where the callers of an intention are; see `namespaces.with_relative_sources`."""
+    return Origin(source.peer, source.sameness_group, source.namespace)
+
+
+def wildcard_of(service: str) -> str:
+    """Return the label for all services in the namespace of a service."""
+    return service_label(WILDCARD, split_label(service)[1])
 
 
 class Baseline(NamedTuple):
@@ -113,14 +119,27 @@ class Baseline(NamedTuple):
         """Return the manual intentions for a service's callers of one origin."""
         return {source.name: source for source in self.list_sources(service) if origin_of(source) == origin}
 
+    def _list_widest(self, service: str) -> list[SourceIntention]:
+        """Return the intentions whose destination is `*/*`, with sources that are relative to a service."""
+        own = split_label(service)[1]
+        return [
+            source
+            if source.peer
+            else msgspec.structs.replace(
+                source, namespace="" if stored(source.namespace) == own else spelled(source.namespace)
+            )
+            for source in self.for_all_namespaces
+        ]
+
     def inherited_by(self, service: str, with_own: bool) -> dict[str, SourceIntention]:
-        """Return the intentions for many destinations that decide about a service's callers in `default`, by name.
+        """Return the intentions for many destinations that decide about the callers `HERE`, by name.
 
         `with_own` includes the service's intention from `*/*`, which comes before them.
         """
-        common = [self.sources_of(WILDCARD, origin) for origin in (HERE, ANYWHERE)] if service != WILDCARD else []
+        wildcard = wildcard_of(service)
+        common = [self.sources_of(wildcard, origin) for origin in (HERE, ANYWHERE)] if service != wildcard else []
         widest = [
-            {source.name: source for source in self.for_all_namespaces if origin_of(source) == origin}
+            {source.name: source for source in self._list_widest(service) if origin_of(source) == origin}
             for origin in (HERE, ANYWHERE)
         ]
         result = self.sources_of(service, ANYWHERE) if with_own else {}
@@ -133,7 +152,7 @@ class Baseline(NamedTuple):
         """Return the intentions for many destinations that decide about a service's callers in other namespaces."""
         decided = {(source.name, origin_of(source)) for source in self.list_sources(service)}
         result = []
-        for sources in (self.list_sources(WILDCARD), self.for_all_namespaces):
+        for sources in (self.list_sources(wildcard_of(service)), self._list_widest(service)):
             inherited = [
                 SourceIntention(name=source.name, namespace=source.namespace, action=source.action)
                 for source in sources
@@ -233,7 +252,7 @@ def _restrict(source: SourceIntention, rules: Sequence[AccessRule]) -> SourceInt
     """Return an intention with the denials for its callers. A sameness group may include this cluster, a peer not."""
     if source.peer:
         return source
-    name = WILDCARD if stored(source.namespace) else source.name
+    name = WILDCARD if source.namespace else source.name
     return _apply_denials(source, [rule for rule in rules if rule.applies_to(name)])
 
 

@@ -3,7 +3,7 @@
 `compile_entries` always works with all documents, so that the order in which they were written does not matter. Pure.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any
 
@@ -14,12 +14,14 @@ from mesh.documents.access import Baseline, keep_denials
 from mesh.documents.document import UNSAFE
 from mesh.documents.draft import ConflictingFields, merge_parts
 from mesh.documents.generated_entries import GeneratedEntries, age_key, generate_entries
-from mesh.documents.manual_changes import find_conflicts, remove_documented
+from mesh.documents.manual_changes import find_conflicts, identity_of, remove_documented
+from mesh.documents.namespaces import label_of
 from mesh.documents.state import (
     FILES,
     MADE_IN,
     MADE_OF,
     MAX_MARK_LENGTH,
+    NO_NAMESPACE,
     ORIGIN,
     OWNER,
     DocumentId,
@@ -51,20 +53,27 @@ MAX_ROUNDS = 100
 
 
 def compile_entries(
-    state: State, submission: Submission, may_write: Callable[[Any], bool] = lambda entry: True
+    state: State,
+    submission: Submission,
+    may_write: Callable[[Any], bool] = lambda entry: True,
+    readable: Container[str] | None = None,
 ) -> Outcome:
     """Find the changes that bring a cluster in line with a submission and with all earlier ones.
 
     `may_write` returns whether the submitter may write an entry: only then are other submitters' unfinished changes
-    completed. Raises Rejected.
+    completed. Problems describe only the entries of `default` and of the `readable` namespaces, by default all. Raises
+    Rejected.
     """
-    return _Compilation(state, submission, may_write).run()
+    return _Compilation(state, submission, may_write, state.namespaces if readable is None else readable).run()
 
 
 class _Compilation:
     """The state of one `compile_entries`."""
 
-    def __init__(self, state: State, submission: Submission, may_write: Callable[[Any], bool]) -> None:
+    def __init__(
+        self, state: State, submission: Submission, may_write: Callable[[Any], bool], readable: Container[str]
+    ) -> None:
+        self._readable = readable
         self._state = state
         self._submission = submission
         self._may_write = may_write
@@ -243,7 +252,7 @@ class _Compilation:
         """Return whether an entry has the mark of the submission's source."""
         meta, source = _meta(entry), self._submission.source
         if source == FILES:
-            return bool(self._submission.owner) and meta.get(OWNER) == self._submission.owner
+            return not entry.namespace and bool(self._submission.owner) and meta.get(OWNER) == self._submission.owner
         return meta.get(ORIGIN) == "kubernetes" and meta.get(MADE_IN, _cluster_name(source)) == _cluster_name(source)
 
     def _take_over_entries(self, generated: GeneratedEntries, affected: AbstractSet[EntryKey]) -> bool:
@@ -297,6 +306,12 @@ class _Compilation:
         desired: dict[EntryKey, Any | None] = {}
         for key, item in generated.entries.items():
             if key in self._frozen:
+                continue
+            if key.namespace and key.namespace not in state.namespaces:
+                text = f"is for the namespace {key.namespace!r} of lictor, which does not exist or is being deleted"
+                documents = filter(self._is_submitted, sorted(generated.documents(key)))
+                self._problems += [SubmissionProblem(item, "", text, True, NO_NAMESPACE) for item in documents]
+                desired[key] = None
                 continue
             try:
                 desired[key] = self._merge_entry(generated, item)
@@ -389,7 +404,11 @@ class _Compilation:
         def plan_keys(keys: Iterable[EntryKey]) -> list[Change]:
             written = {key: entry for key in keys if (entry := desired[key]) is not None}
             return plan_changes(
-                present, written, [key for key in keys if desired[key] is None and key in present], datacenter
+                present,
+                written,
+                [key for key in keys if desired[key] is None and key in present],
+                datacenter,
+                self._readable,
             )
 
         affected_keys = [key for key in desired if key in affected]
@@ -409,7 +428,7 @@ class _Compilation:
             return plan_keys(affected_keys)
         except PlanError as error:
             wanted = {key: desired[key] for key in affected_keys}
-            return plan_without_routes(error, present, wanted, documented, datacenter)
+            return plan_without_routes(error, present, wanted, documented, datacenter, self._readable)
 
     # Refused documents
 
@@ -475,10 +494,10 @@ class _Compilation:
             if (
                 applied
                 and key.kind.startswith("service-")
-                and key.name not in limited
+                and label_of(key) not in limited
                 and applied.issuperset(changed[:1])
             ):
-                self._unusable.setdefault(key.name, f"the entry {key} is refused: {reason}")
+                self._unusable.setdefault(label_of(key), f"the entry {key} is refused: {reason}")
                 continue
             newest = next((item for item in documents if item not in applied and self._restore_document(item)), None)
             self._add_problem([newest] if newest is not None else documents, text)
@@ -499,7 +518,7 @@ class _Compilation:
         records: dict[EntryKey, Record | None] = {}
         for key, entry in desired.items():
             existing, present = state.records.get(key), state.entries.get(key)
-            if key not in generated.entries:
+            if entry is None or key not in generated.entries:
                 if existing is not None and (
                     key in written or entry is None or self._comparable(entry) == self._comparable(present)
                 ):
@@ -542,5 +561,4 @@ def _cluster_name(source: str) -> str:
 
 
 def _is_empty(entry: Any) -> bool:
-    identity = {name: getattr(entry, name) for name in ("kind", "name") if name in entry.__struct_fields__}
-    return bool(strip_server_fields(entry) == strip_server_fields(type(entry)(**identity)))
+    return bool(strip_server_fields(entry) == strip_server_fields(type(entry)(**identity_of(entry))))

@@ -10,16 +10,19 @@ from mesh.documents.access import HERE, WILDCARD, AccessRule, origin_of
 from mesh.documents.document import Document, DocumentRefused, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.names import Names
+from mesh.documents.namespaces import map_structs, to_labels
 from mesh.entries.validation import normalize_entry
+from mesh.naming import service_label, split_label
 from mesh.proxy_code import code_of_entry, mark_entry
 from model.errors import RpcError
 from model.go.weak_decode import WeakError
-from model.kinds import SINGLETON_NAMES, EntryKind
+from model.kinds import SHARED_KINDS, SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
-from model.namespaces import DEFAULT_NAMESPACE, NAMESPACES_IN_JSON
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, is_valid_name, resolve
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
+from model.structs.intentions import IntentionJWTProvider
 
 GROUP = "consul.hashicorp.com"
 NATIVE_GROUP = "entry"
@@ -62,29 +65,37 @@ def _translate_resource(document: Document, draft: Draft) -> None:
     value = document.fields.raw("spec")
     if not isinstance(value, dict):
         raise document.refuse("spec", "must be an object")
-    name = document.reference.name
+    _, _, origin, name = document.reference
     if kind == EntryKind.SERVICE_INTENTIONS:
         destination = value.get("destination")
         if not isinstance(destination, dict) or not isinstance(destination.get("name"), str):
             raise document.refuse("spec.destination.name", "is required")
+        namespace = document.names.locate(origin, destination["name"])
+        if (named := destination.get("namespace")) and document.names.is_mirrored(origin):
+            if not isinstance(named, str) or not (named == ANY_NAMESPACE or is_valid_name(named)):
+                raise document.refuse("spec.destination.namespace", "is not the name of a namespace")
+            namespace = resolve(named, namespace)
         value = {key: item for key, item in value.items() if key != "destination"}
-        _add_intentions(document, draft, destination["name"], value)
+        _add_intentions(document, draft, service_label(destination["name"], namespace), value)
         return
     if kind in SINGLETON_NAMES and name != SINGLETON_NAMES[kind]:
         raise document.refuse("metadata.name", f"must be {SINGLETON_NAMES[kind]}")
+    if kind == EntryKind.JWT_PROVIDER:
+        name = document.names.jwt_provider(origin, name)
+    namespace = "" if kind in SHARED_KINDS else document.names.locate(origin, name)
     name_field = {} if kind == EntryKind.MESH else {"Name": name}
-    _add_entry(document, draft, {**value, "Kind": kind, **name_field}, "spec")
+    _add_entry(document, draft, {**value, "Kind": kind, **name_field}, "spec", namespace)
 
 
 def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[str, Any]) -> None:
     """Add the entry of a ServiceIntentions; if that is refused, deny the callers that it restricts."""
-    restricted = _restricted_callers(spec)
+    (name, namespace), restricted = split_label(service), _restricted_callers(spec)
     if restricted:
         document.mark_restricting()
     try:
-        _add_entry(document, draft, {**spec, "Kind": EntryKind.SERVICE_INTENTIONS, "Name": service}, "spec")
+        _add_entry(document, draft, {**spec, "Kind": EntryKind.SERVICE_INTENTIONS, "Name": name}, "spec", namespace)
     except DocumentRefused as refusal:
-        if not service or (WILDCARD in service and service != WILDCARD):
+        if not name or (WILDCARD in name and name != WILDCARD) or not draft.owns(document, service):
             raise
         document.deny_instead(refusal, "the callers that it restricts are denied, and it allows nothing")
         # A name takes precedence over `*`, also in the document that has the entry.
@@ -94,7 +105,7 @@ def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[s
             for source in (other.entry.sources if other is not None else None) or ()
             if origin_of(source) == HERE
         ]
-        excepted = tuple(name for name in named if name not in restricted and name != WILDCARD)
+        excepted = tuple(caller for caller in named if caller not in restricted and caller != WILDCARD)
         draft.add_rules(document, [service], [AccessRule(False, tuple(restricted), excepted=excepted)])
 
 
@@ -118,10 +129,12 @@ def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
 def has_namespaces(documents: Iterable[Document]) -> bool:
     """Return whether the entry of some documents may refer to other namespaces.
 
-    Only a server knows whether they are enabled. Anywhere else, native entries get the benefit of the doubt.
+    Only a server knows whether they are enabled. Anywhere else, native entries and the documents of a cluster get the
+    benefit of the doubt.
     """
-    enabled = NAMESPACES_IN_JSON.get()
-    return all(item.reference.group == NATIVE_GROUP for item in documents) if enabled is None else enabled
+    if (enabled := NAMESPACES_IN_JSON.get()) is not None:
+        return enabled
+    return all(item.reference.group == NATIVE_GROUP or item.names.in_kubernetes for item in documents)
 
 
 def names_other_namespace(value: Mapping[str, Any]) -> bool:
@@ -129,7 +142,7 @@ def names_other_namespace(value: Mapping[str, Any]) -> bool:
     return any(key.lower() == "namespace" and item not in (None, "", DEFAULT_NAMESPACE) for key, item in value.items())
 
 
-def _parse_in_default(document: Document, value: dict[str, Any]) -> Any:
+def _parse_entry(document: Document, value: dict[str, Any], namespace: str) -> Any:
     previous = NAMESPACES_IN_JSON.set(has_namespaces([document]))
     try:
         entry = parse_entry(value)
@@ -137,12 +150,23 @@ def _parse_in_default(document: Document, value: dict[str, Any]) -> Any:
         NAMESPACES_IN_JSON.reset(previous)
     if names_other_namespace(value):
         raise RpcError(ONLY_IN_DEFAULT)
-    return msgspec.structs.replace(entry, namespace="")
+    return msgspec.structs.replace(entry, namespace=namespace)
 
 
-def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "") -> None:
+def _with_own_providers(document: Document, value: Any) -> Any:
+    """Return a struct with the names of the JWT providers that it means in a document's namespace."""
+
+    def rename(item: Any) -> Any:
+        if not isinstance(item, IntentionJWTProvider):
+            return item
+        return msgspec.structs.replace(item, name=document.names.jwt_provider(document.reference.namespace, item.name))
+
+    return map_structs(value, rename)
+
+
+def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "", namespace: str = "") -> None:
     try:
-        entry = _parse_in_default(document, value)
+        entry = _with_own_providers(document, _parse_entry(document, value, namespace))
         if document.is_applied:
             normalize_entry(entry, has_namespaces([document]))
     except RpcError as error:
@@ -152,7 +176,7 @@ def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: s
         raise document.refuse(field, f"is not valid: {'; '.join(reasons)}") from None
     if document.names.in_kubernetes and isinstance(entry, ServiceConfigEntry) and code_of_entry(entry):
         entry = mark_entry(entry)  # Written with the controller's token, not its author's.
-    draft.add(document, entry)
+    draft.add(document, to_labels(entry))
 
 
 KINDS = {

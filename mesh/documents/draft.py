@@ -16,10 +16,10 @@ from mesh.documents.routing import Backend, Route, Scope, compose_entries, compo
 from mesh.documents.tokens import Issuer, Token
 from mesh.entries.plan import key_of
 from model.codec.wire import Wire
-from model.kinds import EntryKind
+from model.kinds import SERVICE_ENTRY_KINDS, EntryKind
 from model.names import EntryKey
 from model.structs.catalog import EnvoyExtension
-from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry
+from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry, UpstreamConfiguration
 from model.structs.routing import (
     ServiceResolverConfigEntry,
     ServiceResolverRedirect,
@@ -151,6 +151,8 @@ class Draft:
         merged = {}
         for entry in entries:
             key = key_of(entry)
+            if key.kind in SERVICE_ENTRY_KINDS and not self.owns(document, key.name) and not self._is_survey:
+                raise document.refuse("", f"is about the service {key.name!r}, which belongs to another namespace")
             existing = self.parts.get(key)
             if existing is None:
                 merged[key] = Part(entry, (document,))
@@ -170,6 +172,22 @@ class Draft:
                 raise document.refuse("", reason)
             merged[key] = Part(combined, tuple(dict.fromkeys((*existing.documents, document))))
         self.parts.update(merged)
+
+    def owns(self, document: Document, service: str) -> bool:
+        """Return whether a document may write the entries of a service."""
+        return document.names.owns(document.reference.namespace, service)
+
+    def consumer_router(self, document: Document, service: str) -> str:
+        """Give the services of a document's namespace a router of their own for a service, and return its name."""
+        namespace = document.reference.namespace
+        router = names.consumer_router(service, namespace, self.names.namespace(namespace))
+        self.add_part(document, router, names.Part(service, {}))
+        callers = dict.fromkeys(map(self.main_service, self.names.inside(namespace) or ()))
+        if not callers:
+            document.note("", f"has no effect: it is for the callers in {namespace}, which has no Service")
+        routers = UpstreamConfiguration(routers={service: router})
+        self.add(document, *(compose_defaults(caller, upstream_config=routers) for caller in callers))
+        return router
 
     def main_service(self, service: str) -> str:
         """Return the service that `service` is a part of, or `service` itself."""
@@ -266,8 +284,11 @@ class Draft:
         """Require a request-based protocol for services, at a named port or their default one.
 
         For a part, it is set on the main service: if each had its own, neither could be changed without the other.
+        The services of other namespaces keep their protocols.
         """
         for service in dict.fromkeys(map(self.main_service, services)):
+            if not self.owns(document, service):
+                continue
             required_protocol = protocol or self.names.protocol(service, port) or "http"
             entry = ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=service)
             fields: dict[str, Any] = (

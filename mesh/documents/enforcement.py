@@ -20,6 +20,7 @@ from mesh.documents.access import (
     add_denials,
     compose_intentions,
     merge_native_intentions,
+    wildcard_of,
     without_requests,
 )
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
@@ -133,7 +134,8 @@ class Enforcement:
 
     def _finish_rules(self, service: str) -> None:
         """Compose the intentions of a service, which repeat the rules for all services. Raises DocumentRefused."""
-        common = self._state.rules.get(WILDCARD, []) if service != WILDCARD else []
+        wildcard = wildcard_of(service)
+        common = self._state.rules.get(wildcard, []) if service != wildcard else []
         listed = self._state.rules[service] + common
         if not self._baseline.has_namespaces:  # Rules that differ only for other namespaces are equal then.
             listed = [item._replace(rule=item.rule._replace(is_for_anyone=False)) for item in listed]
@@ -200,7 +202,7 @@ class Enforcement:
         native = self._draft.parts.get(key) if is_applied else None
         baseline = self._baseline
         if native is not None:  # It already includes the manual intentions, and replaces them.
-            wildcard = EntryKey(EntryKind.SERVICE_INTENTIONS, WILDCARD)
+            wildcard = EntryKey(EntryKind.SERVICE_INTENTIONS, wildcard_of(service))
             common = {wildcard: entry} if (entry := baseline.entries.get(wildcard)) else {}
             baseline = baseline._replace(entries={**common, key: native.entry})
         merged = compose_intentions(service, rules, baseline, tokens)
@@ -220,7 +222,11 @@ class Enforcement:
         denials = [item for item in self._state.rules.get(WILDCARD, ()) if not item.rule.allows]
         keys = (*self._draft.parts, *self._baseline.entries) if denials else ()
         for key in dict.fromkeys(
-            key for key in keys if key.kind == EntryKind.SERVICE_INTENTIONS and key.name not in self._state.rules
+            key
+            for key in keys
+            if key.kind == EntryKind.SERVICE_INTENTIONS
+            and key.name not in self._state.rules
+            and wildcard_of(key.name) == WILDCARD
         ):
             part = self._draft.parts.get(key) or Part(self._baseline.entries[key], (), is_amendment=True)
             rules = [item.rule for item in denials]

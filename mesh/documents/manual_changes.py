@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh.documents.access import origin_of
+from mesh.documents.namespaces import with_relative_sources
 from mesh.intentions import decide, destination_of, intentions_of, source_of
 from model.codec.wire import Wire
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -13,7 +14,8 @@ from model.structs.intentions import SourceIntention
 
 _REQUIREMENTS = ("protocol", "ports")
 """Fields that documents require rather than set: a route needs a service with HTTP."""
-_NAMES = ("kind", "name", "meta")
+_IDENTITY = ("kind", "name", "namespace")
+_NAMES = (*_IDENTITY, "meta")
 
 
 def extract_manual_part(before: Any | None, made: Any | None, present: Any) -> Any | None:
@@ -25,11 +27,16 @@ def extract_manual_part(before: Any | None, made: Any | None, present: Any) -> A
         return present
     if present == made:
         return before
-    identity = {name: getattr(present, name) for name in ("kind", "name") if name in present.__struct_fields__}
-    manual = msgspec.structs.replace(_extract(before, made, present), **identity)
+    identity = identity_of(present)
+    manual = msgspec.structs.replace(_extract(*map(with_relative_sources, (before, made, present))), **identity)
     if getattr(present, "protocol", ""):  # Its author may rely on it, even without the route.
         manual = msgspec.structs.replace(manual, protocol=present.protocol)
     return None if manual == type(present)(**identity) else manual
+
+
+def identity_of(entry: Any) -> dict[str, str]:
+    """Return the fields that identify an entry."""
+    return {name: getattr(entry, name) for name in _IDENTITY if name in entry.__struct_fields__}
 
 
 def find_revoked(
@@ -44,10 +51,11 @@ def find_revoked(
     If `made` has two versions, a server died between them, and only what both contain can have been removed. `common`
     are the intentions for all services; they and the default decide where `present` has nothing for a caller.
     """
-    earlier, remaining = _by_name(before.sources if before is not None else None), _by_name(present.sources)
+    earlier, remaining, *rows = (
+        _by_name(with_relative_sources(item).sources if item is not None else None) for item in (before, present, *made)
+    )
     ordered = intentions_of([present, *common])
     denials = []
-    rows = [_by_name(item.sources if item is not None else None) for item in made]
     for key, item in rows[-1].items():
         was_there = all(key in form for form in rows)
         if not was_there or key in remaining or key in earlier or (item.action == "deny" and not item.permissions):

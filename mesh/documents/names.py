@@ -4,7 +4,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.naming import service_label, split_label
 from mesh.services.labels import metadata_key
+from model.namespaces import spelled
 
 INVALID_KIND, NOT_PERMITTED, NOT_FOUND = "InvalidKind", "RefNotPermitted", "BackendNotFound"
 WRONG_PROTOCOL, INVALID_TLS = "UnsupportedProtocol", "InvalidBackendTLS"
@@ -45,8 +47,6 @@ class Part(NamedTuple):
 
     service: str
     labels: Mapping[str, str]
-    like: tuple[str, str] = ("", "")
-    """The namespace and name of a Kubernetes Service that stands for all of them."""
 
 
 class Selection(NamedTuple):
@@ -81,7 +81,6 @@ INGRESS_LABELS = frozenset(
 GATEWAY_LABEL = "gateway.networking.k8s.io/gateway-name"
 GATEWAY_CLASS_LABEL = "gateway.networking.k8s.io/gateway-class-name"
 _APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
-_CONSUMER = re.compile(r"[^.]+\.([^.]+)\.consumer(?:-route-[0-9]+)?")
 ACCOUNT_PATTERN = re.compile(r"/ns/([^/*]+)/sa/([^/*]+|\*)")
 """A pattern of `Names.callers` for one service account, or for all of one namespace."""
 
@@ -100,12 +99,24 @@ class Names:
         """Return lictor's namespace for a Kubernetes namespace, in stored form."""
         return ""
 
+    def is_mirrored(self, namespace: str) -> bool:
+        """Return whether a Kubernetes namespace has a namespace to itself."""
+        return False
+
+    def locate(self, namespace: str, name: str) -> str:
+        """Return the namespace of the service that a Kubernetes namespace's documents mean by a name."""
+        return self.namespace(namespace)
+
+    def owns(self, namespace: str, service: str) -> bool:
+        """Return whether the documents of a Kubernetes namespace may write the entries of a service."""
+        return not split_label(service)[1]
+
     def service(self, namespace: str, name: str) -> str:
         """Return the service of a Kubernetes Service."""
         return name
 
     def part(self, namespace: str, name: str) -> Part | None:
-        """Return the service and labels that a Kubernetes Service stands for, if it is not a mesh service itself."""
+        """Return the service and labels that a Kubernetes Service stands for; only releases before 0.7 have any."""
         return None
 
     def backend(self, namespace: str, name: str, port: int | None) -> Place:
@@ -139,10 +150,16 @@ class Names:
         """Return the service of a host name, as seen from a namespace; None for one outside the cluster."""
         if (key := service_key(namespace, host)) is not None:
             return self.service(*key)
+        if service := catalog_service(host):
+            return service if self.in_kubernetes else split_label(service)[0]
         labels = host.rstrip(".").lower().split(".")
-        if labels[-1] == "consul" and labels[1] in ("service", "connect", "virtual"):
-            return labels[0]
+        if len(labels) == 2 and self.has_service(labels[1], labels[0]):
+            return self.service(labels[1], labels[0])
         return None
+
+    def has_service(self, namespace: str, name: str) -> bool:
+        """Return whether a Kubernetes Service is known to exist."""
+        return False
 
     def selected(self, namespace: str, labels: Mapping[str, str]) -> Sequence[str] | None:
         """Return the services with instances that have these labels; None when that is unknown."""
@@ -200,6 +217,10 @@ class Names:
         """Return the name of the jwt-provider for a rule of a RequestAuthentication."""
         return name
 
+    def jwt_provider(self, namespace: str, name: str) -> str:
+        """Return the name of the jwt-provider that consul-k8s' documents of a namespace mean by a name."""
+        return name
+
 
 def service_key(namespace: str, host: str) -> tuple[str, str] | None:
     """Return the namespace and name of the Kubernetes Service that a host name stands for, if it has that form."""
@@ -209,15 +230,19 @@ def service_key(namespace: str, host: str) -> tuple[str, str] | None:
     return (labels[1], labels[0]) if len(labels) >= 3 and labels[2] == "svc" else None
 
 
-def consumer_router(service: str, namespace: str) -> str:
-    """Return the name of the virtual service that holds a namespace's routes for its own calls to `service`."""
-    return f"{service}.{namespace}.consumer"
+def catalog_service(host: str) -> str:
+    """Return the service of a name in the agents' DNS, such as `db.service.prod.ns.consul`; "" for other hosts."""
+    labels = host.rstrip(".").lower().split(".")
+    if len(labels) < 3 or labels[-1] != "consul" or labels[1] not in ("service", "connect", "virtual"):
+        return ""
+    return service_label(labels[0], labels[2] if labels[3:4] == ["ns"] else "")
 
 
-def consumer_namespace(service: str) -> str:
-    """Return the namespace of a consumer router or of one of its splitters; "" for any other service."""
-    match = _CONSUMER.fullmatch(service)
-    return match[1] if match else ""
+def consumer_router(service: str, namespace: str, target: str = "") -> str:
+    """Return the virtual service in `target` that holds a Kubernetes namespace's routes for its calls to `service`."""
+    name, own = split_label(service)
+    name = name if own == target else f"{name}.{spelled(own)}"
+    return service_label(f"{name}.{namespace}.consumer", target)
 
 
 def external_service_name(host: str) -> str:

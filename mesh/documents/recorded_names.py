@@ -13,6 +13,7 @@ import msgspec
 from mesh.chains import L7_PROTOCOLS, find_protocol_defaults, protocol_of
 from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
 from mesh.lookup import Lookup
+from mesh.naming import split_label
 from model.kinds import EntryKind
 
 RecordedResults = dict[str, Any]
@@ -26,6 +27,11 @@ _RESULT_TYPES: dict[str, Any] = {
     "listening_ports": list[int],
     "provider": str,
     "namespace": str,
+    "is_mirrored": bool,
+    "locate": str,
+    "owns": bool,
+    "has_service": bool,
+    "jwt_provider": str,
 }
 """The types of results that are None unless they were recorded."""
 
@@ -87,6 +93,24 @@ class _QueriedNames(Names):
 
     def namespace(self, namespace: str) -> str:
         return str(self._query("namespace", namespace) or "")
+
+    def is_mirrored(self, namespace: str) -> bool:
+        return bool(self._query("is_mirrored", namespace))
+
+    def locate(self, namespace: str, name: str) -> str:
+        place: str | None = self._query("locate", namespace, name)
+        return self.namespace(namespace) if place is None else place
+
+    def owns(self, namespace: str, service: str) -> bool:
+        is_owner: bool | None = self._query("owns", namespace, service)
+        is_inside = split_label(service)[1] == self.namespace(namespace)
+        return is_inside if is_owner is None else is_owner
+
+    def has_service(self, namespace: str, name: str) -> bool:
+        return bool(self._query("has_service", namespace, name))
+
+    def jwt_provider(self, namespace: str, name: str) -> str:
+        return str(self._query("jwt_provider", namespace, name) or name)
 
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))
@@ -193,11 +217,10 @@ def _decode_result(result: Any, kind: Any) -> Any:
 
 
 def _decode_part(fields: Mapping[str, Any]) -> Part:
-    labels, like = fields.get("labels"), fields.get("like")
+    labels = fields.get("labels")
     return Part(
         str(fields.get("service", "")),
         {str(key): str(value) for key, value in labels.items()} if isinstance(labels, dict) else {},
-        (str(like[0]), str(like[1])) if isinstance(like, list | tuple) and len(like) == 2 else ("", ""),
     )
 
 
@@ -207,7 +230,7 @@ def configured_protocol(lookup: Lookup, service: str, port: str = "") -> str:
     TCP as the default protocol does not apply to other ports.
     """
     defaults, proxy_defaults = (
-        find_protocol_defaults(lookup, service),
+        find_protocol_defaults(lookup, *split_label(service)),
         lookup(EntryKind.PROXY_DEFAULTS, "global"),
     )
     ports = {item.name: item.protocol for item in getattr(defaults, "ports", None) or ()}

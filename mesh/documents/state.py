@@ -16,6 +16,7 @@ from mesh.documents.access import ANYWHERE, WILDCARD, Baseline
 from mesh.documents.document import Reference
 from mesh.documents.draft import PARTIAL_KINDS
 from mesh.documents.manual_changes import extract_manual_part, find_revoked
+from mesh.documents.namespaces import LabelledEntries
 from mesh.documents.recorded_names import RecordedResults
 from mesh.entries.plan import Change, strip_server_fields
 from model.kinds import EntryKind
@@ -30,6 +31,8 @@ ORIGIN, MADE_IN, MADE_OF = "external-source", "external-k8s-cluster", "external-
 """The metadata keys on entries from documents in Kubernetes: "kubernetes", the cluster, and the documents."""
 MAX_MARK_LENGTH = 512
 """Maximum length of a value of metadata."""
+NO_NAMESPACE = "NoNamespace"
+"""The code of the problem of a document whose entries are for a namespace that does not exist."""
 INTENTION_KINDS = ("ServiceIntentions", EntryKind.SERVICE_INTENTIONS)
 
 DocumentId = tuple[str, Reference]
@@ -69,7 +72,7 @@ class Record(NamedTuple):
 
 
 class State(NamedTuple):
-    """The state of the cluster; `entries` are those in `default`, `for_all_namespaces` the intentions to `*/*`."""
+    """The state of the cluster; `for_all_namespaces` are the intentions to `*/*`."""
 
     documents: Mapping[DocumentId, StoredDocument]
     records: Mapping[EntryKey, Record]
@@ -78,6 +81,8 @@ class State(NamedTuple):
     datacenter: str = "dc1"
     for_all_namespaces: Sequence[SourceIntention] = ()
     has_namespaces: bool = False
+    namespaces: AbstractSet[str] = frozenset()
+    """The namespaces besides `default` in which entries can be written."""
 
 
 class Submission(NamedTuple):
@@ -162,7 +167,8 @@ def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip
 
 def _find_revoked(state: State, record: Record, present: Any) -> list[SourceIntention]:
     """Return the denials for intentions of documents that were removed manually."""
-    common = state.entries.get(EntryKey(EntryKind.SERVICE_INTENTIONS, "*")) if present.name != "*" else None
+    wildcard = EntryKey(EntryKind.SERVICE_INTENTIONS, WILDCARD, present.namespace)
+    common = state.entries.get(wildcard) if present.name != WILDCARD else None
     denials = find_revoked(
         record.by_hand, record.made, present, [common] if common is not None else [], state.default_allow
     )
@@ -175,12 +181,13 @@ def find_narrow_policies(state: State) -> set[str]:
 
     Policies mean the callers of all namespaces by it. Intentions do not, whether they are manual or in a document.
     """
-    present = Baseline(state.entries)
-    manual = Baseline(extract_manual_entries(state))
+    present = Baseline(LabelledEntries(state.entries))
+    manual = Baseline(LabelledEntries(extract_manual_entries(state)))
     return {
         key.name
         for key, record in state.records.items()
         if key.kind == EntryKind.SERVICE_INTENTIONS
+        and not key.namespace
         and WILDCARD in present.sources_of(key.name)
         and WILDCARD not in manual.sources_of(key.name)
         and not present.sources_of(key.name, ANYWHERE)

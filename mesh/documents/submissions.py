@@ -14,6 +14,7 @@ import msgspec
 from mesh.documents import consul
 from mesh.documents.document import Reference
 from mesh.documents.istio import security
+from mesh.documents.namespaces import label_of, stored_key
 from mesh.documents.state import (
     FILES,
     INTENTION_KINDS,
@@ -245,7 +246,7 @@ def document_key(document: DocumentId) -> str:
 
 def record_key(key: EntryKey) -> str:
     """Return the key of an entry's record."""
-    return f"{ENTRIES}{key}"
+    return f"{ENTRIES}{key.kind}/{label_of(key)}"
 
 
 def encode_document(stored: StoredDocument) -> str:
@@ -295,8 +296,8 @@ class _RecordDocuments(msgspec.Struct, rename="pascal"):
 
 
 def _parse_record_key(key: str) -> EntryKey:
-    kind, _, name = key.removeprefix(ENTRIES).partition("/")
-    return EntryKey(kind, name)
+    kind, _, label = key.removeprefix(ENTRIES).partition("/")
+    return stored_key(kind, label)
 
 
 def decode_rows(rows: Iterable[tuple[str, str]]) -> tuple[dict[DocumentId, StoredDocument], dict[EntryKey, Record]]:

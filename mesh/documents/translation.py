@@ -11,6 +11,7 @@ from mesh.documents.enforcement import Enforcement
 from mesh.documents.gateway_api import kinds, listeners
 from mesh.documents.istio import mesh_config, security, services
 from mesh.documents.names import Names
+from mesh.documents.namespaces import LabelledEntries, from_labels, spell_labels
 from mesh.documents.timeouts import Timeouts
 from mesh.entries.plan import key_of, write_sort_key
 from mesh.entries.validation import normalize_entry
@@ -64,7 +65,7 @@ class Entry(NamedTuple):
 
     @property
     def key(self) -> EntryKey:
-        """Its kind and name."""
+        """Its kind, name and namespace."""
         return key_of(self.entry)
 
     def overlay_on(self, present: Any | None) -> Any:
@@ -115,7 +116,7 @@ def translate_all(
             document.refuse("", "is defined more than once")
         else:
             by_reference[written.source, document.reference] = document
-    shared = SharedState(baseline, is_survey)
+    shared = SharedState(baseline._replace(entries=LabelledEntries(baseline.entries)), is_survey)
     drafts = {source: Draft(shared) for source, _ in by_reference}
     for (source, _), document in sorted(by_reference.items(), key=lambda item: _translation_order(item[1])):
         drafts[source].names = document.names
@@ -124,9 +125,15 @@ def translate_all(
     Enforcement(draft, shared).finish()
     draft.finish()
     Timeouts(draft, shared).finish()
-    parts = sorted(shared.parts.items(), key=lambda item: write_sort_key(item[0]))
-    entries = [entry for key, part in parts if (entry := _finish_entry(key, part, is_survey)) is not None]
-    return Translation(tuple(entries), tuple(problem for document in result for problem in document.problems))
+    parts = [part._replace(entry=from_labels(part.entry)) for part in shared.parts.values()]
+    parts.sort(key=lambda part: write_sort_key(key_of(part.entry)))
+    entries = [entry for part in parts if (entry := _finish_entry(part, is_survey)) is not None]
+    problems = (
+        problem._replace(reason=spell_labels(problem.reason)) if document.names.in_kubernetes else problem
+        for document in result
+        for problem in document.problems
+    )
+    return Translation(tuple(entries), tuple(problems))
 
 
 def read_reference(value: Any) -> Reference | None:
@@ -190,8 +197,9 @@ def _translate(document: Document, draft: Draft) -> None:
     document.fields.report_unread()
 
 
-def _finish_entry(key: EntryKey, part: Part, is_survey: bool) -> Entry | None:
+def _finish_entry(part: Part, is_survey: bool) -> Entry | None:
     """Return an entry in its stored form, unless entry validation rejects it."""
+    key = key_of(part.entry)
     try:
         entry = part.entry if is_survey else normalize_entry(part.entry, consul.has_namespaces(part.documents))
     except RpcError as error:

@@ -3,7 +3,7 @@
 Every step leaves the entries consistent: servers validate each step by the same rules, and proxies see every step.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -19,6 +19,7 @@ from model.kinds import SERVICE_ENTRY_KINDS, SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
 from model.namespaces import stored
 from model.structs.api_gateway import Status
+from model.structs.catalog import ServiceRef
 from model.structs.config_rpc import kind_of
 
 WRITE_ORDER = (
@@ -67,9 +68,9 @@ def key_of(entry: Any) -> EntryKey:
     return EntryKey(kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, ""), stored(entry.namespace))
 
 
-def write_sort_key(key: EntryKey) -> tuple[int, str]:
+def write_sort_key(key: EntryKey) -> tuple[int, str, str]:
     """Return a key that sorts entries so that each comes after those that it refers to."""
-    return WRITE_ORDER.index(key.kind), key.name
+    return WRITE_ORDER.index(key.kind), key.namespace, key.name
 
 
 def strip_server_fields(entry: Any) -> Any:
@@ -117,16 +118,18 @@ def _simplify_numbers(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def _referenced_names(entry: Any) -> set[str]:
-    return {service.name for service in chained_services(entry)}
+def _service_of(key: EntryKey) -> ServiceRef:
+    return ServiceRef(key.name, key.namespace)
 
 
-def _check_step(state: Mapping[EntryKey, Any], entries: Iterable[Any], change: Change, datacenter: str) -> None:
-    """Raise RpcError for an impossible step. Plans know only `default`, and leave other namespaces to the servers."""
+def _check_step(
+    state: Mapping[EntryKey, Any], entries: Iterable[Any], change: Change, datacenter: str, namespaces: Container[str]
+) -> None:
+    """Raise RpcError for an impossible step, unless the reason involves a namespace that is left to the servers."""
     try:
         check_change(bind_lookup(state.get), entries, change.key, change.after, datacenter)
     except Conflict as conflict:
-        if not any(service.namespace for service in conflict.involved):
+        if all(not service.namespace or service.namespace in namespaces for service in conflict.involved):
             raise
 
 
@@ -136,34 +139,39 @@ def _group_related(entries: Iterable[Any]) -> dict[EntryKey, Collection[EntryKey
     Those are the entries of services that lead to one another, and those about all services: usually a few out of
     thousands.
     """
-    groups: dict[str, set[str]] = {}
+    groups: dict[ServiceRef, set[ServiceRef]] = {}
     common: dict[EntryKey, None] = {}
-    by_service: dict[str, list[EntryKey]] = {}
+    by_service: dict[ServiceRef, list[EntryKey]] = {}
     for entry in entries:
         key = key_of(entry)
         if key.kind not in SERVICE_ENTRY_KINDS or key.name == "*":
             common[key] = None
             continue
-        by_service.setdefault(key.name, []).append(key)
-        for name in (key.name, *_referenced_names(entry)):
-            first, other = groups.setdefault(key.name, {key.name}), groups.setdefault(name, {name})
+        service = _service_of(key)
+        by_service.setdefault(service, []).append(key)
+        for name in (service, *chained_services(entry)):
+            first, other = groups.setdefault(service, {service}), groups.setdefault(name, {name})
             if first is not other:
                 small, large = sorted((first, other), key=len)
                 large |= small
                 groups.update(dict.fromkeys(small, large))
     members = {
-        id(group): [*common, *dict.fromkeys(key for name in sorted(group) for key in by_service.get(name, ()))]
-        for group in groups.values()
+        number: [*common, *sorted({key for name in group for key in by_service.get(name, ())})]
+        for number, group in {id(group): group for group in groups.values()}.items()
     }
     return {key: members[id(groups[name])] for name, keys in by_service.items() for key in keys}
 
 
 def plan_changes(
-    current: Mapping[EntryKey, Any], desired: Mapping[EntryKey, Any], obsolete: Collection[EntryKey], datacenter: str
+    current: Mapping[EntryKey, Any],
+    desired: Mapping[EntryKey, Any],
+    obsolete: Collection[EntryKey],
+    datacenter: str,
+    namespaces: Container[str] = (),
 ) -> list[Change]:
     """Return the changes that turn the `current` entries into the `desired` ones, without the `obsolete` ones.
 
-    Raises PlanError.
+    Only conflicts within `default` and `namespaces` are found. Raises PlanError.
     """
     pending = [
         Change(key, current.get(key), desired[key])
@@ -180,7 +188,7 @@ def plan_changes(
             try:
                 others = related.get(change.key)
                 entries = state.values() if others is None else [state[key] for key in others if key in state]
-                _check_step(state, entries, change, datacenter)
+                _check_step(state, entries, change, datacenter, namespaces)
             except RpcError as error:
                 reasons[change.key] = error.text
                 continue
@@ -201,6 +209,7 @@ def plan_without_routes(
     desired: Mapping[EntryKey, Any | None],
     replaceable: Mapping[EntryKey, Any | None],
     datacenter: str,
+    namespaces: Container[str] = (),
 ) -> list[Change]:
     """Retry a plan that failed with `error`, by removing routers and splitters first and writing them again last.
 
@@ -208,21 +217,22 @@ def plan_without_routes(
     entries in `replaceable` are removed; it holds their new forms, or None for an obsolete entry. Raises `error`.
     """
     routes = {
-        key: {key.name, *_referenced_names(current[key])}
+        key: {_service_of(key), *chained_services(current[key])}
         for key in replaceable.keys() & current.keys()
         if key.kind in (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER)
     }
-    services, removed = {key.name for key in error.reasons}, dict[EntryKey, Any]()
+    services, removed = set(map(_service_of, error.reasons)), dict[EntryKey, Any]()
     while leading := [key for key, names in routes.items() if key not in removed and names & services]:
         removed |= {key: replaceable[key] for key in leading}
-        services |= {key.name for key in leading}
+        services.update(map(_service_of, leading))
     if not removed:
         raise error
     remaining = {key: entry for key, entry in current.items() if key not in removed}
     wanted = {**desired, **removed}
     written = {key: entry for key, entry in wanted.items() if entry is not None}
     try:
-        first = plan_changes(current, {}, removed, datacenter)
-        return first + plan_changes(remaining, written, (wanted.keys() - written.keys()) & remaining.keys(), datacenter)
+        first = plan_changes(current, {}, removed, datacenter, namespaces)
+        obsolete = (wanted.keys() - written.keys()) & remaining.keys()
+        return first + plan_changes(remaining, written, obsolete, datacenter, namespaces)
     except PlanError:
         raise error from None

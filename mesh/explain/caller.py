@@ -13,7 +13,14 @@ from mesh.explain.instances import Rows, describe_check, is_alias, is_maintenanc
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.intentions import covers
 from mesh.naming import PREPARED_QUERY
-from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
+from mesh.services.central_defaults import (
+    TRANSPARENT,
+    UPSTREAM_ROUTERS,
+    find_router,
+    resolve_defaults,
+    upstreams_of,
+    with_defaults,
+)
 from mesh.services.localities import locality_of
 from mesh.services.stopped_agents import is_stopping
 from mesh.services.validation import service_problems
@@ -222,9 +229,9 @@ class _ProxyCheck:
         if peer:
             return path._replace(gateway_mode=(proxy.upstreams or [upstream])[0].mesh_gateway.mode)
         routers = (proxy.config or {}).get(UPSTREAM_ROUTERS)
-        is_neighbour = self._call.destination.namespace == self._call.source.namespace
-        router = routers.get(upstream.destination_name) if isinstance(routers, dict) and is_neighbour else None
-        return path._replace(port=upstream.destination_port.lower(), router=router if isinstance(router, str) else "")
+        namespaces = self._call.destination.namespace, self._call.source.namespace
+        router = find_router(routers, upstream.destination_name, *namespaces)
+        return path._replace(port=upstream.destination_port.lower(), router=router)
 
     def _with_defaults(self, upstream: Upstream) -> ConnectProxyConfig:
         """Return the proxy with one upstream, and with what the entries add to its registration."""

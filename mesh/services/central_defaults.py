@@ -50,6 +50,13 @@ def _settings_key(upstream: Upstream, service: NodeService, has_namespaces: bool
     return ServiceID(f"{name}{_PEER_SEPARATOR}{peer}" if peer else name, namespace)
 
 
+def find_router(routers: Any, upstream: str, namespace: str, own: str) -> str:
+    """Return the router that a proxy in the namespace `own` has in its `UPSTREAM_ROUTERS` for an upstream, or ""."""
+    key = upstream if namespace == own else f"{spelled(namespace)}/{upstream}"
+    router = routers.get(key) if isinstance(routers, dict) else None
+    return router if isinstance(router, str) else ""
+
+
 def resolve_defaults(
     lookup: Lookup, service: str, upstreams: Sequence[ServiceID], mode: str = "", namespace: str = ""
 ) -> ServiceConfigResponse:

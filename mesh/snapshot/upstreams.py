@@ -7,7 +7,7 @@ from mesh.chains import UDP
 from mesh.naming import (
     PREPARED_QUERY,
 )
-from mesh.services.central_defaults import UPSTREAM_ROUTERS
+from mesh.services.central_defaults import UPSTREAM_ROUTERS, find_router
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
     Chain,
@@ -103,10 +103,10 @@ class Upstreams:
     def with_own_router(self, dependency: Chain) -> Chain:
         """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
         routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
-        router = routers.get(dependency.service) if isinstance(routers, dict) else None
-        if not router or not isinstance(router, str) or dependency.namespace != self._draft.namespace:
+        router = find_router(routers, dependency.service, dependency.namespace, self._draft.namespace)
+        if not router:
             return dependency
-        own = msgspec.structs.replace(dependency, service=router)
+        own = msgspec.structs.replace(dependency, service=router, namespace=self._draft.namespace)
         chain = self._draft.require(own)
         return own if chain is not None and chain.has_router else dependency
 

@@ -64,7 +64,8 @@ class UpstreamConfig(Wire, frozen=True):
 class UpstreamConfiguration(Wire, frozen=True):
     """Defaults and overrides for upstreams.
 
-    `routers` names, by upstream, the service whose service-router applies in place of the upstream's own.
+    `routers` names, by upstream, the service whose service-router applies in place of the upstream's own. That
+    service is in this entry's namespace; an upstream in another one is written `NAMESPACE/NAME`.
     """
 
     defaults: Annotated[UpstreamConfig | None, OMIT] = None

@@ -56,7 +56,8 @@ def _read_requirement(fields: Fields) -> IntentionJWTRequirement | None:
             IntentionJWTClaimVerification(claim.strings("path"), claim.string("value"))
             for claim in item.objects("verifyClaims")
         ]
-        providers.append(IntentionJWTProvider(item.required("name"), claims or None))
+        name = fields.document.names.jwt_provider(fields.document.reference.namespace, item.required("name"))
+        providers.append(IntentionJWTProvider(name, claims or None))
         if item.names():  # Ignoring a misspelled condition would let more tokens pass.
             raise item.refuse(item.names()[0], "has no counterpart, and without it more would be allowed")
     requirement = IntentionJWTRequirement(providers)

@@ -12,9 +12,7 @@ from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateway_api.listeners import read_namespace
 from mesh.documents.gateway_api.route_rules import read_rule
-from mesh.documents.names import Part, Place, Port, Unresolved, consumer_router
-from model.kinds import EntryKind
-from model.structs.config_entries import ServiceConfigEntry, UpstreamConfiguration
+from mesh.documents.names import Place, Port, Unresolved
 
 
 class ServiceParent(NamedTuple):
@@ -60,10 +58,6 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
             namespace = reference.string("namespace", own_namespace)
         else:
             namespace = read_namespace(draft, reference, "Service", name)
-        try:
-            draft.names.part(namespace, name)
-        except Unresolved as error:  # It has no backend.
-            raise reference.refuse("", str(error)) from None
         service = draft.names.service(namespace, name)
         if namespace != own_namespace:  # We must not set the protocol of other namespaces' services.
             foreign.add(service)
@@ -84,19 +78,5 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
         else:
             draft.require_protocol(document, [service], "grpc" if is_grpc else "", port)
     for parent in dict.fromkeys(parents):
-        service = _add_consumers(document, draft, parent.service) if parent.is_foreign else parent.service
+        service = draft.consumer_router(document, parent.service) if parent.is_foreign else parent.service
         draft.add_routes(document, service, groups, parent.port)
-
-
-def _add_consumers(document: Document, draft: Draft, service: str) -> str:
-    """Give the services of a document's namespace a router of their own for a service, and return its name."""
-    namespace = document.reference.namespace
-    router = consumer_router(service, namespace)
-    draft.add_part(document, router, Part(service, {}))
-    callers = dict.fromkeys(map(draft.main_service, draft.names.inside(namespace) or ()))
-    if not callers:
-        document.note("spec.parentRefs", f"has no effect: it is for the callers in {namespace}, which has no Service")
-    routers = UpstreamConfiguration(routers={service: router})
-    for caller in callers:
-        draft.add(document, ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=caller, upstream_config=routers))
-    return router

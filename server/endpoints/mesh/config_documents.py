@@ -34,15 +34,16 @@ from model.structs.config_rpc import (
 )
 from server.compat.older_servers import require_current_servers
 from server.endpoints.mesh.config_entries import check_overrides
-from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_entry, require_read
+from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_entry, require_read
 from server.endpoints.mesh.stored_documents import (
     MAX_ATTEMPTS,
     ConcurrentChange,
     compile_documents,
     explain_refusal,
+    list_writable_namespaces,
     write_outcome,
 )
-from server.query.authorizer import Authorizer, scope
+from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import WRITES, read, write
 from server.state.store import Store
@@ -79,11 +80,13 @@ async def _apply_documents(
             await context.raft.read_barrier()  # Apply everything that an earlier leader committed.
             try:
                 may_write = partial(_may_write, context.fsm.store, authz)
-                outcome, rows = await compile_documents(context, submitted.submission, may_write, len(args.body))
+                readable = {name for name in list_writable_namespaces(context.fsm.store) if _reads_all(authz, name)}
+                size = len(args.body)
+                outcome, rows = await compile_documents(context, submitted.submission, may_write, size, readable)
             except Rejected as rejected:
                 for key in rejected.concerned:
                     with _redact_entry_name(authz, key):
-                        require_read(authz, key.kind, key.name)
+                        require_read(authz, *key)
                 return await _reply(submitted, None, rejected.problems)
             _check_rights(context.fsm.store, authz, submitted, outcome)
             problems = [*outcome.problems, *await _find_invalid_overrides(outcome)]
@@ -112,27 +115,29 @@ async def _apply_documents(
 
 @read("ConfigEntry.ListDocuments")
 def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Watch | None) -> IndexedConfigDocuments:
-    """Return the stored documents and their entries, if the token may read all of these."""
+    """Return the stored documents and their entries, if the token may read all of these.
+
+    Outside `default`, only the documents with an entry in that namespace are listed.
+    """
     namespace, authz = scope(context, args, args.namespace, may_be_any=True)
     rows, index = context.fsm.store.metadata.list_all(watch)
-    if namespace not in ("", ANY_NAMESPACE):
-        return IndexedConfigDocuments(documents=[], index=index)
     try:
         entries_by_document = decode_generating_documents((row.key, row.value) for row in rows)
     except ValueError as error:
         raise RpcError(str(error)) from None
+    if namespace not in ("", ANY_NAMESPACE):
+        entries_by_document = {
+            item: keys for item, keys in entries_by_document.items() if any(key.namespace == namespace for key in keys)
+        }
     seen = [
         ConfigDocument(source, *reference, entries=[str(key) for key in sorted(entries)] or None)
         for (source, reference), entries in sorted(entries_by_document.items())
-        if (
-            all(can_read(authz, key.kind, key.name) for key in entries)
-            if entries
-            else authz.allowed("operator", "read")
-        )
+        if (all(can_read(authz, *key) for key in entries) if entries else authz.allowed("operator", "read"))
     ]
-    return IndexedConfigDocuments(
-        documents=seen, index=index, results_filtered_by_acls=len(seen) < len(entries_by_document)
-    )
+    is_filtered = len(seen) < len(entries_by_document)
+    if is_foreign(namespace, authz):  # The flag must not tell what exists there.
+        is_filtered = not _reads_all(authz, namespace)
+    return IndexedConfigDocuments(documents=seen, index=index, results_filtered_by_acls=is_filtered)
 
 
 def _is_refused(submitted: ParsedSubmission, problems: Sequence[SubmissionProblem]) -> bool:
@@ -149,6 +154,10 @@ def _may_write(store: Store, authz: Authorizer, entry: Any) -> bool:
     return True
 
 
+def _reads_all(authz: Authorizer, namespace: str) -> bool:
+    return can_read_all(authz.within(namespace), "")
+
+
 def _require_any_right(authz: Authorizer, access: Access) -> None:
     """Raise RpcError, before parsing, if a token has none of the permissions that a submission may need."""
     if not any(authz.allowed_some(resource, access) for resource in ("service", "intention")):
@@ -161,7 +170,7 @@ def _redact_entry_name(authz: Authorizer, key: EntryKey, is_submitted: bool = Fa
     try:
         yield
     except RpcError:
-        if is_submitted or can_read(authz, key.kind, key.name):
+        if is_submitted or can_read(authz, *key):
             raise
         raise PermissionDenied(f"this concerns a {key.kind} entry that the token may not read") from None
 
@@ -179,7 +188,7 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
     if submitted.body.dry_run:
         for key in {*outcome.concerned, *(change.key for change in outcome.changes)}:
             with hiding_name(key):
-                require_read(authz, key.kind, key.name)
+                require_read(authz, *key)
         return
     for change in outcome.changes:
         with hiding_name(change.key):
@@ -255,7 +264,7 @@ def _encode_reply(submitted: ParsedSubmission, outcome: Outcome | None, problems
     positioned = [*submitted.problems, *positioned]
 
     def name_fields(key: EntryKey) -> dict[str, str]:
-        return {"Kind": key.kind, "Name": key.name}
+        return {"Kind": key.kind, "Name": key.name, **({"Namespace": key.namespace} if key.namespace else {})}
 
     body: dict[str, Any] = {
         "Written": outcome is not None and not submitted.body.dry_run,

@@ -7,7 +7,7 @@ They are written before the entries, so that the next writer sees what a crashed
 import asyncio
 import contextlib
 import pickle
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Container, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
@@ -30,7 +30,7 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey
-from model.namespaces import NAMESPACES_IN_JSON
+from model.namespaces import ANY_NAMESPACE, NAMESPACES_IN_JSON
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
     ConfigEntryRequest,
@@ -72,12 +72,24 @@ def _read_state(context: Context) -> State:
         documents, records = decode_rows((row.key, row.value) for row in store.metadata.rows.rows())
     except ValueError as error:
         raise RpcError(str(error)) from None
-    entries, _ = store.config_entries.list_kind()
-    present = {key_of(entry): entry for entry in entries if kind_of(entry) != EntryKind.BOUND_API_GATEWAY}
+    namespaces = list_writable_namespaces(store)
+    present = {
+        key_of(entry): entry
+        for entry in store.config_entries.rows.rows()
+        if kind_of(entry) != EntryKind.BOUND_API_GATEWAY and (not entry.namespace or entry.namespace in namespaces)
+    }
     widest = store.config_entries.rows.get(EVERY_DESTINATION)
     sources = (widest.sources if widest is not None else None) or ()
     default_allow = context.acl.settings.allows_connections
-    return State(documents, records, present, default_allow, context.datacenter, sources, store.namespaces.enabled)
+    return State(
+        documents, records, present, default_allow, context.datacenter, sources, store.namespaces.enabled, namespaces
+    )
+
+
+def list_writable_namespaces(store: Store) -> set[str]:
+    """Return the namespaces besides `default` that can have entries, with `*` for the intentions to all."""
+    names = {row.name for row in store.namespaces.rows.rows() if store.namespaces.is_writable(row.name)}
+    return names | {ANY_NAMESPACE} if store.namespaces.enabled else names
 
 
 async def _offload(context: Context, work: Callable[[], T], size: int) -> T:
@@ -90,15 +102,15 @@ async def _offload(context: Context, work: Callable[[], T], size: int) -> T:
 
 
 async def compile_documents(
-    context: Context, submission: Submission, may_write: Callable[[Any], bool], size: int
+    context: Context, submission: Submission, may_write: Callable[[Any], bool], size: int, readable: Container[str] = ()
 ) -> tuple[Outcome, Rows]:
     """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
-    request. Raises Rejected, RpcError.
+    request; see `compile_entries` for the rest. Raises Rejected, RpcError.
     """
     from mesh.documents.compiler import compile_entries  # Only needed here; each child would import it anew.
 
     def compile_pickled() -> bytes:
-        outcome = compile_entries(_read_state(context), submission, may_write)
+        outcome = compile_entries(_read_state(context), submission, may_write, readable)
         rows = {
             document_key(item): None if document is None else encode_document(document)
             for item, document in outcome.documents.items()

@@ -9,6 +9,7 @@ from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
+from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.identities import Grant, ServiceOwners
 from kubernetes_controller.services.mesh_services import MeshServices
@@ -28,8 +29,11 @@ _GROUPS = {
 class SimulatedCluster:
     """Stands in for the API server and the servers; `servers` has the entries. Objects are named `namespace/name`."""
 
-    def __init__(self, default_allow: bool = True) -> None:
+    def __init__(self, default_allow: bool = True, is_mirrored: bool = False) -> None:
         self.servers = Written(default_allow)
+        self.namespaces = NamespaceMap(Mirroring(is_mirrored))
+        self.blocked: set[str] = set()
+        """The namespaces that cannot be created."""
         self.conditions: dict[str, dict[str, Any]] = {}
         self.events: dict[str, str] = {}
         fake = cast(Any, self)
@@ -47,6 +51,8 @@ class SimulatedCluster:
             MeshServices(lambda: None),
             "lictor",
             grants=self._owners.grants,
+            namespaces=self.namespaces,
+            ensure_namespace=self._ensure_namespace,
         )
         self._count = 0
 
@@ -71,8 +77,9 @@ class SimulatedCluster:
         )
         pod = msgspec.convert({"metadata": metadata, "spec": {"serviceAccountName": account or name}}, Pod)
         self._sync._templates.update(None, pod)
-        self._owners._granted.add(Grant(namespace, account or name, name))
-        self._owners._owners.setdefault(name, set()).add(namespace)
+        if self.namespaces.is_shared(self.namespaces.target(namespace)):
+            self._owners._granted.add(Grant(namespace, account or name, name))
+            self._owners._owners.setdefault(name, set()).add(namespace)
 
     def apply(self, kind: str, path: str, spec: Any, **annotations: str) -> None:
         """Add or replace a document, whose spec may be YAML."""
@@ -109,7 +116,14 @@ class SimulatedCluster:
 
     # The servers
 
-    async def get_items(self, path: str) -> list[bytes]:
+    async def _ensure_namespace(self, namespace: str) -> str:
+        if namespace in self.blocked:
+            return "an older agent is running"
+        self.servers.has_namespaces = True
+        self.servers.namespaces |= {self.namespaces.target(namespace), "*"}
+        return ""
+
+    async def get_items(self, path: str, **params: Any) -> list[bytes]:
         if path == "/v1/config/":
             entries = self.servers.entries.items()
             return [msgspec.json.encode({"Kind": kind, **to_json(entry)}) for (kind, _, _), entry in entries]
@@ -122,7 +136,7 @@ class SimulatedCluster:
         ]
         return list(map(msgspec.json.encode, rows))
 
-    async def put(self, path: str, body: Any) -> Any:
+    async def put(self, path: str, body: Any, **params: Any) -> Any:
         if path != "/v1/config-documents":
             return {"Found": True}
         parsed = parse_submission(bytes(body))

@@ -80,7 +80,7 @@ class Servers:
         self.may_answer = asyncio.Event()
         self.may_answer.set()
 
-    async def get_items(self, path: str) -> Any:
+    async def get_items(self, path: str, **params: Any) -> Any:
         self.asked.set()
         await self.may_answer.wait()
         return []
@@ -198,7 +198,7 @@ async def test_addresses_are_assigned_once_and_released() -> None:
     sent = []
 
     class Assigning:
-        async def put(self, path: str, body: Any) -> Any:
+        async def put(self, path: str, body: Any, **params: Any) -> Any:
             sent.append(body["ManualVIPs"])
             return {"Found": True}
 

@@ -10,16 +10,14 @@ import yaml
 
 from kubernetes_controller.client.api import KubernetesApi
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Metadata, Resource, Service, ServicePort, ServiceSpec
-from kubernetes_controller.documents.cluster_names import (
-    ClusterNames,
-    find_foreign_documents,
-    routed_addresses,
-    with_documented_services,
-)
-from kubernetes_controller.documents.sync import _to_written
+from kubernetes_controller.client.objects import Metadata, Resource, Service, ServiceSpec
+from kubernetes_controller.documents.cluster_names import ClusterNames
+from kubernetes_controller.documents.owners import Owners
+from kubernetes_controller.documents.translation import Cluster, translate_cluster
 from kubernetes_controller.documents.watches import synced_status
 from kubernetes_controller.gateways.gateways import Destinations
+from kubernetes_controller.namespaces import NamespaceMap
+from kubernetes_controller.pods.identities import OwnerLookup
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.compiler import compile_entries
 from mesh.documents.document import Reference
@@ -35,7 +33,7 @@ from mesh.documents.state import (
     SubmissionProblem,
     Takeover,
 )
-from mesh.documents.translation import read_reference, translate, translate_all
+from mesh.documents.translation import SourceDocument, read_reference, translate, translate_all
 from mesh.entries.plan import Change, key_of
 from model.parsers.config_entry_input import parse_entry
 from tests.mesh.documents.fake_cluster import Written
@@ -60,9 +58,16 @@ spec:
 HERE = "kubernetes/here"
 
 
+def cluster_names(
+    services: Informer[Service], entries: Any, owner_of: OwnerLookup, meshed: MeshServices, destinations: Any = None
+) -> ClusterNames:
+    owners = Owners(NamespaceMap(), services.get, owner_of)
+    return ClusterNames(services, entries, owners, meshed, NamespaceMap(), destinations)
+
+
 def submission(text: str, names: Names | None = None, migrated: frozenset[Reference] = frozenset()) -> Submission:
     """The controller's submission when these are the only documents."""
-    written = _to_written(list(filter(None, yaml.safe_load_all(text))), names or Names())
+    written = [SourceDocument(one, RecordingNames(names or Names())) for one in filter(None, yaml.safe_load_all(text))]
     translate_all(written)
     documents = {
         reference: StoredDocument(one.value, one.names.results)
@@ -149,17 +154,17 @@ def test_documents_are_merged_with_manually_written_ones() -> None:
     assert [cluster.may(one) for one in ("shop", "cart", "stranger")] == [False, True, True]
 
 
-def test_a_namespace_wide_policy_skips_a_canarys_service() -> None:
-    """Its Service is no service of its own: with defaults, it would speak TCP, and no route could lead to it."""
-    services = Informer(cast(KubernetesApi, None), "", Service)
-    meshed = MeshServices(lambda: None)
-    for name, version in (("web", ""), ("web-stable", "v1"), ("web-canary", "v2")):
-        about = Metadata(name, "default")
-        selector = {"app": "web"} | ({"version": version} if version else {})
-        services._store(about.key, Service(about, ServiceSpec(selector=selector, ports=[ServicePort("http", 80)])))
-    proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
-    meshed.update(("default", "web"), {("n", "p"): {"Service": proxy, "Check": {"Status": "passing"}}})
-    names = ClusterNames(services, {}, lambda service, by: "", meshed)
+def test_stored_services_that_are_parts_of_another_keep_their_meaning() -> None:
+    """Releases before 0.7 stored them. With defaults of its own, a part would speak TCP, and no route fit it."""
+
+    class EarlierNames(Names):
+        def part(self, namespace: str, name: str) -> Part | None:
+            return Part("web", {"version": name}) if name != "web" else None
+
+        def inside(self, namespace: str) -> list[str]:
+            return ["web", "web-canary", "web-stable"]
+
+    names = EarlierNames()
     parts = "---\n".join(
         f"apiVersion: v1\nkind: Service\nmetadata: {{name: web-{one}}}\n" for one in ("stable", "canary")
     )
@@ -187,7 +192,8 @@ spec:
 
 def test_only_a_services_own_namespace_can_configure_it() -> None:
     documents = list(yaml.safe_load_all(f"{RESOLVER % ''}---\n{(DEFAULTS % '').replace('web', 'free')}"))
-    found = find_foreign_documents(translate(documents), lambda service, namespace: "shop" if service == "web" else "")
+    owners = Owners(NamespaceMap(), lambda key: None, lambda service, namespace: "shop" if service == "web" else "")
+    found = owners.find_foreign_documents(translate(documents))
     assert {position: one.reason for position, one in found.items()} == {
         0: "is about the service 'web', which belongs to the namespace 'shop'"
     }
@@ -208,22 +214,12 @@ spec: {parentRefs: [{group: "", kind: Service, name: web-v2}], rules: [{backendR
         yaml.safe_load_all("---".join((text % ("evil", "thief"), text % ("shop", "web"), text % ("l", "a"))))
     )
     translation = translate(documents)
-    assert not find_foreign_documents(translation, lambda service, by: "")
-    holder = with_documented_services(translation, services, lambda service, by: "", "l")
-    found = find_foreign_documents(translation, holder)
+    owners = Owners(NamespaceMap(), services.get, home="l")
+    assert not owners.find_foreign_documents(translation)
+    found = owners.with_documented_services(translation).find_foreign_documents(translation)
     assert {one.document.namespace: one.reason for one in found.values()} == {
         "evil": "is about the service 'web-v2', which belongs to the namespace 'shop'"
     }
-    meshed = MeshServices(lambda: None)
-    for namespace in ("evil", "shop"):
-        about = Metadata("web", namespace)
-        services._store(about.key, Service(about, ServiceSpec(selector={"app": "web"})))
-        proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": f"{namespace}-web"}}
-        meshed.update(about.key, {("n", "p"): {"Service": proxy, "Check": {"Status": "passing"}}})
-    names = ClusterNames(services, {}, holder, meshed)
-    assert (names.part("shop", "web-v2") or Part("", {})).service == "shop-web"
-    with pytest.raises(Unresolved, match="has the same name as the service 'web-v2' of the namespace 'shop'"):
-        names.part("evil", "web-v2")
 
 
 def test_an_entry_stays_while_its_document_is_invalid() -> None:
@@ -269,7 +265,7 @@ def test_an_istio_policy_trusts_no_names_or_keys_of_other_namespaces() -> None:
     for namespace, name in (("shop", "web"), ("shop", "taken"), ("evil", "taken")):
         about = Metadata(name, namespace)
         services._store(about.key, Service(about, ServiceSpec(selector={"app": name})))
-    names = ClusterNames(
+    names = cluster_names(
         services, {}, lambda service, by: "evil" if service == "taken" and by != "evil" else "", NOBODY
     )
     text = """
@@ -308,7 +304,7 @@ def test_a_policy_that_selects_no_service_is_reported(kind: str) -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)
     about = Metadata("web", "default")
     services._store(about.key, Service(about, ServiceSpec(selector={"app": "web"})))
-    names = ClusterNames(services, {}, lambda service, by: "", NOBODY)
+    names = cluster_names(services, {}, lambda service, by: "", NOBODY)
     text = (
         f"apiVersion: security.istio.io/v1\nkind: {kind}\nmetadata: {{name: a}}\n"
         "spec: {selector: {matchLabels: %s}}\n"
@@ -351,7 +347,7 @@ def test_a_status_is_written_once_where_definitions_keep_no_generation() -> None
 
 
 class _InTheMesh:
-    def resolve(self, namespace: str, name: str, port: int | None, part: Part | None) -> Place:
+    def resolve(self, namespace: str, name: str, port: int | None) -> Place:
         return Place(name, port="" if port == 80 else f"p{port}")
 
 
@@ -363,7 +359,7 @@ metadata: {name: r%s, namespace: shop}
 spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: db, port: %s}]}]}
 """
     said = {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}
-    names = ClusterNames(
+    names = cluster_names(
         Informer(cast(KubernetesApi, None), "", Service),
         {("service-defaults", "db", ""): parse_entry(said)},
         lambda service, by: "",
@@ -406,7 +402,7 @@ spec:
     services = Informer(cast(KubernetesApi, None), "", Service)
     found = {}
     for present in ({}, known):
-        names = ClusterNames(services, present, lambda service, by: "", NOBODY, cast(Destinations, _InTheMesh()))
+        names = cluster_names(services, present, lambda service, by: "", NOBODY, cast(Destinations, _InTheMesh()))
         made = translate(list(yaml.safe_load_all(text)), names)
         entries = {one.key: one.entry for one in made.entries}
         assert (
@@ -457,15 +453,15 @@ spec: {parentRefs: [{group: "", kind: Service, name: own}], rules: [{backendRefs
 
 
 class _SomeGone(_InTheMesh):
-    def resolve(self, namespace: str, name: str, port: int | None, part: Part | None) -> Place:
+    def resolve(self, namespace: str, name: str, port: int | None) -> Place:
         if name == "gone":
             raise Unresolved("BackendNotFound", "does not exist")
-        return super().resolve(namespace, name, port, part)
+        return super().resolve(namespace, name, port)
 
 
 def test_servers_translate_documents_as_the_controller_does() -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)
-    names = ClusterNames(services, {}, lambda service, by: "", NOBODY, cast(Destinations, _SomeGone()))
+    names = cluster_names(services, {}, lambda service, by: "", NOBODY, cast(Destinations, _SomeGone()))
     documents = list(yaml.safe_load_all(SHARED_ROUTE))
     here = translate(documents, names)
     cluster = Written()
@@ -489,4 +485,8 @@ def test_a_service_that_fails_over_has_its_address_before_its_last_pod_ends() ->
     proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
     meshed.update(("default", "web"), {("n", "web"): {"Service": proxy, "Check": {"Status": "passing"}}})
     for spec, expected in (("", {}), ("failover: {'*': {targets: [{peer: west}]}}", {"web": "10.96.0.9"})):
-        assert routed_addresses(translate([yaml.safe_load(RESOLVER % spec)]), services, meshed) == expected
+        resource = msgspec.convert(
+            yaml.safe_load((RESOLVER % spec).replace("web}", "web, namespace: default}")), Resource
+        )
+        resource = msgspec.structs.replace(resource, spec={"connectTimeout": "1s", **resource.spec})
+        assert translate_cluster(Cluster(services, meshed, NamespaceMap()), [resource]).addresses == expected

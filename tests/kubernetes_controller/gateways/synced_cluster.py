@@ -54,11 +54,11 @@ def document(kind: str, name: str, spec: str = "{}", version: str = "") -> dict[
 class Synced:
     """The entries, statuses and events after a sync.
 
-    Services with a selector are in the mesh, unless they are listed in `parts`; their ports whose target differs from
+    Services with a selector are in the mesh; their ports whose target differs from
     the first port's are named ports. The servers are reused from the cluster given as `after`.
     """
 
-    def __init__(self, *documents: dict[str, Any], parts: tuple[str, ...] = (), after: "Synced | None" = None) -> None:
+    def __init__(self, *documents: dict[str, Any], after: "Synced | None" = None) -> None:
         self.api = Api()
         self.events: dict[str, str] = {}
         self._written: Written = after._written if after is not None else Written()
@@ -77,7 +77,7 @@ class Synced:
             informer, kind = stores.get(one["kind"], (resources, Resource))
             found = msgspec.convert(one, kind)
             informer._store(found.metadata.key if kind is not Resource else (one["kind"], str(number)), found)
-        for service in (one for one in services if one.spec.selector and one.metadata.name not in parts):
+        for service in (one for one in services if one.spec.selector):
             first = service.spec.ports[0].target_port
             ports = [{"Name": one.name, "Default": one.target_port == first} for one in service.spec.ports]
             meshed.update(service.metadata.key, proxy(service.metadata.name, ports=ports))
@@ -113,12 +113,12 @@ class Synced:
         (about, *_) = status.get("parents") or status.get("ancestors") or [status]
         return {one["type"]: one["reason"] for one in about["conditions"]}
 
-    async def get_items(self, path: str) -> Any:
+    async def get_items(self, path: str, **params: Any) -> Any:
         """List the entries, as the servers do."""
         entries = self._written.entries.values() if path == "/v1/config/" else ()
         return [msgspec.json.encode(to_json(one)) for one in entries]
 
-    async def put(self, path: str, body: Any) -> Any:
+    async def put(self, path: str, body: Any, **params: Any) -> Any:
         """Accept the documents, as the servers do."""
         if path != "/v1/config-documents":
             return {"Found": True}

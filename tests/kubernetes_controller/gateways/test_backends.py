@@ -2,7 +2,6 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from kubernetes_controller.client.objects import (
@@ -21,7 +20,7 @@ from kubernetes_controller.client.objects import (
 )
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends
 from kubernetes_controller.services.mesh_services import MeshServices
-from mesh.documents.names import Part, Place, Unresolved
+from mesh.documents.names import Place, Unresolved
 from tests.kubernetes_controller.services.samples import proxy
 
 WEB = Service(
@@ -76,8 +75,6 @@ def test_mesh_backends_are_called_through_the_mesh_at_the_routes_port() -> None:
         Place("shop-web", section="http"),
         Place("shop-web", port="h2", section="h2"),
     )
-    canary = msgspec.structs.replace(WEB, metadata=Metadata(name="web-v2", namespace="shop"))
-    assert found.resolve(canary, 81, Part("shop-web", {}, ("shop", "web"))) == Place("web-v2", port="h2", section="h2")
 
 
 def test_the_pods_of_a_gateway_are_gateways_only_in_our_own_namespace() -> None:

@@ -20,7 +20,7 @@ def route(name: str, port: int, kind: str = "HTTPRoute", shares: int = 1) -> dic
 
 
 def synced(*documents: dict[str, Any], after: Synced | None = None) -> Synced:
-    return Synced(WEB, CANARY, *documents, parts=("web-v2",), after=after)
+    return Synced(WEB, CANARY, *documents, after=after)
 
 
 def protocols(found: Synced) -> dict[str, str]:

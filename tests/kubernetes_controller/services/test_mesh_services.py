@@ -33,9 +33,9 @@ def test_a_canary_is_a_part_of_its_service() -> None:
     assert SelectorIndex(everything, found).find_subset(canary) is None, "nobody is in the mesh"
     found.update(("shop", "web"), proxy("web"))
     selections = SelectorIndex(everything, found)
-    assert selections.find_subset(canary) == Part("web", {"version": "v2"}, ("shop", "web"))
+    assert selections.find_subset(canary) == Part("web", {"version": "v2"})
     assert selections.find_subset(web) is None and selections.find_subset(other) is None
-    assert selections.find_subset(service("web-too", app="web")) == Part("web", {}, ("shop", "web"))
+    assert selections.find_subset(service("web-too", app="web")) == Part("web", {})
     with pytest.raises(Unresolved, match="by the label a/b, which is not in the catalog"):
         selections.find_subset(service("x", app="web", **{"a/b": "c"}))
 

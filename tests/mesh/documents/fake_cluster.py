@@ -29,13 +29,14 @@ class Written:
         self.entries: dict[EntryKey, Any] = {}
         self.for_all_namespaces: list[SourceIntention] = []
         self.has_namespaces = False
+        self.namespaces: set[str] = set()
         self._default_allow = default_allow
         self._index = 0
 
     @property
     def state(self) -> State:
         state = State(self.documents, self.records, self.entries, self._default_allow, "dc1", self.for_all_namespaces)
-        return state._replace(has_namespaces=self.has_namespaces)
+        return state._replace(has_namespaces=self.has_namespaces, namespaces=self.namespaces)
 
     def put(self, **entry: Any) -> None:
         """Write an entry by hand."""

@@ -25,11 +25,12 @@ _BODY = {
     "Strict": bool,
     "DryRun": bool,
 }
+_PLACED = {**_ENTRY, "Namespace": str}
 _RESPONSE = {
     "Written": bool,
     "Problems": [{"Position": int, "Document": str, "Field": str, "Reason": str, "Refused": bool, "Code": str}],
-    "Changes": [{**_ENTRY, "Before": dict[str, Any] | None, "After": dict[str, Any] | None}],
-    "Unchanged": [_ENTRY],
+    "Changes": [{**_PLACED, "Before": dict[str, Any] | None, "After": dict[str, Any] | None}],
+    "Unchanged": [_PLACED],
     "Left": [str],
 }
 

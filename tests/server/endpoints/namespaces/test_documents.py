@@ -151,3 +151,33 @@ def test_sources_that_a_snapshot_of_default_leaves_out_do_not_return_as_denials(
     cluster.has_namespaces = False
     cluster.write(document)
     assert [(source.namespace, source.action) for source in cluster.entries[key].sources] == [("", "allow")]
+
+
+async def test_a_clusters_documents_are_written_to_their_namespaces_with_the_rights_there() -> None:
+    server = await acl_server()
+    await create(server)
+    await server.policy("default", 'service_prefix "" { policy = "write" }')
+
+    def body(*namespaces: str) -> bytes:
+        head = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceDefaults", "spec": {"protocol": "http"}}
+        documents = [
+            {
+                "Document": {**head, "metadata": {"name": "web", "namespace": name}},
+                "Names": {f'["namespace","{name}"]': name},
+            }
+            for name in namespaces
+        ]
+        return json.dumps({"Source": "kubernetes/here", "Prune": True, "Documents": documents}).encode()
+
+    token = (await server.token("default")).secret_id
+    assert "Permission denied" in await refusal(
+        server.call("ConfigEntry.ApplyDocuments", body=body("prod"), token=token)
+    )
+    reply = json.loads((await server.call("ConfigEntry.ApplyDocuments", body=body("gone", "prod"), token=ROOT)).body)
+    assert [(change["Namespace"], change["Name"]) for change in reply["Changes"]] == [("prod", "web")]
+    assert [(problem["Position"], problem["Code"]) for problem in reply["Problems"]] == [(0, "NoNamespace")]
+    listed = await server.call("ConfigEntry.ListDocuments", namespace="prod", token=ROOT)
+    assert [item.entries for item in listed.documents] == [["service-defaults/prod/web"]]
+    assert not (await server.call("ConfigEntry.ListDocuments", token=token)).documents
+    await server.call("ConfigEntry.ApplyDocuments", body=body(), token=ROOT)
+    assert not server.store.config_entries.rows.rows()

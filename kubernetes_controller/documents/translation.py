@@ -1,0 +1,171 @@
+"""Translates all documents of a Kubernetes cluster, with the names that they have there. Pure."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from kubernetes_controller.client.informer import Objects
+from kubernetes_controller.client.objects import Pod, Resource, Service
+from kubernetes_controller.documents.cluster_names import ClusterNames
+from kubernetes_controller.documents.definitions import PEERING_KINDS
+from kubernetes_controller.documents.owners import Owners
+from kubernetes_controller.gateways.backends import Backends, Ports
+from kubernetes_controller.gateways.gateways import Binding, Destinations
+from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
+from kubernetes_controller.gateways.service_ports import service_documents
+from kubernetes_controller.namespaces import NamespaceMap
+from kubernetes_controller.pods.identities import Grant, OwnerLookup
+from kubernetes_controller.pods.workloads import Workloads
+from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.documents import consul
+from mesh.documents.document import Problem, Reference
+from mesh.documents.istio import security
+from mesh.documents.names import Names
+from mesh.documents.namespaces import label_of
+from mesh.documents.recorded_names import RecordingNames
+from mesh.documents.translation import SourceDocument, Translation, translate_all
+from model.kinds import ROUTING_KINDS, EntryKind
+from model.names import EntryKey
+
+
+class Cluster(NamedTuple):
+    """What the translation of documents depends on; see `ConfigEntrySync`."""
+
+    services: Objects[Service]
+    mesh_services: MeshServices
+    namespaces: NamespaceMap
+    home: str = ""
+    owner_of: OwnerLookup = lambda service, namespace: ""
+    grants: Collection[Grant] | None = None
+    entries: Mapping[EntryKey, Any] = {}
+    pods: Sequence[Pod] = ()
+    deleted: Sequence[Service] = ()
+    """Services that may be recreated; policies keep applying to them in the meantime."""
+    gateways: tuple[Binding, Backends] | None = None
+    has_acls: bool = True
+
+
+class ClusterTranslation(NamedTuple):
+    """The documents to submit, each with the names that it has looked up, and what else they need."""
+
+    documents: list[SourceDocument]
+    foreign: list[Problem]
+    """Why the other documents are left out."""
+    addresses: dict[str, str]
+    """The cluster IPs of services that may have no Pods."""
+    ports: Ports
+    """The ports outside the mesh that gateways call."""
+    namespaces: set[str]
+    """The Kubernetes namespaces whose namespaces of lictor get entries."""
+    names: Names
+    owners: Owners
+
+
+def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
+    """Translate documents, which are given oldest first. This is slow: call it in a thread."""
+    documents = [content_of(item) for item in resources if is_mesh_document(item)]
+    destinations, running = None, []
+    if cluster.gateways is not None:
+        binding, backends = cluster.gateways
+        destinations, running = Destinations(cluster.services, backends, binding.istio), binding.running
+        documents += binding.documents
+    documents += service_documents(resources, cluster.services.get)
+    providers = {item.metadata.key for item in resources if reference_to(item)[:2] == (consul.GROUP, "JWTProvider")}
+
+    def names_for(owners: Owners) -> ClusterNames:
+        services = [*cluster.deleted, *cluster.services]
+        return ClusterNames(
+            cluster.services,
+            cluster.entries,
+            owners,
+            cluster.mesh_services,
+            cluster.namespaces,
+            destinations,
+            cluster.deleted,
+            Workloads(cluster.pods, services, cluster.grants, owners.shared_owner, running),
+            providers,
+        )
+
+    owners = Owners(cluster.namespaces, cluster.services.get, cluster.owner_of, cluster.home)
+    names = names_for(owners)
+    written, translation = _survey(documents, names)
+    if cluster.has_acls:
+        owners = owners.with_documented_services(translation)
+    foreign: list[Problem] = []
+    if owners.find_foreign_documents(translation):
+        # Neither a policy nor a gateway route may mistake another namespace's service for a Service of the same name.
+        names = names_for(owners)
+        while True:
+            written, translation = _survey(documents, names)
+            if not (problems := owners.find_foreign_documents(translation)):
+                break
+            foreign += problems.values()
+            documents = [document for position, document in enumerate(documents) if position not in problems]
+    return ClusterTranslation(
+        written,
+        foreign,
+        _routed_addresses(translation, cluster, names),
+        destinations.ports if destinations is not None else {},
+        {
+            document.namespace
+            for entry in translation.entries
+            for document in entry.documents
+            if entry.key.namespace and entry.key.namespace in cluster.namespaces.targets(document.namespace)
+        },
+        names,
+        owners,
+    )
+
+
+def _survey(documents: Sequence[Any], names: Names) -> tuple[list[SourceDocument], Translation]:
+    """Find what each document is about; each records the names that it looks up."""
+    written = [SourceDocument(document, RecordingNames(names)) for document in documents]
+    return written, translate_all(written, is_survey=True)
+
+
+def _routed_addresses(translation: Translation, cluster: Cluster, names: Names) -> dict[str, str]:
+    """Return the cluster IPs of the services that documents describe and that have no Pods.
+
+    Services that fail over are included too: their callers must not lose the address when the last Pod goes away.
+    """
+    addresses = {}
+    for entry in translation.entries:
+        kind, name, _ = entry.key
+        for document in entry.documents if kind in ROUTING_KINDS else ():
+            key = document.namespace, name
+            service = cluster.services.get(key)
+            if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:
+                continue
+            fails_over = kind == EntryKind.SERVICE_RESOLVER and entry.entry.failover
+            if (fails_over or not cluster.mesh_services.name(key)) and names.service(*key) == label_of(entry.key):
+                addresses[label_of(entry.key)] = service.spec.cluster_ip
+    return addresses
+
+
+def content_of(resource: Resource) -> dict[str, Any]:
+    """Return the part of a document that the servers store, so that other changes cause no recompilation."""
+    metadata = resource.metadata
+    about: dict[str, Any] = {"name": metadata.name, "namespace": metadata.namespace}
+    about["creationTimestamp"] = metadata.creation_timestamp
+    if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
+        about["annotations"] = annotations
+    field = "data" if resource.kind == "ConfigMap" else "spec"
+    spec = {field: resource.defect or resource.spec} if resource.defect or resource.spec else {}
+    return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}
+
+
+def is_mesh_document(resource: Resource) -> bool:
+    """Return whether a document concerns the mesh.
+
+    For the Gateway API, only routes between services do: the rest may be for other controllers, and
+    `GatewayController.bind` picks ours.
+    """
+    if not resource.api_version.startswith(GATEWAY_API):
+        return resource.kind not in PEERING_KINDS
+    parents = resource.spec.get("parentRefs")
+    return isinstance(parents, list) and all(isinstance(to, dict) and to.get("kind") == "Service" for to in parents)
+
+
+def reference_to(resource: Resource) -> Reference:
+    """Return the reference of a document."""
+    group = resource.api_version.rpartition("/")[0]
+    return Reference(group, resource.kind, resource.metadata.namespace or "default", resource.metadata.name)
