@@ -16,6 +16,7 @@ from connect_proxy.inbound_tls import InboundTlsContexts
 from connect_proxy.relay import Side
 from connect_proxy.session import Session, alpn_offers, negotiated_alpn
 from connect_proxy.session_pool import ClusterEndpoint, SessionPool
+from mesh.naming import primary_uri
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, Snapshot, TlsVersions, TrustBundle
 from mesh.snapshot.requests import WeightedCluster
 from model.namespaces import qualified
@@ -187,7 +188,7 @@ class ProxyState:
                     _describe_error(error),
                 )
                 continue
-            if cluster.tls is None or (len(uris) == 1 and uris[0] in cluster.tls.identities):
+            if cluster.tls is None or primary_uri(uris) in cluster.tls.identities:
                 return upstream
             self.counters["wrong_identity"] += 1
             log.warning(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from mesh.entries.tls import HYBRID, SUITES
-from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
+from mesh.naming import ServiceIdentity, SpiffeError, parse_identity, primary_uri
 from mesh.snapshot.parts import Leaf, TlsVersions
 from model.anonymous_file import open_anonymous_file
 from rpc import contexts
@@ -75,10 +75,8 @@ def peer_uris(certificate: dict[str, Any] | None) -> list[str]:
 
 def peer_service(uris: Sequence[str], trust_domain: str) -> ServiceIdentity | None:
     """Return the service whose certificate has these URIs; None unless it is in this trust domain."""
-    if len(uris) != 1:
-        return None
     try:
-        identity = parse_identity(uris[0])
+        identity = parse_identity(primary_uri(uris))
     except SpiffeError:
         return None
     if not isinstance(identity, ServiceIdentity) or identity.trust_domain != trust_domain.lower():

@@ -14,6 +14,7 @@ formats or takes apart such a name. A `namespace` may be given in its stored or 
 
 import functools
 import re
+from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
@@ -183,6 +184,18 @@ def account_uri(namespace: str, account: str) -> str:
 def kubernetes_host(service: str, namespace: str) -> str:
     """Return the DNS name of a Kubernetes Service."""
     return f"{service}.{namespace}.svc.cluster.local"
+
+
+def token_account_uri(account: str) -> str:
+    """Return the `account_uri` of a token's account, which is `NAMESPACE/NAME`; "" if it has none."""
+    namespace, _, name = account.partition("/")
+    return account and account_uri(namespace, name)
+
+
+def primary_uri(uris: Sequence[str]) -> str:
+    """Return the identity among the URIs of a certificate: the only one, or the one before an account's; else ""."""
+    has_account = len(uris) == 2 and uris[1].startswith(f"spiffe://{ACCOUNT_DOMAIN}/ns/")
+    return uris[0] if len(uris) == 1 or has_account else ""
 
 
 # Patterns

@@ -73,6 +73,10 @@ class TokenAccess:
         """Drop the cached tokens of a deleted namespace."""
         self._remote.forget_namespace(namespace)
 
+    async def find_account(self, secret: str) -> str:
+        """Return the Kubernetes service account of a token; "" if it has none. Raises RpcError."""
+        return (await self.authorizer(secret)).account
+
     async def authorizer(self, secret: str) -> Authorizer:
         """Return the permissions of a token. Raises RpcError when there is no token with this secret."""
         if not self._settings.enabled:

@@ -5,14 +5,14 @@ import copy
 import heapq
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import NamedTuple
 
 import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
-from mesh.naming import ServiceIdentity
+from mesh.naming import ServiceIdentity, token_account_uri
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
@@ -40,17 +40,30 @@ _RATE_LIMITED = METRICS.counter("leaf_certs.renewal_failed_rate_limited")
 
 
 class _Key(NamedTuple):
-    """A service, its namespace in stored form, and the DNS names that its certificate is valid for."""
+    """A service, its namespace in stored form, and the DNS names and the service account in its certificate."""
 
     service: str
     namespace: str
     dns_names: tuple[str, ...] = ()
+    account: str = ""
+
+
+async def _no_account(token: str) -> str:
+    return ""
 
 
 class LeafCertificates:
     """Certificates of services, whose namespaces are given in stored form. Keys are stored in memory only."""
 
-    def __init__(self, caller: Caller, datacenter: str, clock: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        datacenter: str,
+        clock: Callable[[], float] = time.time,
+        find_account: Callable[[str], Awaitable[str]] = _no_account,
+    ) -> None:
+        """`find_account` returns the service account of a token, or raises RpcError."""
+        self._find_account = find_account
         self._caller = caller
         self._datacenter = datacenter
         self._clock = ServerClock(clock)
@@ -94,15 +107,15 @@ class LeafCertificates:
         return certificate
 
     async def get(
-        self, service: str, token: str = "", dns_names: Iterable[str] = (), namespace: str = ""
+        self, service: str, token: str = "", dns_names: Iterable[str] = (), namespace: str = "", account: str = ""
     ) -> IssuedCert:
         """Return a certificate with its key, renewing it if it is due or the root has changed.
 
         Raises RpcError if there is no valid one. The servers check the permissions of `token` only when a new
-        certificate is issued.
+        certificate is issued. `account` is the token's: only tokens of the same account share a certificate.
         """
         roots = await self.roots()
-        key = _Key(service, namespace, tuple(dns_names))
+        key = _Key(service, namespace, tuple(dns_names), account)
         lock = self._locks.setdefault(key, asyncio.Lock())
         if key in self._retry_times and lock.locked() and (current := self._find_valid(key, roots)) is not None:
             return current  # Another task is retrying, which may take long if Vault does not respond.
@@ -151,16 +164,17 @@ class LeafCertificates:
         token: str = "",
         dns_names: Iterable[str] = (),
         namespace: str = "",
+        account: str = "",
     ) -> IssuedCert:
         """Return a certificate with a new `modify_index`, or the current one after the timeout. Raises RpcError."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while True:
-            certificate = await self.get(service, token, dns_names, namespace)
+            certificate = await self.get(service, token, dns_names, namespace, account)
             remaining = deadline - loop.time()
             if certificate.modify_index != index or remaining <= 0:
                 return certificate
-            is_retrying = _Key(service, namespace, tuple(dns_names)) in self._retry_times
+            is_retrying = _Key(service, namespace, tuple(dns_names), account) in self._retry_times
             pause = RETRY_INTERVAL if is_retrying else self._clock.seconds_until_renewal(certificate) + 0.05
             await self._roots.wait(self._roots.version, min(remaining, pause, POLL_INTERVAL))
 
@@ -171,8 +185,9 @@ class LeafCertificates:
         """
         assert isinstance(args, LeafRequest)
         wait = args.max_query_time / SECOND if args.min_query_index else 0.0
+        account = await self._find_account(args.token)
         certificate = await self.wait_for_change(
-            args.service, args.min_query_index, wait, args.token, args.dns_names or (), stored(args.namespace)
+            args.service, args.min_query_index, wait, args.token, args.dns_names or (), stored(args.namespace), account
         )
         return LeafResponse(index=certificate.modify_index, certificate=certificate)
 
@@ -185,6 +200,8 @@ class LeafCertificates:
         args = CASignRequest(csr=request, datacenter=self._datacenter, token=token)
         issued = await self._caller.call("ConnectCA.Sign", args)
         assert isinstance(issued, IssuedCert)
+        if issued.account_uri != token_account_uri(key.account):  # Other tokens would get it from the cache.
+            raise RpcError("the servers and this agent disagree about the token's service account")
         self._clock.compare(issued)
         complete = msgspec.structs.replace(issued, private_key_pem=certificates.key_pem(private))
         while len(self._certificates) >= MAX_CERTIFICATES and key not in self._certificates:
@@ -206,7 +223,8 @@ class LeafCertificates:
     def update_gauges(self, metrics: Metrics) -> None:
         """Set the gauges about the certificates: the seconds until they expire, and which cannot be renewed."""
         expiry = {key: issued.valid_before.unix for key, (issued, _) in self._certificates.items()}
-        for key in heapq.nsmallest(MAX_GAUGES, expiry, key=expiry.__getitem__):
+        # Of several certificates of one service, the one that expires first is set last.
+        for key in reversed(heapq.nsmallest(MAX_GAUGES, expiry, key=expiry.__getitem__)):
             labels = {"datacenter": self._datacenter, "service": key.service, "kind": ""}
             if key.namespace:
                 labels["namespace"] = key.namespace
@@ -214,9 +232,9 @@ class LeafCertificates:
             if key in self._failures:
                 metrics.set_gauge("leaf_certs.cert_renewal_failure", 1.0, reason=self._failures[key], **labels)
 
-    def find_cached(self, service: str, namespace: str = "") -> IssuedCert | None:
+    def find_cached(self, service: str, namespace: str = "", account: str = "") -> IssuedCert | None:
         """Return the cached certificate, whether or not it is still valid."""
-        return self._certificates.get(_Key(service, namespace), (None, ""))[0]
+        return self._certificates.get(_Key(service, namespace, (), account), (None, ""))[0]
 
 
 def _make_request(identity: ServiceIdentity, dns_names: tuple[str, ...]) -> tuple[certificates.PrivateKey, str]:

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from mesh.naming import CaIdentity, Identity, SpiffeError, parse_identity
+from mesh.naming import CaIdentity, Identity, SpiffeError, parse_identity, primary_uri
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 MAX_PEM = 1 << 20
@@ -389,23 +389,27 @@ def sign_leaf(
     return IssuedCertificate(to_pem(certificate), format_serial(serial), float(after), float(before), identity)
 
 
-def parse_issued(pem: str, identity: Identity) -> IssuedCertificate:
-    """Parse a certificate issued elsewhere for an identity. Raises CertificateError when it is for another one."""
+def parse_issued(pem: str, identity: Identity, account_uris: Sequence[str] = ()) -> IssuedCertificate:
+    """Parse a certificate issued elsewhere for an identity and account. Raises CertificateError if it names others."""
     certificate = load_certificate(pem)
-    if read_identity(certificate) != identity:
-        raise CertificateError(f"the certificate is not for {identity.uri}")
+    if read_identity(certificate) != identity or _read_uris(certificate)[1:] != list(account_uris):
+        raise CertificateError(f"the certificate is not for {' and '.join((identity.uri, *account_uris))}")
     after, before = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     return IssuedCertificate(to_pem(certificate), format_serial(certificate.serial_number), after, before, identity)
 
 
-def read_identity(certificate: x509.Certificate) -> Identity:
-    """Read the identity in a certificate. Raises CertificateError."""
+def _read_uris(certificate: x509.Certificate) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
         raise CertificateError("the certificate names no SPIFFE ID") from None
-    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    if len(uris) != 1:
+    return names.get_values_for_type(x509.UniformResourceIdentifier)
+
+
+def read_identity(certificate: x509.Certificate) -> Identity:
+    """Read the identity in a certificate. Raises CertificateError."""
+    uris = _read_uris(certificate)
+    if not primary_uri(uris):
         raise CertificateError(f"the certificate names {len(uris)} URIs instead of one SPIFFE ID")
     try:
         return parse_identity(uris[0])

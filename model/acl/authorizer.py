@@ -36,6 +36,10 @@ class Authorizer(Protocol):
     def home(self) -> str:
         """The token's own namespace, in stored form."""
 
+    @property
+    def account(self) -> str:
+        """The Kubernetes service account that the token's certificates name, as `NAMESPACE/NAME`; "" for none."""
+
     def within(self, namespace: str) -> "Authorizer":
         """Return the permissions in a namespace, given in stored form; for "*" those that hold in every namespace."""
 
@@ -88,7 +92,7 @@ class AllowAll:
     """The authorizer used when ACLs are disabled."""
 
     allows_all = True
-    home = ""
+    home = account = ""
 
     def within(self, namespace: str) -> "AllowAll":
         """Return itself."""

@@ -18,10 +18,11 @@ def role_hash(role: ACLRole) -> bytes:
 
 
 def token_hash(token: ACLToken) -> bytes:
-    """Return the hash of description, locality, policies, roles and identities."""
+    """Return the hash of description, locality, policies, roles, identities and account."""
     links = (*(link.id for link in token.policies or ()), *(link.id for link in token.roles or ()))
     locality = "local" if token.local else "global"
-    return _hash((token.description, locality, *links, *_identity_parts(token)), token.namespace)
+    parts = (token.description, locality, *links, *_identity_parts(token), token.service_account)
+    return _hash(parts, token.namespace)
 
 
 def _identity_parts(holder: ACLRole | ACLToken) -> Iterable[str]:

@@ -147,12 +147,16 @@ def find_requirement(row: Any) -> Requirement | None:
     """Return the format that a row needs; None if every release stores it intact."""
     if isinstance(row, HealthCheck):
         return Requirement("checks of the type session", LogFormat.RELEASE_0_4) if row.definition.session_name else None
+    if isinstance(row, ACLToken) and row.service_account:
+        return Requirement("tokens with a service account", LogFormat.RELEASE_0_7)
     if isinstance(row, ACLToken | ACLRole):
         return Requirement("templated policies", LogFormat.RELEASE_0_2) if row.templated_policies else None
     if isinstance(row, ACLBindingRule):
         is_newer = row.bind_type in ("policy", "templated-policy")
         return Requirement(f'binding rules of type "{row.bind_type}"', LogFormat.RELEASE_0_2) if is_newer else None
     if isinstance(row, ACLAuthMethod):
+        if any(key.lower().replace("_", "") == "accountidentities" for key in row.config or ()):
+            return Requirement("auth methods with AccountIdentities", LogFormat.RELEASE_0_7)
         present = {key.lower() for key in row.config or ()} if row.type == "oidc" else set()
         keys = [key for key in _NEWER_OIDC_KEYS if key.lower() in present]
         return Requirement(f"auth methods with {', '.join(keys)}", LogFormat.RELEASE_0_5) if keys else None

@@ -519,7 +519,10 @@ class ACLServiceIdentity(Wire, frozen=True):
 
 
 class ACLToken(Wire, frozen=True):
-    """A secret with its permissions."""
+    """A secret with its permissions.
+
+    `service_account` is the Kubernetes account (`NAMESPACE/NAME`) that logged in, which its certificates name.
+    """
 
     accessor_id: str = ""
     auth_method: Annotated[str, OMIT] = ""
@@ -534,6 +537,7 @@ class ACLToken(Wire, frozen=True):
     roles: Annotated["list[ACLLink] | None", OMIT] = None
     rules: Annotated[str, HIDDEN] = ""
     secret_id: str = ""
+    service_account: Annotated[str, OMIT, WIRE_OMIT] = ""
     service_identities: Annotated[list[ACLServiceIdentity] | None, OMIT] = None
     templated_policies: Annotated[list[ACLTemplatedPolicy] | None, OMIT, WIRE_OMIT] = None
     type: Annotated[str, HIDDEN] = ""
@@ -639,6 +643,7 @@ class ACLTokenListStub(Wire, frozen=True):
     policies: Annotated["list[ACLLink] | None", OMIT] = None
     roles: Annotated["list[ACLLink] | None", OMIT] = None
     secret_id: str = ""
+    service_account: Annotated[str, OMIT, WIRE_OMIT] = ""
     service_identities: Annotated[list[ACLServiceIdentity] | None, OMIT] = None
     templated_policies: Annotated[list[ACLTemplatedPolicy] | None, OMIT, WIRE_OMIT] = None
     create_index: int = 0

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, Name, OwnNamespace, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, OwnNamespace, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 
@@ -91,6 +91,7 @@ class CASignRequest(Wire, frozen=True):
 class IssuedCert(Wire, frozen=True):
     """A leaf certificate that the CA signed."""
 
+    account_uri: Annotated[str, Name("AccountURI"), OMIT, WIRE_OMIT] = ""
     agent: Annotated[str, OMIT] = ""
     agent_uri: Annotated[str, Name("AgentURI"), OMIT] = ""
     cert_pem: str = ""

@@ -126,8 +126,9 @@ class RemoteTokens:
         if policy in ("extend-cache", "async-cache") and cached is not None:
             return cached._replace(at=now)
         accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else "unknown"
-        home = cached.authorizer.home if cached is not None and cached.authorizer is not None else ""
-        return CachedToken(TokenAuthorizer(accessor, empty_rules(), policy == "allow", home), now)
+        known = cached.authorizer if cached is not None else None
+        home, account = (known.home, known.account) if known is not None else ("", "")
+        return CachedToken(TokenAuthorizer(accessor, empty_rules(), policy == "allow", home, account=account), now)
 
     def _store(self, secret: str, token: CachedToken) -> None:
         """Cache a result, evicting the oldest of its kind."""

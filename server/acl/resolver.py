@@ -271,7 +271,9 @@ def authorizer_of(token: ACLTokenResponse, datacenter: str, default_allow: bool)
     defaults = None
     if token.default_policies:
         defaults = merge_rules(_applicable_rules(token.default_policies, datacenter, has_namespaces))
-    return TokenAuthorizer(row.accessor_id, rules, default_allow, row.namespace, defaults, has_namespaces)
+    return TokenAuthorizer(
+        row.accessor_id, rules, default_allow, row.namespace, defaults, has_namespaces, row.service_account
+    )
 
 
 def _applicable_rules(policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool) -> Iterator[Rules]:

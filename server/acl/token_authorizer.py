@@ -100,7 +100,10 @@ class TokenAuthorizer:
     `rules` and `defaults`, which are those of its namespace `home`, are the merged results of `effective_rules`.
     """
 
-    __slots__ = ("_allow", "_bound", "_namespace", "_reading", "_rules", "_writing", "accessor", "allows_all", "home")
+    __slots__ = (
+        *("_allow", "_bound", "_namespace", "_reading", "_rules", "_writing"),
+        *("accessor", "account", "allows_all", "home"),
+    )
 
     def __init__(
         self,
@@ -110,8 +113,10 @@ class TokenAuthorizer:
         home: str = "",
         defaults: Rules | None = None,
         has_namespaces: bool = False,
+        account: str = "",
     ) -> None:
         self.accessor = accessor
+        self.account = account
         self.home = home
         self._allow = default_allow
         self._rules = _TokenRules(rules, defaults, home)
@@ -137,6 +142,7 @@ class TokenAuthorizer:
         bound = object.__new__(_EveryNamespace if namespace == ANY_NAMESPACE else TokenAuthorizer)
         bound.accessor, bound.home, bound._allow, bound.allows_all = self.accessor, self.home, self._allow, False
         bound._rules, bound._bound, bound._namespace = self._rules, self._bound, namespace
+        bound.account = self.account
         bound._reading, bound._writing = self._rules.chains(spelled(namespace))
         if isinstance(bound, _EveryNamespace):
             bound.members = tuple(self._in_each_namespace())

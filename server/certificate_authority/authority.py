@@ -334,12 +334,14 @@ class CertificateAuthority:
         csr: str,
         check: Callable[[LeafIdentity], None],
         any_trust_domain: bool = False,
+        account: str = "",
     ) -> IssuedCert:
         """Issue a leaf for a CSR. Raises RpcError with the reason.
 
         `check` raises RpcError if the caller may not have a certificate for an identity. Only the CSR's key, its
         identity, and those of its names that the identity may have are used. With `any_trust_domain` the CSR may name
-        any trust domain; the certificate is still issued for ours.
+        any trust domain; the certificate is still issued for ours. `account` is that of the caller's token, which the
+        certificate names after the identity.
         """
         settings = parse_config(self._require_configuration().config)
         try:
@@ -368,11 +370,14 @@ class CertificateAuthority:
         self._store().namespaces.require_writable(namespace)
         self._limits.acquire_rate(settings.csr_per_second)  # Only now: unauthorized callers must not use up the limit.
         names = self._certificate_names(request, identity)
+        if account_uri := naming.token_account_uri(account):
+            names = [x509.UniformResourceIdentifier(account_uri), *names]
         async with self._limits.slot(settings.csr_at_once):
             issued, chain = await self._issue(request, identity, names, settings.leaf_ttl / SECOND)
         await self._apply(CommandType.CA_LEAF, CALeafRequest(op="increment-index"))
         modified = self._store().indexes.get("connect-ca-leaf-certs")
         certificate = IssuedCert(
+            account_uri=account_uri,
             serial_number=issued.serial,
             cert_pem=chain,
             valid_after=GoTime.from_unix(issued.valid_after),

@@ -47,7 +47,11 @@ class Shape(NamedTuple):
 
 
 class Identity(NamedTuple):
-    """One verified credential: the fields for selectors, and the values of variables."""
+    """One verified credential: the fields for selectors, and the values of variables.
+
+    `account` is the Kubernetes service account (`NAMESPACE/NAME`) that the token is to record, if any.
+    """
 
     fields: Wire
     variables: dict[str, str]
+    account: str = ""

@@ -30,6 +30,7 @@ class KubernetesConfig(Wire, frozen=True):
     host: str = ""
     ca_cert: str = ""
     service_account_jwt: str = ""
+    account_identities: bool = False
 
 
 class _ConfigWithNamespaces(KubernetesConfig, frozen=True):
@@ -54,6 +55,7 @@ class KubernetesSettings(NamedTuple):
     authorities: str
     token: str
     mapping: NamespaceMapping | None = None
+    records_accounts: bool = False
 
     def __repr__(self) -> str:
         return f"KubernetesSettings({self.url!r})"  # The token is a secret.
@@ -90,7 +92,13 @@ def read_settings(config: dict[str, Any] | None, has_namespaces: bool = True) ->
         mapping = NamespaceMapping(
             config_fields.consul_namespace_prefix, config_fields.consul_namespace_overrides or {}
         )
-    return KubernetesSettings(url.rstrip("/"), config_fields.ca_cert, config_fields.service_account_jwt, mapping)
+    return KubernetesSettings(
+        url.rstrip("/"),
+        config_fields.ca_cert,
+        config_fields.service_account_jwt,
+        mapping,
+        config_fields.account_identities,
+    )
 
 
 def _headers(settings: KubernetesSettings) -> tuple[tuple[str, str], ...]:

@@ -22,9 +22,11 @@ _ONLY_IN_DEFAULT = 'only allowed for auth methods in the namespace "default"'
 def check_namespace_binding(method: ACLAuthMethod, shape: Shape, has_namespaces: bool) -> None:
     """Raise InvalidSettings unless a method, whose identities have this shape, may choose namespaces as it does."""
     if method.type == kubernetes.KUBERNETES:
-        mapping = kubernetes.read_settings(method.config).mapping
-        if mapping is not None:
-            _check_mapping(mapping, method.namespace)
+        settings = kubernetes.read_settings(method.config)
+        if settings.mapping is not None:
+            _check_mapping(settings.mapping, method.namespace)
+        if settings.records_accounts and method.namespace:  # Its own API could vouch for any account.
+            raise InvalidSettings(f"Config.AccountIdentities is {_ONLY_IN_DEFAULT}")
     rules = method.namespace_rules or ()
     if rules and not has_namespaces:
         raise InvalidSettings("NamespaceRules: namespaces are not enabled")

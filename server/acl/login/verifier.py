@@ -220,7 +220,11 @@ class Verifier:
             response = await self._fetch(kubernetes.account_request(settings, service_account))
         except http_request.RequestFailed as error:
             raise LoginRefused(f"annotation lookup failed: {error}") from None
-        return kubernetes.to_identity(service_account, response)
+        identity = kubernetes.to_identity(service_account, response)
+        if not settings.records_accounts:
+            return identity
+        # The verified name, not that of the annotation, which anyone in the account's namespace can choose.
+        return identity._replace(account=f"{service_account.namespace}/{service_account.name}")
 
     async def _verify_aws(self, settings: aws_settings.AwsSettings, bearer_token: str) -> Identity:
         requests = aws_iam.parse_bearer_token(settings, bearer_token)

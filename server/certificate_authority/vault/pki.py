@@ -240,16 +240,17 @@ class Pki:
         """Issue a leaf; also return the certificate (PEM) that issued it."""
         names = [str(name.value) for name in leaf.names if isinstance(name, x509.DNSName)]
         addresses = [str(name.value) for name in leaf.names if isinstance(name, x509.IPAddress)]
+        accounts = [name.value for name in leaf.names if isinstance(name, x509.UniformResourceIdentifier)]
         body = {
             "csr": leaf.request.public_bytes(Encoding.PEM).decode(),
-            "uri_sans": leaf.identity.uri,
+            "uri_sans": ",".join((leaf.identity.uri, *accounts)),
             "alt_names": ",".join(names),
             "ip_sans": ",".join(addresses),
             "ttl": int(leaf.ttl),
         }
         response = yield from send_checked(self.leaf_engine.request("POST", f"sign/{ROLE}", body), _NEEDS_POLICY)
         try:
-            issued = certificates.parse_issued(response.text("certificate"), leaf.identity)
+            issued = certificates.parse_issued(response.text("certificate"), leaf.identity, accounts)
         except CertificateError as error:
             raise RpcError(f"Vault's response is invalid: {error}") from None
         return issued, certificates.to_pem(_certificate(response, "issuing_ca"))

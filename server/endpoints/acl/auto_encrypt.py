@@ -29,7 +29,7 @@ async def sign(context: Context, args: CASignRequest) -> SignedResponse:
         authz.require("node", "write", identity.node)
 
     # A new agent cannot know the trust domain.
-    issued = await context.ca.sign(args.csr, check, any_trust_domain=True)
+    issued = await context.ca.sign(args.csr, check, any_trust_domain=True, account=authz.account)
     return SignedResponse(
         connect_ca_roots=connect_ca.roots(context, DCSpecificRequest(datacenter=context.datacenter), None),
         issued_cert=issued,

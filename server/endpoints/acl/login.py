@@ -96,6 +96,7 @@ async def _create_login_token(
         namespace=namespace,
         auth_method=method.name,
         auth_method_namespace=spelled(method.namespace) if method.namespace != namespace else "",
+        service_account="" if method.namespace else identity.account,
         expiration_ttl=method.max_token_ttl,
         policies=[ACLLink(name=binding.name) for binding in granted_bindings if binding.kind == POLICY] or None,
         roles=[ACLLink(name=binding.name) for binding in granted_bindings if binding.kind == ROLE] or None,

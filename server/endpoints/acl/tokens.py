@@ -191,6 +191,8 @@ async def create_token(context: Context, token: ACLToken, from_login: bool = Fal
             _check_custom_id(context, name, custom_id)
     if (token.auth_method or token.auth_method_namespace) and not from_login:
         raise RpcError("AuthMethod field is disallowed outside of login")
+    if token.service_account and not from_login:
+        raise RpcError("ServiceAccount field is disallowed outside of login")
     now = context.now_nanoseconds()
     token = msgspec.structs.replace(
         token,
@@ -263,6 +265,8 @@ def _apply_update(context: Context, token: ACLToken) -> ACLToken:
     is_same_namespace = resolve(token.auth_method_namespace, method_namespace) == method_namespace
     if token.auth_method not in ("", stored.auth_method) or not is_same_namespace:
         raise RpcError(f"Cannot change AuthMethod of {token.accessor_id}")
+    if token.service_account not in ("", stored.service_account):
+        raise RpcError(f"Cannot change ServiceAccount of {token.accessor_id}")
     if token.expiration_ttl or (token.expiration_time is not None and token.expiration_time != stored.expiration_time):
         raise RpcError(f"Cannot change expiration time of {token.accessor_id}")
     return msgspec.structs.replace(token, **{name: getattr(stored, name) for name in _IMMUTABLE_FIELDS})
@@ -272,6 +276,7 @@ _IMMUTABLE_FIELDS = (
     "secret_id",
     "auth_method",
     "auth_method_namespace",
+    "service_account",
     "create_time",
     "expiration_time",
     "modify_index",

@@ -53,7 +53,7 @@ async def configure(context: Context, args: CARequest) -> None:
 
 @write("ConnectCA.Sign")
 async def sign(context: Context, args: CASignRequest) -> IssuedCert:
-    """Issue a leaf certificate."""
+    """Issue a leaf certificate, which also names the token's service account if it has one."""
     authz = authorizer(context, args)
 
     def check(identity: LeafIdentity) -> None:
@@ -66,7 +66,7 @@ async def sign(context: Context, args: CASignRequest) -> IssuedCert:
         else:
             authz.require("acl", "write")  # The servers have a token of their own, which may do everything.
 
-    return await context.ca.sign(args.csr, check)
+    return await context.ca.sign(args.csr, check, account=authz.account)
 
 
 @write("ConnectCA.SignIntermediate")

@@ -22,6 +22,7 @@ class Servers:
         self.changed = asyncio.Event()
         self.refuses = ""
         self.silent = False
+        self.account_uris: dict[str, str] = {}
 
     def rotate(self) -> None:
         self.index += 1
@@ -37,6 +38,7 @@ class Servers:
                 raise classify(self.refuses)
             now = time.time_ns()
             return IssuedCert(
+                account_uri=self.account_uris.get(args.token, ""),  # type: ignore[attr-defined]
                 cert_pem="certificate",
                 service_uri=certificates.load_request(args.csr)[1].uri,  # type: ignore[attr-defined]
                 valid_after=GoTime.from_unix_nanoseconds(now),

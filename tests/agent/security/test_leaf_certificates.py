@@ -11,6 +11,7 @@ from agent.security import leaf_certificates
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.server_clock import RECHECK_INTERVAL, RENEW_AT, ServerClock
 from mesh.identity import certificates
+from mesh.naming import token_account_uri
 from model.errors import PermissionDenied, RpcError, TooManySignatures
 from model.go.time import GoTime
 from model.metrics import Metrics
@@ -183,3 +184,19 @@ async def test_namesakes_in_two_namespaces_have_certificates_of_their_own() -> N
     assert leafs.find_cached("web", "prod") is issued["prod"] and leafs.find_cached("web", "staging") is None
     reply = await leafs.call("", LeafRequest(service="web", namespace="default"))
     assert reply.certificate is issued[""]
+
+
+async def test_only_tokens_of_one_account_share_a_certificate() -> None:
+    accounts = {"first": "prod/a", "second": "prod/a", "other": "prod/b", "host": ""}
+
+    async def find_account(token: str) -> str:
+        return accounts[token]
+
+    servers = Servers()
+    servers.account_uris = {token: token_account_uri(account) for token, account in accounts.items()}
+    leafs = LeafCertificates(servers, "dc1", find_account=find_account)
+    with pytest.raises(RpcError, match="disagree"):
+        await leafs.get("web", "first")
+    issued = {token: (await leafs.call("", LeafRequest(service="web", token=token))).certificate for token in accounts}
+    assert {token: certificate.account_uri for token, certificate in issued.items()} == servers.account_uris
+    assert issued["first"] is issued["second"]

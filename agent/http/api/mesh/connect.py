@@ -107,12 +107,12 @@ async def leaf(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     namespace, authz = await request.scope()
     authz.require("service", "write", service)
-    cached = agent.leafs.find_cached(service, namespace)
-    certificate = await agent.leafs.get(service, request.token, namespace=namespace)
+    cached = agent.leafs.find_cached(service, namespace, authz.account)
+    certificate = await agent.leafs.get(service, request.token, namespace=namespace, account=authz.account)
     hit = certificate is cached
     if index and certificate.modify_index <= index:
         certificate = await agent.leafs.wait_for_change(
-            service, certificate.modify_index, request.hold(), request.token, namespace=namespace
+            service, certificate.modify_index, request.hold(), request.token, namespace=namespace, account=authz.account
         )
         # The permission may have been revoked meanwhile.
         (await request.authorizer()).within(namespace).require("service", "write", service)
