@@ -331,6 +331,8 @@ LOCAL_CLUSTER = "local_app"
 """Leads from a sidecar to its own service."""
 PASSTHROUGH_CLUSTER = "original-destination"
 """Leads from a transparent proxy to whatever address outside the mesh the service has dialed."""
+PASSTHROUGH_HTTP_CLUSTER = "original-destination-http"
+"""The same for requests, which keep their version of HTTP."""
 NO_CLUSTER = "nowhere"
 """Stands for the cluster of a missing service: the response to such requests is 500."""
 
@@ -366,6 +368,11 @@ def failover_cluster(cluster: str) -> str:
 def outside_cluster(cluster: str) -> str:
     """Return the cluster that calls a service's instances themselves instead of their proxies."""
     return cluster_variant(cluster, "outside")
+
+
+def dialed_cluster(cluster: str, port: int) -> str:
+    """Return the cluster for the calls to an external host that were dialed at a port number."""
+    return cluster_variant(cluster, f"dialed-{port}")
 
 
 def udp_cluster(name: str) -> str:

@@ -81,6 +81,10 @@ class ClusterNames(Names):
         """Return whether the documents of a Kubernetes namespace may write the entries of a service."""
         return not self._owners.owner(service, namespace)
 
+    def is_root(self, namespace: str) -> bool:
+        """Return whether the documents of a Kubernetes namespace may decide for all others."""
+        return self._owners.is_root(namespace)
+
     def has_service(self, namespace: str, name: str) -> bool:
         """Return whether a Kubernetes Service exists."""
         return self._services.get((namespace, name)) is not None

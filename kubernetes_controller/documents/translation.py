@@ -148,6 +148,8 @@ def content_of(resource: Resource) -> dict[str, Any]:
     about["creationTimestamp"] = metadata.creation_timestamp
     if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
         about["annotations"] = annotations
+    if resource.kind == "WorkloadEntry" and metadata.labels:  # ServiceEntries select by them.
+        about["labels"] = metadata.labels
     field = "data" if resource.kind == "ConfigMap" else "spec"
     spec = {field: resource.defect or resource.spec} if resource.defect or resource.spec else {}
     return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}

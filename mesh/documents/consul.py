@@ -20,7 +20,7 @@ from model.kinds import SHARED_KINDS, SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, is_valid_name, resolve
 from model.parsers.config_entry_input import parse_entry
-from model.structs.config_entries import ServiceConfigEntry
+from model.structs.config_entries import ServiceConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.intentions import IntentionJWTProvider
 
@@ -176,6 +176,9 @@ def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: s
         raise document.refuse(field, f"is not valid: {'; '.join(reasons)}") from None
     if document.names.in_kubernetes and isinstance(entry, ServiceConfigEntry) and code_of_entry(entry):
         entry = mark_entry(entry)  # Written with the controller's token, not its author's.
+    is_gateway = isinstance(entry, TerminatingGatewayConfigEntry)
+    if document.names.in_kubernetes and is_gateway and any(item.external for item in entry.services or ()):
+        raise document.refuse(field, "has a service that is External, which only a ServiceEntry can define")
     draft.add(document, to_labels(entry))
 
 

@@ -67,6 +67,7 @@ class Document:
         self.position = position
         """Its position among the translated documents."""
         self.annotations: Mapping[str, Any] = {}
+        self.labels: Mapping[str, str] = {}
         self.is_applied = False
         """Whether it restricts calls and is already in force, as in Kubernetes; it then denies instead of failing."""
         self.problems: list[Problem] = []

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.documents import names
+from mesh.documents import external_hosts, names
 from mesh.documents.access import WILDCARD, AccessRule, Baseline
 from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
@@ -19,7 +19,13 @@ from model.codec.wire import Wire
 from model.kinds import SERVICE_ENTRY_KINDS, EntryKind
 from model.names import EntryKey
 from model.structs.catalog import EnvoyExtension
-from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry, UpstreamConfiguration
+from model.structs.config_entries import (
+    ExternalHost,
+    PortConfig,
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+    UpstreamConfiguration,
+)
 from model.structs.routing import (
     ServiceResolverConfigEntry,
     ServiceResolverRedirect,
@@ -129,8 +135,8 @@ class Draft:
         """The main service of each service that is a part of another."""
         self._ports: dict[str, int] = {}
         """The port of each service in the first document that names one."""
-        self.outside: set[str] = set()
-        """Hosts outside the mesh that a document defines."""
+        self.external = external_hosts.ExternalHosts()
+        """The hosts that ServiceEntries define."""
         self.external_services: dict[tuple[str, str], list[str]] = {}
         """Their services, by the namespace and name of that document."""
         self.authentications: list[Authentication] = []
@@ -263,7 +269,7 @@ class Draft:
 
     def amend(self, document: Document, entry: Any) -> None:
         """Replace an entry with one that another document has extended."""
-        self.parts[key_of(entry)] = Part(entry, (*self.parts[key_of(entry)].documents, document))
+        self.parts[key_of(entry)] = Part(entry, tuple(dict.fromkeys((*self.parts[key_of(entry)].documents, document))))
 
     def add_part(self, document: Document, service: str, part: names.Part) -> None:
         """Make a service a part of another one: calls to it go to the other's instances with some labels."""
@@ -363,6 +369,10 @@ class Draft:
         number = port_fields.integer("number") if port_fields is not None else fields.integer("port")
         if number is None:
             return None
+        if self.external.has(service):
+            if (port := self.external.port(service, number)) is None:
+                raise fields.refuse("port", f"is {number}, which the ServiceEntry of the host does not have")
+            return port
         try:
             port = self.names.port(*key, number) if key is not None else None
         except names.Unresolved as error:
@@ -378,9 +388,24 @@ class Draft:
         service = self.names.host(document.reference.namespace, host)
         if service is not None:
             return service
-        if host.lower() not in self.outside:
+        name = host.lower().removesuffix(".")
+        service = external_hosts.service_of(document, name)
+        if self.external.has(service) and self.external.by_service[service].host == name:
+            return service
+        if self.external.has(service) or (external := self.external.derive(document, name)) is None:
             raise document.refuse(field, f"is {host!r}: neither a service of the cluster nor defined by a ServiceEntry")
-        return names.external_service_name(host)
+        self.add_external_host(document, service, external)
+        return service
+
+    def add_external_host(self, document: Document, service: str, external: ExternalHost) -> None:
+        """Add a host that sidecars call themselves, or replace it with one that a document has extended."""
+        self.add(document, *external_hosts.compose_protocols(service, external))
+        gateway = external_hosts.compose_gateway(service, external)
+        if self.external.has(service):
+            self.amend(document, gateway)
+        else:
+            self.add(document, gateway)
+        self.external.by_service[service] = external
 
 
 def compose_defaults(service: str, **fields: Any) -> ServiceConfigEntry | ProxyConfigEntry:

@@ -111,6 +111,10 @@ class Names:
         """Return whether the documents of a Kubernetes namespace may write the entries of a service."""
         return not split_label(service)[1]
 
+    def is_root(self, namespace: str) -> bool:
+        """Return whether the documents of a Kubernetes namespace may decide for all others."""
+        return namespace == ISTIO_ROOT
+
     def service(self, namespace: str, name: str) -> str:
         """Return the service of a Kubernetes Service."""
         return name
@@ -247,7 +251,7 @@ def consumer_router(service: str, namespace: str, target: str = "") -> str:
 
 def external_service_name(host: str) -> str:
     """Return the service name for a host outside the mesh."""
-    return re.sub(r"[^a-z0-9]+", "-", host.lower()).strip("-")
+    return re.sub(r"[^a-z0-9]+", "-", host.lower().replace("*", "wildcard")).strip("-")
 
 
 def label_filter(labels: Mapping[str, str]) -> str:

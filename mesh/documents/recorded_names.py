@@ -21,6 +21,7 @@ RecordedResults = dict[str, Any]
 _RESULT_TYPES: dict[str, Any] = {
     "port": Port,
     "is_applied": bool,
+    "is_root": bool,
     "selection": Selection,
     "targeted": Selection,
     "callers": Callers,
@@ -111,6 +112,9 @@ class _QueriedNames(Names):
 
     def jwt_provider(self, namespace: str, name: str) -> str:
         return str(self._query("jwt_provider", namespace, name) or name)
+
+    def is_root(self, namespace: str) -> bool:
+        return bool(self._query("is_root", namespace))
 
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))

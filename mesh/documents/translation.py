@@ -178,6 +178,8 @@ def _read_document(value: Any, position: int, names: Names) -> Document:
     document = Document(body, reference, position, names)
     if isinstance(annotations := metadata.get("annotations"), dict):
         document.annotations = annotations
+    if isinstance(labels := metadata.get("labels"), dict):
+        document.labels = {key: text for key, text in labels.items() if isinstance(key, str) and isinstance(text, str)}
     return document
 
 

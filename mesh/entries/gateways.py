@@ -6,6 +6,7 @@ Source: error texts as recorded from Consul 1.16.
 import msgspec
 
 from mesh.entries.defaults import upstream_limits_problem
+from mesh.entries.external_hosts import check_external_host
 from mesh.entries.numbers import count_problem
 from mesh.entries.tls import check_tls
 from mesh.entries.traffic import header_changes_problem
@@ -163,6 +164,10 @@ def normalize_terminating(entry: TerminatingGatewayConfigEntry) -> TerminatingGa
         if (key := (service.name, resolve(service.namespace, entry.namespace))) in seen:
             raise RpcError(f'Service "{service.name}" was specified more than once within a namespace')
         seen.add(key)
+        if service.external is not None:
+            if service.name == "*":
+                raise RpcError('Service "*" cannot be External')
+            check_external_host(service.external, f'Service "{service.name}": External')
         if (service.cert_file or service.key_file) and not (service.ca_file and service.cert_file and service.key_file):
             raise RpcError(
                 f'Service "{service.name}" must have a CertFile, CAFile, and KeyFile specified for TLS origination'

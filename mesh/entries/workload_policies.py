@@ -11,6 +11,7 @@ from mesh.entries.traffic import regex_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.rules import EXT_AUTHZ, check_extensions, decode_arguments
 from mesh.policies import conditions as keys
+from mesh.policies.selection import ALLOW_ANY, REGISTRY_ONLY
 from model.errors import RpcError
 from model.go.text import go_quote
 from model.kinds import EntryKind
@@ -56,9 +57,14 @@ def _problems(entry: WorkloadPolicyConfigEntry) -> Iterator[str]:
             if not _is_port(port):
                 yield f"MutualTLS.Ports: {_quote(port)} is not a port number"
             yield from _choice_problems(f"MutualTLS.Ports[{port}]", mode, _MODES)
-    for host in (entry.egress.hosts if entry.egress is not None else None) or ():
-        if not _PAIR.fullmatch(host):
-            yield f"Egress.Hosts: {_quote(host)} is not NAMESPACE/NAME"
+    if entry.egress is not None:
+        yield from _choice_problems(
+            "Egress.OutboundPolicy", entry.egress.outbound_policy, ("", ALLOW_ANY, REGISTRY_ONLY)
+        )
+        for field, hosts in (("Hosts", entry.egress.hosts), ("ExternalHosts", entry.egress.external_hosts)):
+            for host in hosts or ():
+                if not _PAIR.fullmatch(host):
+                    yield f"Egress.{field}: {_quote(host)} is not NAMESPACE/NAME"
 
 
 def _quote(text: str) -> str:

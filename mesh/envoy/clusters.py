@@ -37,6 +37,11 @@ _MAX_RETRIES = 1024
 """Maximum concurrent retries. Envoy's default of 3 is too low with a dead endpoint; routes set per-request limits."""
 HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 _HTTP2 = pack(http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={"http2_protocol_options": {}}))
+_AS_DOWNSTREAM = pack(
+    http_protocol_options_pb2.HttpProtocolOptions(
+        use_downstream_protocol_config={"http_protocol_options": {}, "http2_protocol_options": {}}
+    )
+)
 _PINGS = {"interval": duration(5), "timeout": duration(5)}
 """HTTP/2 pings: a UDP sender never notices that the other host is gone, and TCP takes 15 minutes to."""
 _TUNNELS = pack(
@@ -66,12 +71,16 @@ def cluster_message(cluster: Cluster) -> Message:
         message.dns_lookup_family = cluster_pb2.Cluster.V4_PREFERRED
     if cluster.discovery == "original-destination":
         message.lb_policy = cluster_pb2.Cluster.CLUSTER_PROVIDED
+        if cluster.port:
+            message.original_dst_lb_config.upstream_port_override.value = cluster.port
     else:
         set_balancing(message, cluster.balancing)
     if cluster.protocol in ("http2", "grpc"):
         message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_HTTP2)
     elif cluster.protocol == "tunnel":
         message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_TUNNELS)
+    elif cluster.protocol == "downstream":
+        message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_AS_DOWNSTREAM)
     if cluster.tls is not None:
         message.transport_socket.CopyFrom(type(message.transport_socket)(**client_socket(cluster.tls)))
     if cluster.discovery != "static":

@@ -173,6 +173,9 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
             is_equivalent=False,
         ),
     ),
+    "envoy.config.cluster.v3.Cluster.OriginalDstLbConfig": (
+        _Change((1, 25), "a target port without a resolution", _has("upstream_port_override")),
+    ),
     "envoy.config.core.v3.HeaderValueOption": (
         _Change((1, 24), "append_action", lambda option: option.append_action, _use_append_flag),
     ),

@@ -16,6 +16,7 @@ from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 
+from mesh.envoy.chain_matcher import chain_matcher, chain_name, cidr_range
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import parse_message
 from mesh.envoy.datagrams import tunnel_manager
@@ -46,6 +47,11 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         traffic_direction=_DIRECTIONS[listener.direction],
         listener_filters=list(_listener_filters(listener)),
     )
+    if listener.redirected:
+        for chain, chain_message in zip(listener.chains, message.filter_chains, strict=True):
+            chain_message.name = chain_name(chain)
+        if any(chain.port for chain in listener.chains):  # Their own conditions then only inform tools.
+            message.filter_chain_matcher.CopyFrom(chain_matcher(listener.chains))
     if listener.is_dual_stack:
         message.address.socket_address.ipv4_compat = True
     if listener.default is not None:
@@ -57,10 +63,16 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     message.access_log.extend(access_logs(telemetry.access_log, listener=True))
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()
-    if any(chain.plain_only and isinstance(chain.proxy, TcpProxy) for chain in listener.chains):
+    if any(_may_be_silent(listener, chain) for chain in listener.chains):
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True
     return message
+
+
+def _may_be_silent(listener: Listener, chain: FilterChain) -> bool:
+    """Return whether a chain makes Envoy wait for a handshake from callers that may wait for their server."""
+    is_plain = chain.plain_only and isinstance(chain.proxy, TcpProxy)
+    return is_plain or (listener.redirected and bool(chain.server_names))
 
 
 def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
@@ -94,8 +106,8 @@ def _filter_chain(chain: FilterChain, telemetry: Telemetry) -> Message:
     match: dict[str, Any] = {
         "server_names": chain.server_names,
         "application_protocols": chain.protocols,
-        "prefix_ranges": [_cidr_range(block) for block in chain.addresses],
-        "source_prefix_ranges": [_cidr_range(block) for block in chain.sources],
+        "prefix_ranges": [cidr_range(block) for block in chain.addresses],
+        "source_prefix_ranges": [cidr_range(block) for block in chain.sources],
     }
     if chain.port:
         match["destination_port"] = {"value": chain.port}
@@ -111,13 +123,6 @@ def _filter_chain(chain: FilterChain, telemetry: Telemetry) -> Message:
         if chain.tls.handshake_timeout is not None:
             message.transport_socket_connect_timeout.CopyFrom(duration(chain.tls.handshake_timeout))
     return message
-
-
-def _cidr_range(text: str) -> dict[str, Any]:
-    """Translate an address or a CIDR block."""
-    prefix, slash, length = text.partition("/")
-    bits = int(length) if slash else 128 if ":" in prefix else 32
-    return {"address_prefix": prefix, "prefix_len": {"value": bits}}
 
 
 def _network_filters(chain: FilterChain, telemetry: Telemetry) -> Iterable[dict[str, Any]]:

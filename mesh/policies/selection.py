@@ -10,6 +10,8 @@ from model.structs.workload_policy import LabelRequirement, PolicyEgress, Worklo
 
 ANY_POD = "*"
 """The `kubernetes_namespace` that selects the Pods of all of them."""
+ALLOW_ANY, REGISTRY_ONLY = "allow-any", "registry-only"
+"""Whether calls to destinations that a transparent proxy is not configured for pass, or are refused."""
 EDGE_KINDS = (ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY)
 """The gateways that accept calls from outside the mesh."""
 _APP_KEYS = tuple(map(metadata_key, ("app.kubernetes.io/name", "app", "k8s-app")))
@@ -127,3 +129,8 @@ def mutual_tls_mode(policies: Policies, port: int) -> str:
 def egress(policies: Policies) -> PolicyEgress | None:
     """Return the settings for outgoing calls."""
     return next((entry.egress for entry in policies if entry.egress is not None), None)
+
+
+def outbound_policy(policies: Policies) -> str:
+    """Return `ALLOW_ANY` or `REGISTRY_ONLY`; "" if no policy sets it."""
+    return next(filter(None, (entry.egress.outbound_policy for entry in policies if entry.egress is not None)), "")

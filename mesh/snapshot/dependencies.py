@@ -280,6 +280,8 @@ class Instances(Part, frozen=True):
     given: tuple[str, ...] = ()
     ports: tuple[tuple[str, int], ...] = ()
     direct_ports: tuple[tuple[str, int], ...] = ()
+    default_port: int = 0
+    """The number of the default port at a Kubernetes Service's address; 0 if it is unknown."""
     outside: tuple[Endpoint, ...] = ()
     protocol: str = ""
     server_name: str = ""
@@ -343,6 +345,9 @@ class Endpoints(Dependency[Instances], frozen=True):
             given=tuple(sorted(assigned)),
             ports=named_ports(services),
             direct_ports=direct_ports(services),
+            default_port=next(
+                (tag.port for item in services if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0
+            ),
             outside=endpoints_of(
                 (row for row in rows if row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY),
                 self.wan,

@@ -196,8 +196,8 @@ class Cluster(Part, frozen=True):
     )
     endpoints: tuple[Endpoint, ...] = ()
     failover: tuple[str, ...] = ()
-    protocol: AppProtocol | Literal["tunnel"] = "tcp"
-    """A cluster for tunnels has the protocol "tunnel"."""
+    protocol: AppProtocol | Literal["tunnel", "downstream"] = "tcp"
+    """A cluster for tunnels has the protocol "tunnel"; with "downstream", requests keep their version of HTTP."""
     tls: ClientTls | None = None
     connect_timeout: float = 5.0
     limits: Limits = Limits()
@@ -214,6 +214,8 @@ class Cluster(Part, frozen=True):
     namespace: str = ""
     """That of the service, in stored form."""
     extensions: tuple[UpstreamExtension, ...] = ()
+    port: int = 0
+    """For "original-destination": the port to connect to instead of the original one."""
 
     @property
     def service_label(self) -> str:
@@ -309,6 +311,7 @@ class Listener(Part, frozen=True):
     """A listening address and port, or a Unix socket with its mode (octal string).
 
     A `redirected` listener gets connections to other destinations; `default` is for those that no chain matches.
+    There, a chain with addresses and no port is for all ports at them that have no chain with the same addresses.
     """
 
     name: str

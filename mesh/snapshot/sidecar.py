@@ -1,7 +1,7 @@
 """The snapshot of a service's own proxy: for the calls to the service, and for those that it makes."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -12,7 +12,6 @@ from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import (
     BARRED_STATS,
     OUTBOUND_LISTENER,
-    PASSTHROUGH_CLUSTER,
     PREPARED_QUERY,
     UNKNOWN_STATS,
 )
@@ -20,29 +19,27 @@ from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.calls.extensions import cluster_extensions
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
-    Defaults,
     EnabledFeatures,
     Endpoints,
     ImportedServices,
     Instances,
-    IntentionDestinations,
     IntentionUpstreams,
 )
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.endpoints import is_address, is_ip_address
+from mesh.snapshot.egress.chains import EgressChains, passthrough_chain
+from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import add_exposed_paths, add_public_listener
 from mesh.snapshot.name_servers import list_name_servers
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
     FilterChain,
-    HttpProxy,
     Listener,
     TcpProxy,
     port_protocol,
 )
-from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
-from mesh.snapshot.settings import Settings
+from mesh.snapshot.requests import WeightedCluster
 from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
 from model.namespaces import ANY_NAMESPACE, stored
@@ -50,8 +47,8 @@ from model.structs.catalog import ServiceRef, Upstream
 from model.structs.discovery_chain import DiscoveryTarget
 
 OUTBOUND_PORT = 15001
-MAX_CHAINS = 2000
-"""Maximum number of filter chains that match named ports by number; this many take about 30 ms."""
+MAX_PORT_NUMBERS = 256
+"""Maximum number of port numbers of one service; where a scheduler assigns them, each instance has its own."""
 
 
 def compose_sidecar(draft: Draft, trust_domain: str) -> None:
@@ -101,6 +98,7 @@ class _TransparentListener:
         self._draft = draft
         self._trust_domain = trust_domain
         self._upstreams = Upstreams(draft, trust_domain)
+        self._scope = Scope(draft)
         self._defaults = next((item for item in draft.upstreams if item.destination_name == "*"), Upstream())
 
     def add(self, explicit: Sequence[Upstream]) -> None:
@@ -115,14 +113,9 @@ class _TransparentListener:
         local_upstreams = [item for item in explicit if _may_have_virtual_address(item, draft.datacenter)]
         explicit_by_service = {_virtual_service(item): item for item in local_upstreams if not item.destination_port}
         chains: list[FilterChain] = []
-        services = sorted(
-            {
-                *(_VirtualService(service.name, service.namespace) for service in permitted.services),
-                *filter(self._allows_calls, imported),
-                *map(_virtual_service, local_upstreams),
-            }
-        )
-        numbers = self._select_port_numbers(services)
+        local = (_VirtualService(service.name, service.namespace) for service in permitted.services)
+        in_scope = (item for item in (*local, *imported) if self._scope.includes_service(item.namespace, item.service))
+        services = sorted({*filter(self._allows_calls, in_scope), *map(_virtual_service, local_upstreams)})
         instances_by_service, contested = self._assign_addresses(services)
         if contested:  # No service at all, rather than the wrong one.
             chains.append(FilterChain(TcpProxy(()), UNKNOWN_STATS, addresses=contested))
@@ -134,27 +127,18 @@ class _TransparentListener:
                 destination_peer=service.peer,
             )
             if instances.virtual:
-                chains += self._virtual_address_chains(upstream, instances, numbers)
+                chains += self._virtual_address_chains(upstream, instances)
             if instances.direct:
-                chains += self._direct_chains(service, instances, numbers)
+                chains += self._direct_chains(service, instances)
         self._add_name_servers(instances_by_service)
+        mesh_ports = {chain.port for chain in chains} | {item.default_port for item in instances_by_service.values()}
+        egress = EgressChains(draft, self._trust_domain, self._scope).compose(mesh_ports)
+        passthrough = passthrough_chain(draft) if self._scope.passes_through else None
         used_addresses = {address for chain in chains for address in chain.addresses}
-        if barred := tuple(item for item in permitted.barred if item not in used_addresses and is_address(item)):
+        barred = tuple(item for item in permitted.barred if item not in used_addresses and is_ip_address(item))
+        if barred and (egress or passthrough is not None):
             chains.append(FilterChain(TcpProxy(()), BARRED_STATS, addresses=barred))
-        settings = draft.mesh.transparent_proxy
-        passthrough = None
-        if not settings.mesh_destinations_only:
-            draft.add_cluster(Cluster(PASSTHROUGH_CLUSTER, discovery="original-destination"))
-            passthrough = FilterChain(
-                TcpProxy((WeightedCluster(PASSTHROUGH_CLUSTER),)), naming.outbound_stats(PASSTHROUGH_CLUSTER)
-            )
-        chains += self._destination_chains(passthrough is not None)
-        peer_addresses = {instances.virtual for service, instances in instances_by_service.items() if service.peer}
-        if len(peer_addresses) * len({chain.port for chain in chains}) <= MAX_CHAINS:
-            peer_addresses = set()
-        elif any(chain.port for chain in chains):
-            draft.add_problem("peers export too many services to reach each one on its named ports: use upstreams")
-        chains = _repeat_for_ports(chains, peer_addresses)
+        chains += egress
         port = draft.service.proxy.transparent_proxy.outbound_listener_port or OUTBOUND_PORT
         for address in ("127.0.0.1", "::1") if draft.registration.has_ipv6 else ("127.0.0.1",):
             host = f"[{address}]" if ":" in address else address
@@ -190,6 +174,8 @@ class _TransparentListener:
 
     def _allows_calls(self, service: _VirtualService) -> bool:
         """Return whether a peer allows this service to call one of its own, as far as it reports that."""
+        if not service.peer:
+            return True
         by_namespace = dict(self._instances(service).callers)
         callers = by_namespace.get(self._draft.namespace, by_namespace.get(ANY_NAMESPACE))
         return callers is None or self._draft.service.proxy.destination_service_name in callers
@@ -285,34 +271,24 @@ class _TransparentListener:
             return ()
         return tuple(sorted({*(chain.auto_virtual_ips or ()), *chain.manual_virtual_ips}))
 
-    def _select_port_numbers(self, candidates: Sequence[_VirtualService]) -> Set[int]:
-        """Return the numbers by which named ports are reached; if there are too many, the most common ones.
+    def _ports_by_number(self, service: str, ports: Sequence[tuple[str, int]]) -> dict[int, str]:
+        """Return the names of ports by their numbers; if there are too many, those of the names with the fewest."""
+        by_number = {number: name for name, number in reversed(ports)}
+        if len(by_number) <= MAX_PORT_NUMBERS:
+            return by_number
+        self._draft.add_problem(
+            f"{service} has too many port numbers to reach each directly: name its ports in upstreams (DestinationPort)"
+        )
+        counts = Counter(by_number.values())
+        return dict(sorted(by_number.items(), key=lambda item: (counts[item[1]], item[0]))[:MAX_PORT_NUMBERS])
 
-        Each costs a chain for every service (`_repeat_for_ports`). Where a scheduler assigns them, each instance has
-        its own. Services of peers get the remaining ones: a peer's export never takes a port from a local service.
-        """
-        numbers: set[int] = set()
-        for group in ([item for item in candidates if not item.peer], candidates):
-            service_counts = Counter(
-                number for service in group for number in _reachable_ports(self._instances(service)) - numbers
-            )
-            limit = max(0 if numbers else 1, MAX_CHAINS // max(1, len(group)) - len(numbers))
-            numbers.update(sorted(service_counts, key=lambda number: (-service_counts[number], number))[:limit])
-        if len(service_counts) > limit:
-            self._draft.add_problem(
-                "named ports use too many port numbers to reach each directly: name them in upstreams (DestinationPort)"
-            )
-        return numbers
-
-    def _virtual_address_chains(
-        self, upstream: Upstream, instances: Instances, numbers: Set[int]
-    ) -> Iterator[FilterChain]:
+    def _virtual_address_chains(self, upstream: Upstream, instances: Instances) -> Iterator[FilterChain]:
         """Yield the chains for a service's virtual address: one for each named port, and the default one."""
         chain = self._upstreams.filter_chain(upstream, instances.virtual)
         if chain is not None:
             yield chain
         config = {key: value for key, value in (upstream.config or {}).items() if key != "protocol"}
-        for number, name in {number: name for name, number in reversed(instances.ports) if number in numbers}.items():
+        for number, name in self._ports_by_number(upstream.destination_name, instances.ports).items():
             port_upstream = msgspec.structs.replace(upstream, destination_port=name, config=config)
             chain = self._upstreams.filter_chain(port_upstream, instances.virtual, 0 if name else number)
             if chain is None:  # No service at all, rather than the default port.
@@ -320,58 +296,7 @@ class _TransparentListener:
                 chain = FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)
             yield msgspec.structs.replace(chain, port=number)
 
-    def _destination_chains(self, passes_through: bool) -> list[FilterChain]:
-        """Return the chains for services outside the mesh, through terminating gateways.
-
-        For HTTP, unknown hosts are passed through if any connection is. An address that several namespaces list
-        belongs to the proxy's own, else to `default`, else to the first by name.
-        """
-        draft, datacenter = self._draft, self._draft.datacenter
-        chains: list[FilterChain] = []
-        hosts: dict[int, list[VirtualHost]] = {}
-        caller = draft.service.proxy.destination_service_name
-        permitted = draft.require(IntentionDestinations(caller, datacenter, namespace=draft.namespace))
-        services = permitted.services if permitted is not None else ()
-        owners: dict[tuple[str, int], str] = {}
-        for service in sorted(services, key=lambda item: (item.namespace != draft.namespace, item.namespace)):
-            name, namespace = service.name, service.namespace
-            defaults = draft.require(Defaults(name, datacenter, namespace=namespace))
-            if defaults is None:
-                continue
-            label = naming.service_label(name, namespace)
-            settings = Settings(defaults.proxy_config, f"service {label}", draft.add_problem)
-            protocol, port = draft.protocol(settings.string("protocol")), defaults.destination.port
-            gateways = draft.instances(Endpoints(name, datacenter, namespace=namespace)).endpoints
-            identity = naming.service_uri(name, datacenter, self._trust_domain, namespace)
-            for address in defaults.destination.addresses or ():
-                if owners.setdefault((address.lower(), port), namespace) != namespace:
-                    continue  # Envoy would reject the whole listener.
-                server_name = naming.destination_sni(name, address, datacenter, self._trust_domain, namespace)
-                tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
-                cluster = naming.destination_cluster(server_name)
-                draft.add_cluster(Cluster(cluster, name, protocol=protocol, tls=tls, namespace=namespace), gateways)
-                to_cluster = (WeightedCluster(cluster),)
-                if protocol != "tcp":
-                    route = Route(to_cluster, RequestMatch(path_prefix="/"))
-                    host = VirtualHost(cluster, (address, f"{address}:{port}"), (route,))
-                    hosts.setdefault(port, []).append(host)
-                    continue
-                addresses = (address,) if is_address(address) else ()
-                names = () if addresses else (address,)
-                stat_prefix = naming.upstream_stats(name, datacenter, namespace)
-                chains.append(FilterChain(TcpProxy(to_cluster), stat_prefix, None, names, addresses, port))
-        for port, virtual_hosts in hosts.items():
-            if passes_through:
-                route = Route((WeightedCluster(PASSTHROUGH_CLUSTER),), RequestMatch(path_prefix="/"))
-                virtual_hosts.append(VirtualHost(PASSTHROUGH_CLUSTER, ("*",), (route,)))
-            table = naming.destination_routes(port)
-            draft.routes[table] = RouteTable(table, tuple(virtual_hosts))
-            chains.append(FilterChain(HttpProxy(table, "http"), naming.outbound_stats(table), port=port))
-        return chains
-
-    def _direct_chains(
-        self, service: _VirtualService, instances: Instances, numbers: Set[int]
-    ) -> Iterator[FilterChain]:
+    def _direct_chains(self, service: _VirtualService, instances: Instances) -> Iterator[FilterChain]:
         """Yield the chains for calls to single instances by their own addresses, as for a replicated database.
 
         There is one for each named port, and one for all others.
@@ -381,7 +306,7 @@ class _TransparentListener:
         identity = naming.service_uri(name, draft.datacenter, self._trust_domain, namespace)
         stat_prefix = naming.upstream_stats(name, draft.datacenter, namespace)
         chain = None if service.peer else draft.require(draft.local_chain(name, namespace))
-        ports = {number: port for port, number in reversed(instances.direct_ports) if number in numbers}
+        ports = self._ports_by_number(name, instances.direct_ports)
         for number, port in ((0, ""), *ports.items()):
             cluster = naming.direct_cluster(server_name, port)
             alpn = (port_protocol(port),) if port else ()
@@ -392,23 +317,6 @@ class _TransparentListener:
             )
             handler = TcpProxy((WeightedCluster(cluster),))
             yield FilterChain(handler, stat_prefix, addresses=instances.direct, port=number)
-
-
-def _reachable_ports(instances: Instances) -> set[int]:
-    """Return the numbers by which a service's named ports are reached."""
-    return {number for _, number in (*instances.ports, *(instances.direct_ports if instances.direct else ()))}
-
-
-def _repeat_for_ports(chains: Sequence[FilterChain], excluded: Set[tuple[str, ...]]) -> list[FilterChain]:
-    """Return the chains, repeating port-less ones for each port that another matches, except for `excluded`.
-
-    Envoy matches the port first: a chain with a port hides all chains without one.
-    """
-    existing = {(chain.addresses, chain.port) for chain in chains}
-    ports = sorted({chain.port for chain in chains} - {0})
-    general = [chain for chain in chains if not chain.port and chain.addresses not in excluded]
-    repeated = (msgspec.structs.replace(item, port=port) for port in ports for item in general)
-    return [*chains, *(item for item in repeated if (item.addresses, item.port) not in existing)]
 
 
 def _virtual_service(upstream: Upstream) -> _VirtualService:

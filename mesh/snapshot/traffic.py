@@ -19,6 +19,7 @@ from mesh.snapshot.calls.extensions import (
 )
 from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
 from mesh.snapshot.draft import Draft
+from mesh.snapshot.egress.hosts import ExternalTarget, external_cluster, find_host
 from mesh.snapshot.locality_order import prioritize_endpoints, sort_targets
 from mesh.snapshot.parts import (
     AppProtocol,
@@ -97,6 +98,8 @@ class UpstreamOptions(NamedTuple):
     outside: bool = False
     """Whether instances are outside the mesh: called at their registered addresses, in plain text or with `tls`."""
     tls: ClientTls | None = None
+    dialed: int = 0
+    """The port number of calls that were redirected to the proxy on their way to an external host."""
 
 
 def parse_upstream_options(settings: Settings) -> UpstreamOptions:
@@ -368,6 +371,8 @@ class _ChainTranslator:
         return sort_targets(instances, self._draft.registration.locality, policy)
 
     def _instances(self, target: DiscoveryTarget) -> Instances:
+        if self._options.dialed and find_host(self._draft, target) is not None:
+            return Instances()
         outside = self._options.outside and not target.peer
         return target_instances(self._draft, target, self._port_of(target), connect=not outside)
 
@@ -383,6 +388,8 @@ class _ChainTranslator:
             name = naming.cluster_variant(name, hashlib.sha256(msgspec.json.encode(self._options.tls)).hexdigest()[:12])
         if self._options.outside:
             name = naming.outside_cluster(name)
+        if self._options.dialed:
+            name = naming.dialed_cluster(name, self._options.dialed)
         return naming.cluster_variant(name, self._chain.customization_hash, self._port_of(target))
 
     def _add_cluster(
@@ -423,6 +430,9 @@ class _ChainTranslator:
                 self._draft, target_extensions(self._chain, target), target.service_subset, self._port_of(target)
             ),
         )
+        if endpoints == () and (external := find_host(self._draft, target)) is not None:
+            called = ExternalTarget(external, target, self._port_of(target), self._options.dialed)
+            cluster = external_cluster(self._draft, cluster, called, self._trust_domain)
         self._draft.add_cluster(cluster, endpoints)
 
     def _tls(self, target: DiscoveryTarget, instances: Instances) -> ClientTls | None:

@@ -85,7 +85,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     catalog.ServiceDefinition: {"ports": FEATURE},
     catalog.Upstream: {"destination_port": FEATURE},
     config_entries.IngressService: {"port": FEATURE},
-    config_entries.LinkedService: {"disable_auto_host_rewrite": FEATURE},
+    config_entries.LinkedService: {"disable_auto_host_rewrite": FEATURE, "external": FEATURE},
     config_entries.MeshConfigEntry: {"validate_clusters": FEATURE},
     config_entries.MeshDirectionalTLSConfig: {"ecdh_curves": RESTRICTION},
     config_entries.MeshHTTPConfig: {"incoming": RESTRICTION},

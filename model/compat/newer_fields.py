@@ -96,6 +96,9 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         TCPRouteConfigEntry: ("protocol",),
         UpstreamConfiguration: ("routers",),
     },
+    LogFormat.RELEASE_0_7: {
+        LinkedService: ("external",),
+    },
 }
 """The fields that each format has added."""
 _NEWER = {

@@ -347,12 +347,69 @@ class IngressGatewayConfigEntry(Wire, frozen=True):
     namespace: OwnNamespace = ""
 
 
+class ExternalEndpoint(Wire, frozen=True):
+    """An IP address, host name or socket that serves an external host; subsets select by its `meta`."""
+
+    address: str = ""
+    meta: Annotated[dict[str, str] | None, OMIT] = None
+    port: Annotated[int, OMIT] = 0
+    weight: Annotated[int, OMIT] = 0
+
+
+class ExternalPort(Wire, frozen=True):
+    """A port of an external host. Callers name it by Host (http, http2, grpc), by SNI (tls), or by one of `addresses`.
+
+    With the `resolution` none, calls go to the address that was dialed; with static or dns to the `endpoints`, or to
+    the host itself. Endpoints with `accounts` (NAMESPACE/NAME) have sidecars, and are called with mutual TLS.
+    `export_to` are the namespaces whose sidecars know the port; empty means all.
+    """
+
+    accounts: Annotated[list[str] | None, OMIT] = None
+    addresses: Annotated[list[str] | None, OMIT] = None
+    endpoints: Annotated[list[ExternalEndpoint] | None, OMIT] = None
+    export_to: Annotated[list[str] | None, OMIT] = None
+    number: int = 0
+    protocol: str = ""
+    resolution: str = ""
+    subject_alt_names: Annotated[list[str] | None, OMIT] = None
+    target_port: Annotated[int, OMIT] = 0
+
+
+class ExternalTLS(Wire, frozen=True):
+    """TLS from a proxy to an external host, or to one port or subset: `mode` is simple, insecure, mesh or none."""
+
+    mode: str = ""
+    port: Annotated[int, OMIT] = 0
+    sni: Annotated[str, Name("SNI"), OMIT] = ""
+    subject_alt_names: Annotated[list[str] | None, OMIT] = None
+    subset: Annotated[str, OMIT] = ""
+
+
+class ExternalHost(Wire, frozen=True):
+    """A host name or wildcard that transparent sidecars call themselves, in place of the gateway that lists it.
+
+    With an `owner`, which is a Kubernetes namespace, and without `all_namespaces`, it decides only where the calls of
+    that namespace go; others may call it where they have dialed. `source` is the namespace that first defined it, if
+    that is another. While a gateway that runs serves the service with the label `destination`, calls go
+    through that instead.
+    """
+
+    all_namespaces: Annotated[bool, OMIT] = False
+    destination: Annotated[str, OMIT] = ""
+    host: str = ""
+    owner: Annotated[str, OMIT] = ""
+    ports: list[ExternalPort] | None = None
+    source: Annotated[str, OMIT] = ""
+    tls: Annotated[list[ExternalTLS] | None, Name("TLS"), OMIT] = None
+
+
 class LinkedService(Wire, frozen=True):
     """A service outside the mesh behind a terminating gateway."""
 
     ca_file: Annotated[str, OMIT] = ""
     cert_file: Annotated[str, OMIT] = ""
     disable_auto_host_rewrite: Annotated[bool, OMIT, WIRE_OMIT] = False
+    external: Annotated[ExternalHost | None, OMIT, WIRE_OMIT] = None
     key_file: Annotated[str, OMIT] = ""
     name: str = ""
     sni: Annotated[str, OMIT] = ""

@@ -76,8 +76,13 @@ class PolicyMutualTLS(Wire, frozen=True):
 
 
 class PolicyEgress(Wire, frozen=True):
-    """What a transparent proxy is configured for: `hosts` are `NAMESPACE/NAME`, where each part may be `*`."""
+    """What a transparent proxy is configured for: `hosts` for services, `external_hosts` by their owners.
 
+    Both are `NAMESPACE/NAME`; each part may be `*`, the namespace `.` is the proxy's own, and `~` in front excludes.
+    `outbound_policy` is allow-any or registry-only.
+    """
+
+    external_hosts: Annotated[list[str] | None, OMIT] = None
     hosts: Annotated[list[str] | None, OMIT] = None
     outbound_policy: Annotated[str, OMIT] = ""
 

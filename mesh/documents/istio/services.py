@@ -1,16 +1,16 @@
-"""Translates Istio's VirtualService and ServiceEntry; DestinationRule and Gateway have modules of their own."""
+"""Translates Istio's VirtualService; the other kinds of its group have modules of their own."""
 
 from collections.abc import Sequence
 
-from mesh.documents import names
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
+from mesh.documents.istio import service_entries
 from mesh.documents.istio.destinations import translate_destination_rule
 from mesh.documents.istio.gateways import add_gateway_routes, translate_gateway
 from mesh.documents.istio.routes import add_cors, read_backends, read_route
+from mesh.documents.istio.sidecars import translate_sidecar
 from mesh.documents.routing import fixed_response
 from model.kinds import EntryKind
-from model.structs.config_entries import DestinationConfig, ServiceConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverRedirect
 
 GROUP = "networking.istio.io"
@@ -81,37 +81,9 @@ def _add_redirect(document: Document, draft: Draft, service: str, target: str, s
         draft.add(document, entry)
 
 
-# ServiceEntry
-
-
-def _translate_service_entry(document: Document, draft: Draft) -> None:
-    spec = document.spec()
-    if spec.string("location", "MESH_EXTERNAL") != "MESH_EXTERNAL":
-        raise document.refuse("spec.location", "has no counterpart: services of the mesh are registered with agents")
-    ports = spec.objects("ports")
-    if len(ports) != 1:
-        raise document.refuse("spec.ports", "must have one port, like a service")
-    port = ports[0].integer("number") or 0
-    protocol = ports[0].string("protocol").lower()
-    ports[0].ignore("name")
-    spec.ignore("resolution")  # The addresses imply it.
-    endpoints = [item.required("address") for item in spec.objects("endpoints")]
-    hosts = spec.strings("hosts")
-    for host in hosts:
-        addresses = endpoints or [*spec.strings("addresses"), host]
-        entry = ServiceConfigEntry(
-            kind=EntryKind.SERVICE_DEFAULTS,
-            name=names.external_service_name(host),
-            protocol=protocol if protocol in ("http", "http2", "grpc") else "tcp",
-            destination=DestinationConfig(addresses=addresses, port=port),
-        )
-        draft.add(document, entry)
-        draft.outside.add(host.lower())
-        draft.external_services.setdefault(document.reference[2:], []).append(entry.name)
-
-
 KINDS = {
-    (GROUP, "ServiceEntry"): _translate_service_entry,
+    **service_entries.KINDS,
+    (GROUP, "Sidecar"): translate_sidecar,
     (GROUP, "DestinationRule"): translate_destination_rule,
     (GROUP, "Gateway"): translate_gateway,
     (GROUP, "VirtualService"): _translate_virtual_service,

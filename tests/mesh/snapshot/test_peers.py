@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from mesh.snapshot import sidecar
 from mesh.snapshot.parts import Endpoint
 from model.codec.wire import from_wire
 from model.commands import CommandType, encode_command
@@ -223,15 +222,13 @@ async def test_a_named_port_of_a_peers_service_keeps_its_protocol() -> None:
     assert {one.port for one in chains if one.addresses == (address,)} == {0, 9090}
 
 
-async def test_a_peers_exports_do_not_displace_local_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peers_exports_and_local_ports_do_not_multiply() -> None:
     here = await _imported()
     await here.sidecar("db", "10.0.0.2", LocalServicePorts=[PORTS[0], {"Name": "admin", "Port": 9999}])
     client, addresses = await here.sidecar("client", Mode="transparent"), here.server.store.virtual_ips
-    for most, at_peer in ((3, {0, 9999}), (1, {0})):
-        monkeypatch.setattr(sidecar, "MAX_CHAINS", most)
-        chains = listener(await here.compose(client), "outbound_listener").chains
-        assert {one.port for one in chains if one.addresses == (addresses.address("db"),)} == {0, 9999}
-        assert {one.port for one in chains if one.addresses == (addresses.address("web", peer="east"),)} == at_peer
+    chains = listener(await here.compose(client), "outbound_listener").chains
+    assert {one.port for one in chains if one.addresses == (addresses.address("db"),)} == {0, 9999}
+    assert 9999 not in {one.port for one in chains if one.addresses == (addresses.address("web", peer="east"),)}
 
 
 async def test_a_port_that_some_instance_lacks_is_not_exported() -> None:

@@ -180,15 +180,14 @@ async def test_gateways_route_to_named_ports(world: World) -> None:
     assert led_to(listener(api, "tcp:").chains[0]) == f"db~web.{TAIL}"
 
 
-async def test_a_port_that_shares_its_number_hides_no_other_service(world: World) -> None:
-    await web(world)
-    await world.sidecar("other", "10.0.0.7")
+async def test_each_service_has_chains_for_its_own_ports_only(world: World) -> None:
+    for number in range(10):
+        ports = [PORTS[0], {"Name": "metrics", "Port": 9090}, {"Name": "admin", "Port": 20000 + number}]
+        await world.sidecar(f"s{number}", f"10.0.1.{number}", LocalServicePorts=ports)
     found = await world.compose(await world.sidecar("client", Mode="transparent"))
     chains = listener(found, "outbound_listener").chains
-    (address,) = {
-        chain.addresses for chain in chains if isinstance(chain.proxy, TcpProxy) and led_to(chain) == f"other.{TAIL}"
-    }
-    assert {chain.port for chain in chains if chain.addresses == address} == {0, 9090, 5432}
+    assert {chain.port for chain in chains} == {0, 9090, *range(20000, 20010)} and len(chains) == 3 * 10 + 1
+    assert not found.problems
 
 
 async def test_calls_to_an_unroutable_port_do_not_reach_the_default_port(world: World) -> None:
@@ -208,13 +207,14 @@ async def test_calls_to_an_unroutable_port_do_not_reach_the_default_port(world: 
 async def test_scheduler_assigned_ports_yield_a_bounded_number_of_chains(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sidecar, "MAX_CHAINS", 22)
-    for number in range(10):
-        ports = [PORTS[0], {"Name": "metrics", "Port": 9090}, {"Name": "admin", "Port": 20000 + number}]
-        await world.sidecar(f"s{number}", f"10.0.1.{number}", LocalServicePorts=ports)
+    monkeypatch.setattr(sidecar, "MAX_PORT_NUMBERS", 2)
+    for number in range(4):
+        ports = [PORTS[0], {"Name": "metrics", "Port": 30000}, {"Name": "admin", "Port": 20000 + number}]
+        proxy = {"DestinationServiceName": "web", "LocalServicePorts": ports}
+        await world.register(f"n{number}", f"10.0.1.{number}", Service="p", Kind="connect-proxy", Port=1, Proxy=proxy)
+    await world.register("n0", "10.0.1.0", Service="web", Port=8080)
     found = await world.compose(await world.sidecar("client", Mode="transparent"))
-    chains = listener(found, "outbound_listener").chains
-    assert {chain.port for chain in chains} == {0, 9090, 20000} and len(chains) == 33
+    assert {chain.port for chain in listener(found, "outbound_listener").chains} == {0, 30000, 20000}
     assert any("too many port numbers" in problem for problem in found.problems)
 
 

@@ -3,6 +3,10 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
+import yaml
+
+from mesh.documents.names import Names
+from mesh.documents.translation import translate
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
@@ -56,6 +60,13 @@ class World:
         cls = CONFIG_ENTRY_KINDS[raw["Kind"]]
         ignored = frozenset() if "kind" in cls.__struct_fields__ else frozenset(("kind",))
         await self.server.call("ConfigEntry.Apply", op="upsert", entry=decode_weakly(cls, raw, ignored=ignored))
+
+    async def write_documents(self, text: str, names: Names | None = None) -> None:
+        """Write the entries of some documents in YAML, which must have no problem."""
+        translation = translate(yaml.safe_load_all(text), names)
+        assert not translation.problems, translation.problems
+        for item in translation.entries:
+            await self.server.call("ConfigEntry.Apply", op="upsert", entry=item.entry)
 
     async def create_namespaces(self, *names: str) -> None:
         """Create namespaces, which enables them."""

@@ -1,0 +1,95 @@
+"""Hosts outside the catalog that a terminating-gateway lists for sidecars: their validation, and their ports."""
+
+import ipaddress
+import re
+
+from model.errors import RpcError
+from model.structs.config_entries import ExternalEndpoint, ExternalHost, ExternalPort
+
+TLS = "tls"
+"""The protocol of a port whose callers use TLS themselves, and name the host by SNI."""
+PROTOCOLS = ("http", "http2", "grpc", TLS, "tcp")
+NONE, STATIC, DNS, DNS_ROUND_ROBIN = RESOLUTIONS = "none", "static", "dns", "dns-round-robin"
+MAX_PORTS = 100
+_LABEL = "[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
+_HOST_NAME = re.compile(rf"{_LABEL}(\.{_LABEL})*")
+_MAX_PATH_BYTES = 107
+
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
+
+def port_name(number: int) -> str:
+    """Return the name by which routes and defaults refer to a port other than the first."""
+    return f"port-{number}"
+
+
+def is_host_name(text: str) -> bool:
+    """Return whether a string is a host name in lower case."""
+    return len(text) <= 253 and bool(_HOST_NAME.fullmatch(text))
+
+
+def covers(pattern: str, host: str) -> bool:
+    """Return whether a host name or a wildcard (`*`, `*.example.com`) includes another."""
+    return pattern == host or (pattern.startswith("*") and host.endswith(pattern[1:]))
+
+
+def parse_network(text: str) -> Network | None:
+    """Parse an address or a CIDR block; None for anything else."""
+    try:
+        return None if "%" in text else ipaddress.ip_network(text, strict=False)
+    except ValueError:
+        return None
+
+
+def endpoint_problem(address: str, resolution: str) -> str:
+    """Return why an address cannot be that of an endpoint, or ""."""
+    if address.startswith("/"):
+        is_valid = address.isprintable() and len(address.encode()) <= _MAX_PATH_BYTES and resolution == STATIC
+        return "" if is_valid else f"is a socket, which needs static resolution and at most {_MAX_PATH_BYTES} bytes"
+    if "/" not in address and parse_network(address) is not None:
+        return ""
+    if resolution == STATIC:
+        return "must be an IP address, as the resolution is static"
+    return "" if is_host_name(address.removesuffix(".")) else "must be an IP address or a host name"
+
+
+def check_external_host(external: ExternalHost, context: str) -> None:
+    """Raise RpcError, whose text begins with `context`, if a host is invalid."""
+    if not is_host_name(external.host.removeprefix("*.")):
+        raise RpcError(f"{context}.Host must be a host name in lower case, which may begin with *.")
+    numbers = [port.number for port in external.ports or ()]
+    if not 0 < len(numbers) <= MAX_PORTS or len(set(numbers)) < len(numbers):
+        raise RpcError(f"{context}.Ports must have 1 to {MAX_PORTS} different ports")
+    for position, port in enumerate(external.ports or ()):
+        if problem := _port_problem(external.host, port):
+            raise RpcError(f"{context}.Ports[{position}].{problem}")
+    for position, tls in enumerate(external.tls or ()):
+        if tls.sni and not is_host_name(tls.sni):
+            raise RpcError(f"{context}.TLS[{position}].SNI must be a host name in lower case")
+        if tls.mode not in ("simple", "mesh", "insecure", "none"):
+            raise RpcError(f"{context}.TLS[{position}].Mode must be one of simple, mesh, insecure, none")
+        if tls.mode == "simple" and external.host.startswith("*") and not (tls.sni or tls.subject_alt_names):
+            raise RpcError(f"{context}.TLS[{position}] needs SNI or SubjectAltNames, as the host is a wildcard")
+
+
+def _port_problem(host: str, port: ExternalPort) -> str:
+    if not 0 < port.number <= 65535 or not 0 <= port.target_port <= 65535:
+        return "Number and TargetPort must be between 1 and 65535"
+    if port.protocol not in PROTOCOLS:
+        return f"Protocol must be one of {', '.join(PROTOCOLS)}"
+    if port.resolution not in RESOLUTIONS:
+        return f"Resolution must be one of {', '.join(RESOLUTIONS)}"
+    if any(parse_network(address) is None for address in port.addresses or ()):
+        return "Addresses must be IP addresses or CIDR blocks"
+    if port.resolution in (DNS, DNS_ROUND_ROBIN) and host.startswith("*") and not port.endpoints:
+        return "Endpoints are required, as a wildcard cannot be looked up"
+    return next(filter(None, (_endpoint_problem(item, port.resolution) for item in port.endpoints or ())), "")
+
+
+def _endpoint_problem(endpoint: ExternalEndpoint, resolution: str) -> str:
+    if resolution == NONE:
+        return "Endpoints have no effect with the resolution none"
+    if not 0 <= endpoint.port <= 65535 or not 0 <= endpoint.weight <= 65535:
+        return "Endpoints: Port and Weight must be at most 65535"
+    problem = endpoint_problem(endpoint.address, resolution)
+    return problem and f"Endpoints: {endpoint.address[:100]!r} {problem}"

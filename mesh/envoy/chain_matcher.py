@@ -1,0 +1,89 @@
+"""Chooses the filter chain of a redirected connection by its original address first, and then by its port.
+
+Envoy's own order is the reverse: a chain with a port hides all chains without one, so every service would need a chain
+for every port number of any other.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from envoy.extensions.matching.common_inputs.network.v3 import network_inputs_pb2
+from google.protobuf import wrappers_pb2
+from xds.type.matcher.v3 import ip_pb2, matcher_pb2
+
+from mesh.envoy.messages import Message, named_config
+from mesh.snapshot.parts import FilterChain
+
+_ADDRESS = named_config("ip", network_inputs_pb2.DestinationIPInput())
+_PORT = named_config("port", network_inputs_pb2.DestinationPortInput())
+_SERVER_NAME = named_config("sni", network_inputs_pb2.ServerNameInput())
+_OnMatch = dict[str, Any]
+
+
+def chain_name(chain: FilterChain) -> str:
+    """Return a name that is unique in a redirected listener, and stays while other chains come and go."""
+    return f"{(*chain.addresses, *chain.server_names, '*')[0]}:{chain.port or '*'}{'?sni' * bool(chain.server_names)}"
+
+
+def chain_matcher(chains: Sequence[FilterChain]) -> Message:
+    """Return the matcher of a redirected listener.
+
+    Addresses that have a chain without a port take every connection to them. For other addresses, the chains of the
+    port are tried: those with addresses, those with server names, and the one without either.
+    """
+    defaults = {chain.addresses: _choose(chain) for chain in chains if not chain.port}
+    at_address: dict[tuple[str, ...], dict[int, _OnMatch]] = defaultdict(dict)
+    at_port: dict[int, list[FilterChain]] = defaultdict(list)
+    for chain in chains:
+        if chain.port and chain.addresses in defaults:
+            at_address[chain.addresses][chain.port] = _choose(chain)
+        elif chain.port:
+            at_port[chain.port].append(chain)
+    services = {addresses: _by_port(at_address[addresses], default) for addresses, default in defaults.items()}
+    others = _by_port({port: _within_port(items) for port, items in at_port.items()}, {})
+    return matcher_pb2.Matcher(**_by_address(services, others)["matcher"])
+
+
+def cidr_range(text: str) -> dict[str, Any]:
+    """Translate an address or a CIDR block."""
+    prefix, slash, length = text.partition("/")
+    bits = int(length) if slash else 128 if ":" in prefix else 32
+    return {"address_prefix": prefix, "prefix_len": {"value": bits}}
+
+
+def _choose(chain: FilterChain) -> _OnMatch:
+    name = chain_name(chain)
+    return {"action": named_config(name, wrappers_pb2.StringValue(value=name))}
+
+
+def _nest(matcher: dict[str, Any], otherwise: _OnMatch) -> _OnMatch:
+    return {"matcher": {**matcher, "on_no_match": otherwise} if otherwise else matcher}
+
+
+def _by_port(choices: Mapping[int, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
+    if not choices:
+        return otherwise
+    by_text = {str(port): choice for port, choice in choices.items()}
+    return _nest({"matcher_tree": {"input": _PORT, "exact_match_map": {"map": by_text}}}, otherwise)
+
+
+def _by_address(choices: Mapping[tuple[str, ...], _OnMatch], otherwise: _OnMatch) -> _OnMatch:
+    if not choices:
+        return otherwise
+    ranges = [{"ranges": list(map(cidr_range, blocks)), "on_match": choice} for blocks, choice in choices.items()]
+    trie = named_config("ip", ip_pb2.IPMatcher(range_matchers=ranges))
+    return _nest({"matcher_tree": {"input": _ADDRESS, "custom_match": trie}}, otherwise)
+
+
+def _within_port(chains: Sequence[FilterChain]) -> _OnMatch:
+    choice = next((_choose(chain) for chain in chains if not chain.addresses and not chain.server_names), {})
+    names = {name: chain for chain in chains for name in chain.server_names}
+    matchers = []
+    for name in sorted(names, key=lambda name: (name.startswith("*"), -len(name))):
+        text = {"suffix": name[1:]} if name.startswith("*") else {"exact": name}
+        condition = {"input": _SERVER_NAME, "value_match": {**text, "ignore_case": True}}
+        matchers.append({"predicate": {"single_predicate": condition}, "on_match": _choose(names[name])})
+    if matchers:
+        choice = _nest({"matcher_list": {"matchers": matchers}}, choice)
+    return _by_address({chain.addresses: _choose(chain) for chain in chains if chain.addresses}, choice)

@@ -1,0 +1,233 @@
+"""The filter chains of a transparent proxy for destinations outside the catalog, which it tells apart at each port.
+
+An address, a name or a whole port belongs to the first that claims it: a `Destination` behind a terminating gateway,
+then the external hosts of the proxy's own namespace, then those for all namespaces. The hosts of other namespaces only
+let connections pass that would be refused, to where the caller has dialed.
+"""
+
+from collections.abc import Iterator, Sequence, Set
+
+import msgspec
+
+from mesh import naming
+from mesh.chains import L7_PROTOCOLS
+from mesh.entries.external_hosts import TLS, Network, covers, parse_network, port_name
+from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
+from mesh.services.labels import KUBERNETES_NAMESPACE
+from mesh.snapshot.dependencies import Defaults, Endpoints, IntentionDestinations
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.egress.hosts import home_of, is_binding, require_hosts
+from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.endpoints import is_address
+from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, TcpProxy
+from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
+from mesh.snapshot.route_filters import with_filters
+from mesh.snapshot.settings import Settings
+from mesh.snapshot.traffic import Traffic, UpstreamOptions, chain_traffic
+from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ExternalHost, ExternalPort
+
+_HTTPS_PORT = 443
+
+
+def passthrough_chain(draft: Draft) -> FilterChain:
+    """Return the chain that leads to the address that the caller has dialed."""
+    draft.add_cluster(Cluster(PASSTHROUGH_CLUSTER, discovery="original-destination"))
+    return FilterChain(TcpProxy((WeightedCluster(PASSTHROUGH_CLUSTER),)), naming.outbound_stats(PASSTHROUGH_CLUSTER))
+
+
+def _passthrough_routes(draft: Draft) -> tuple[Route, ...]:
+    draft.add_cluster(Cluster(PASSTHROUGH_HTTP_CLUSTER, discovery="original-destination", protocol="downstream"))
+    return (Route((WeightedCluster(PASSTHROUGH_HTTP_CLUSTER),), RequestMatch(path_prefix="/"), timeout=0),)
+
+
+def _destination(external: ExternalHost) -> ServiceRef:
+    return ServiceRef(*naming.split_label(external.destination))
+
+
+class _Port:
+    """The claims at one port number. Envoy rejects a whole listener or table in which two are the same."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.chains: list[FilterChain] = []
+        self.hosts: list[VirtualHost] = []
+        self.fallback: FilterChain | None = None
+        """The chain for all other connections."""
+        self.networks: set[Network] = set()
+        self.server_names: set[str] = set()
+        self.domains: set[str] = set()
+
+    def add_networks(self, chain: FilterChain, addresses: Sequence[str]) -> None:
+        networks = [item for item in dict.fromkeys(map(parse_network, addresses)) if item and item not in self.networks]
+        if networks:
+            self.networks.update(networks)
+            blocks = tuple(str(item if item.num_addresses > 1 else item.network_address) for item in networks)
+            self.chains.append(msgspec.structs.replace(chain, addresses=blocks, port=self.number))
+
+    def add_server_name(self, chain: FilterChain, name: str) -> None:
+        if name not in self.server_names:
+            self.server_names.add(name)
+            self.chains.append(msgspec.structs.replace(chain, server_names=(name,), port=self.number))
+
+    def add_host(self, label: str, names: Sequence[str], routes: tuple[Route, ...]) -> None:
+        names = [f"[{name}]" if ":" in name else name for name in dict.fromkeys(names) if "/" not in name]
+        if names := [name for name in names if name not in self.domains]:
+            self.domains.update(names)
+            domains = tuple(domain for name in names for domain in (name, f"{name}:{self.number}"))
+            self.hosts.append(VirtualHost(label, domains, routes))
+
+    def add_connections(self, chain: FilterChain, host: str, port: ExternalPort) -> None:
+        """Add a chain for a port without HTTP."""
+        self.add_networks(chain, port.addresses or ())
+        if port.protocol == TLS:
+            self.add_server_name(chain, host)
+        elif not port.addresses and not self.hosts:
+            self.fallback = self.fallback or msgspec.structs.replace(chain, port=self.number)
+
+
+class EgressChains:
+    """Composes the chains. Those of the catalog's services take precedence over all of them."""
+
+    def __init__(self, draft: Draft, trust_domain: str, scope: Scope) -> None:
+        self._draft = draft
+        self._trust_domain = trust_domain
+        self._scope = scope
+        self._hosts = require_hosts(draft)
+        self._ports: dict[int, _Port] = {}
+
+    def compose(self, mesh_ports: Set[int]) -> list[FilterChain]:
+        """Return the chains; `mesh_ports` are the numbers at which the proxy calls services of the catalog."""
+        draft, home = self._draft, home_of(self._draft)
+        self._add_destinations()
+        visible = [
+            (service, external, port)
+            for service, external in self._hosts.by_service.items()
+            if self._scope.includes_host(external.source or external.owner, external.host)
+            and not (external.destination and self._has_gateway(_destination(external)))
+            for port in external.ports or ()
+            if not port.export_to or home in port.export_to
+        ]
+        visible.sort(key=lambda item: (item[1].owner != home, item[2].protocol not in L7_PROTOCOLS))
+        for service, external, port in visible:
+            if is_binding(external, draft):
+                self._add_host(service, external, port)
+        if not self._scope.passes_through:
+            self._open_hosts(
+                [(item.host, port) for _, item, port in visible if not is_binding(item, draft)], mesh_ports
+            )
+        return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
+
+    def _port(self, number: int) -> _Port:
+        return self._ports.setdefault(number, _Port(number))
+
+    def _has_gateway(self, service: ServiceRef) -> bool:
+        """Return whether a `Destination` is behind a terminating gateway, whose intentions must not be bypassed."""
+        dependency = Endpoints(service.name, self._draft.datacenter, namespace=service.namespace)
+        return self._hosts.is_linked(service) or bool(self._draft.instances(dependency).outside)
+
+    def _add_destinations(self) -> None:
+        """Add the services with a `Destination`.
+
+        An address in several namespaces is that of the proxy's own, else of `default`, else of the first by name.
+        """
+        draft, datacenter = self._draft, self._draft.datacenter
+        caller = draft.service.proxy.destination_service_name
+        permitted = draft.require(IntentionDestinations(caller, datacenter, namespace=draft.namespace))
+        services = permitted.services if permitted is not None else ()
+        hosts = self._hosts.by_service.values()
+        of_hosts = set(map(_destination, hosts))
+        binding = {_destination(item) for item in hosts if is_binding(item, draft)}
+        is_pod = KUBERNETES_NAMESPACE in (draft.service.meta or ())
+        for service in sorted(services, key=lambda item: (item.namespace != draft.namespace, item.namespace)):
+            if is_pod and service.namespace not in ("", draft.namespace) and service not in binding:
+                continue  # One tenant of Kubernetes must not receive the calls of another.
+            if service not in of_hosts or self._has_gateway(service):
+                self._add_destination(service.name, service.namespace)
+
+    def _add_destination(self, name: str, namespace: str) -> None:
+        draft, datacenter = self._draft, self._draft.datacenter
+        defaults = draft.require(Defaults(name, datacenter, namespace=namespace))
+        if defaults is None:
+            return
+        label = naming.service_label(name, namespace)
+        settings = Settings(defaults.proxy_config, f"service {label}", draft.add_problem)
+        protocol, port = draft.protocol(settings.string("protocol")), self._port(defaults.destination.port)
+        gateways = draft.instances(Endpoints(name, datacenter, namespace=namespace)).endpoints
+        identity = naming.service_uri(name, datacenter, self._trust_domain, namespace)
+        for address in defaults.destination.addresses or ():
+            if address.lower() in port.domains | port.server_names or parse_network(address) in port.networks:
+                continue
+            server_name = naming.destination_sni(name, address, datacenter, self._trust_domain, namespace)
+            tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
+            cluster = naming.destination_cluster(server_name)
+            draft.add_cluster(Cluster(cluster, name, protocol=protocol, tls=tls, namespace=namespace), gateways)
+            to_cluster = (WeightedCluster(cluster),)
+            chain = FilterChain(TcpProxy(to_cluster), naming.upstream_stats(name, datacenter, namespace))
+            if protocol != "tcp":
+                port.add_host(cluster, [address.lower()], (Route(to_cluster, RequestMatch(path_prefix="/")),))
+            elif is_address(address):
+                port.add_networks(chain, [address])
+            else:
+                port.add_server_name(chain, address.lower())
+
+    def _add_host(self, service: ServiceRef, external: ExternalHost, port: ExternalPort) -> None:
+        draft, claims = self._draft, self._port(port.number)
+        is_http = draft.protocol(port.protocol) != "tcp"
+        traffic = self._traffic(service, external, port, is_http)
+        label = naming.service_label(service.name, service.namespace)
+        if is_http:
+            # Without the entry, the call would have no time limit.
+            routes = traffic.dialed.get(port.number, traffic.routes) if traffic is not None else ()
+            routes = tuple(msgspec.structs.replace(route, timeout=route.timeout or 0) for route in routes)
+            claims.add_host(label, [external.host, *(port.addresses or ())], routes)
+        else:
+            stat_prefix = naming.upstream_stats(service.name, draft.datacenter, service.namespace)
+            chain = FilterChain(TcpProxy(traffic.clusters if traffic is not None else ()), stat_prefix)
+            claims.add_connections(chain, external.host, port)
+
+    def _traffic(
+        self, service: ServiceRef, external: ExternalHost, port: ExternalPort, is_http: bool
+    ) -> Traffic | None:
+        """Return the traffic to a port. A port for HTTP without routes of its own has those of the first."""
+        draft, first = self._draft, (external.ports or [port])[0]
+        dependency = draft.local_chain(service.name, service.namespace, "" if port is first else port_name(port.number))
+        dependency = msgspec.structs.replace(dependency, protocol=port.protocol if is_http else "tcp")
+        chain = draft.require(dependency)
+        if is_http and chain is not None and not chain.has_router:
+            dependency = msgspec.structs.replace(dependency, port="")
+        return chain_traffic(draft, dependency, self._trust_domain, UpstreamOptions(dialed=port.number))
+
+    def _open_hosts(self, hosts: Sequence[tuple[str, ExternalPort]], mesh_ports: Set[int]) -> None:
+        """Let connections to the hosts of other namespaces pass, unless they may be meant for one that is claimed."""
+        draft = self._draft
+        names = {number: [*port.domains, *port.server_names] for number, port in self._ports.items()}
+        networks = {number: list(port.networks) for number, port in self._ports.items()}
+        has_fallback = {number for number, port in self._ports.items() if port.fallback is not None}
+        for host, port in hosts:
+            number = port.number
+            if number in has_fallback or any(covers(name, host) for name in names.get(number, ())):
+                continue
+            if draft.protocol(port.protocol) != "tcp":
+                self._port(number).add_host(host, [host, *(port.addresses or ())], _passthrough_routes(draft))
+                continue
+            if port.protocol == TLS and number in mesh_ports and number != _HTTPS_PORT:
+                continue  # Waiting for a handshake would delay the services whose servers speak first.
+            chain, claimed = passthrough_chain(draft), networks.get(number, ())
+            blocks = [block for block in map(parse_network, port.addresses or ()) if block and not names.get(number)]
+            free = [str(block) for block in blocks if not any(block.overlaps(other) for other in claimed)]
+            if free or not port.addresses or port.protocol == TLS:
+                self._port(number).add_connections(chain, host, msgspec.structs.replace(port, addresses=free))
+
+    def _finish(self, port: _Port) -> Iterator[FilterChain]:
+        """Yield the chains of a port. For HTTP, unknown hosts are passed through if any connection is."""
+        yield from port.chains
+        if port.fallback is not None:
+            yield port.fallback
+        elif port.hosts:
+            others = [VirtualHost(PASSTHROUGH_CLUSTER, ("*",), ())] if self._scope.passes_through else []
+            others = [msgspec.structs.replace(host, routes=_passthrough_routes(self._draft)) for host in others]
+            table = naming.destination_routes(port.number)
+            self._draft.routes[table] = RouteTable(table, (*port.hosts, *others))
+            proxy = with_filters(HttpProxy(table, "http"), [route for host in port.hosts for route in host.routes])
+            yield FilterChain(proxy, naming.outbound_stats(table), port=port.number)

@@ -1,0 +1,177 @@
+"""What a transparent proxy does with the hosts of ServiceEntries, and with a Sidecar, in a cluster with namespaces."""
+
+from collections.abc import Mapping, Sequence
+
+import pytest
+
+from mesh.documents.names import Names
+from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
+from mesh.snapshot.dependencies import Chain, Endpoints
+from mesh.snapshot.parts import Cluster, Endpoint, Snapshot, TcpProxy
+from tests.mesh.snapshot.world import World, cluster, listener, table
+
+HTTP, TLS = "{number: 80, name: http, protocol: HTTP}", "{number: 443, name: tls, protocol: TLS}"
+STATIC = "resolution: STATIC, endpoints: [{address: 192.0.2.1}]"
+
+
+class OneNamespace(Names):
+    """A Kubernetes cluster whose services are all in `default`."""
+
+    in_kubernetes = True
+
+    def selected(self, namespace: str, labels: Mapping[str, str]) -> Sequence[str]:
+        return []
+
+    def inside(self, namespace: str) -> Sequence[str]:
+        return [f"{namespace}-web"]
+
+
+def document(kind: str, namespace: str, spec: str, name: str = "api") -> str:
+    metadata = f"{{name: {name}, namespace: {namespace}}}"
+    return f"---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n"
+
+
+def api(namespace: str, rest: str = STATIC, ports: str = HTTP, host: str = "api.example", name: str = "api") -> str:
+    return document("ServiceEntry", namespace, f"hosts: ['{host}'], ports: [{ports}], {rest}", name)
+
+
+@pytest.fixture
+async def world() -> World:
+    made = World()
+    await made.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    return made
+
+
+async def pod(world: World, namespace: str, **labels: str) -> Snapshot:
+    proxy = {"DestinationServiceName": "client", "Mode": "transparent"}
+    meta = {"k8s-namespace": namespace, **labels}
+    return await world.compose(
+        await world.register(
+            "n", "10.0.0.1", Service="client-proxy", Kind="connect-proxy", Port=1, Proxy=proxy, Meta=meta
+        )
+    )
+
+
+def called(snapshot: Snapshot, host: str = "api.example", port: int = 80) -> Cluster:
+    (found,) = [item for item in table(snapshot, f"destinations:{port}").hosts if host in item.domains]
+    return cluster(snapshot, found.routes[0].clusters[0].cluster)
+
+
+def outside_chains(snapshot: Snapshot) -> dict[tuple[object, ...], str]:
+    """The cluster of each chain for connections, by its port and its addresses or names."""
+    listeners = [item for item in snapshot.listeners if item.redirected]
+    chains = [chain for item in listeners for chain in item.chains if chain.port]
+    return {
+        (chain.port, *chain.addresses, *chain.server_names): chain.proxy.clusters[0].cluster
+        for chain in chains
+        if isinstance(chain.proxy, TcpProxy)
+    }
+
+
+async def test_another_namespace_opens_a_host_but_does_not_divert_it(world: World) -> None:
+    await world.write_documents(api("team"), OneNamespace())
+    assert called(await pod(world, "team")).endpoints == (Endpoint("192.0.2.1", 80),)
+    assert called(await pod(world, "prod")).name == PASSTHROUGH_HTTP_CLUSTER
+    await world.write(Kind="mesh")
+    assert not [item for item in (await pod(world, "prod")).routes if item.name.startswith("destinations")]
+
+
+async def test_istio_system_decides_for_namespaces_without_their_own_entry(world: World) -> None:
+    await world.write_documents(api("istio-system") + api("prod", "resolution: DNS"), OneNamespace())
+    assert called(await pod(world, "team")).endpoints == (Endpoint("192.0.2.1", 80),)
+    own = called(await pod(world, "prod"))
+    assert (own.discovery, own.endpoints) == ("strict-dns", (Endpoint("api.example", 80),))
+
+
+async def test_a_host_is_known_only_where_it_is_exported(world: World) -> None:
+    await world.write_documents(api("istio-system", f"{STATIC}, exportTo: [prod]", TLS), OneNamespace())
+    assert list(outside_chains(await pod(world, "prod"))) == [(443, "api.example")]
+    assert not outside_chains(await pod(world, "team"))
+
+
+async def test_another_namespace_takes_nothing_from_wildcards_and_blocks(world: World) -> None:
+    tcp = "{number: 5432, name: db, protocol: TCP}"
+    own = api("prod", STATIC, TLS, "*.example") + api("prod", f"{STATIC}, addresses: [10.1.0.0/16]", tcp, "db.x", "db")
+    foreign = api("team", "addresses: [10.1.2.3, 10.2.0.1]", f"{TLS}, {tcp}")
+    foreign += api("team", "addresses: [10.1.2.3, 10.2.0.1]", TLS, "other.test", "other")
+    await world.write_documents(own + foreign, OneNamespace())
+    chains = outside_chains(await pod(world, "prod"))
+    assert {key for key, name in chains.items() if name == PASSTHROUGH_CLUSTER} == {
+        (443, "other.test"),
+        (5432, "10.2.0.1"),
+    }
+    assert {key for key, name in chains.items() if name != PASSTHROUGH_CLUSTER} == {
+        (443, "*.example"),
+        (5432, "10.1.0.0/16"),
+    }
+
+
+async def test_routes_for_a_shared_host_apply_to_their_own_namespace(world: World) -> None:
+    route = "hosts: [api.example], http: [{timeout: 1s, route: [{destination: {host: api.example}}]}]"
+    await world.write_documents(api("istio-system") + document("VirtualService", "team", route), OneNamespace())
+    for namespace, timeout in (("team", 1.0), ("prod", 0)):
+        found = await pod(world, namespace)
+        assert table(found, "destinations:80").hosts[0].routes[0].timeout == timeout
+        assert called(found).endpoints == (Endpoint("192.0.2.1", 80),)
+
+
+async def test_a_terminating_gateway_and_its_intentions_are_not_bypassed(world: World) -> None:
+    await world.write_documents(api("prod"), OneNamespace())
+    await world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "api-example"}])
+    await world.register("exit", "10.0.0.9", Service="exit", Kind="terminating-gateway", Port=8443)
+    found = await pod(world, "prod")
+    assert found.endpoints[called(found, "192.0.2.1").name] == (Endpoint("10.0.0.9", 8443),)
+    await world.write(Kind="service-intentions", Name="api-example", Sources=[{"Name": "client", "Action": "deny"}])
+    assert not [item for item in (await pod(world, "prod")).routes if item.name.startswith("destinations")]
+
+
+async def test_a_services_routes_lead_no_other_namespace_to_its_local_ports(world: World) -> None:
+    await world.sidecar("web", "10.0.0.2")
+    local = "resolution: STATIC, endpoints: [{address: 127.0.0.1}, {address: 192.0.2.1}]"
+    route = "hosts: [web], http: [{route: [{destination: {host: api.example}}]}]"
+    await world.write_documents(api("team", local) + document("VirtualService", "team", route), OneNamespace())
+    for namespace, addresses in (("team", ["127.0.0.1", "192.0.2.1"]), ("prod", ["192.0.2.1"])):
+        found = await pod(world, namespace)
+        name = table(found, "web").hosts[0].routes[0].clusters[0].cluster
+        assert [item.address for item in cluster(found, name).endpoints] == addresses
+
+
+async def test_workload_entries_with_accounts_are_called_with_mutual_tls(world: World) -> None:
+    text = api("prod", "location: MESH_INTERNAL, resolution: STATIC, workloadSelector: {labels: {app: vm}}")
+    spec = "address: 192.0.2.5, serviceAccount: legacy, labels: {app: vm}, ports: {http: 8080}, weight: 3"
+    await world.write_documents(text + document("WorkloadEntry", "prod", spec), OneNamespace())
+    found = called(await pod(world, "prod"))
+    assert found.endpoints == (Endpoint("192.0.2.5", 8080, 3),)
+    assert (
+        found.tls is not None and found.tls.mesh and "spiffe://cluster.local/ns/prod/sa/legacy" in found.tls.identities
+    )
+
+
+async def test_a_workload_group_stands_for_the_service_of_its_name(world: World) -> None:
+    await world.sidecar("legacy", "10.0.0.2")
+    text = api("prod", "location: MESH_INTERNAL, resolution: STATIC, workloadSelector: {labels: {app: vm}}")
+    text += document("WorkloadGroup", "prod", "metadata: {labels: {app: vm}}", "legacy")
+    await world.write_documents(text, OneNamespace())
+    found = await pod(world, "prod")
+    assert found.endpoints[called(found).name] == (Endpoint("10.0.0.2", 21000),)
+
+
+async def test_a_sidecar_narrows_what_a_proxy_watches(world: World) -> None:
+    for number, name in enumerate(("prod-web", "team-web", "db")):
+        await world.sidecar(name, f"10.0.1.{number}")
+    hosts = "workloadSelector: {labels: {app: a}}, egress: [{hosts: ['./*', data/db.data.svc.cluster.local]}]"
+    text = api("prod", ports=TLS) + api("team", STATIC, TLS, "other.test") + document("Sidecar", "prod", hosts)
+    await world.write_documents(text, OneNamespace())
+    assert list(outside_chains(await pod(world, "prod", app="a"))) == [(443, "api.example")]
+    watched = {item.service for item in world.answers if isinstance(item, Chain | Endpoints)}
+    assert {"prod-web", "db"} <= watched and "team-web" not in watched
+    assert len(outside_chains(await pod(world, "prod", app="b"))) == 2
+
+
+async def test_a_sidecar_may_refuse_all_other_calls() -> None:
+    world = World()
+    text = document("Sidecar", "istio-system", "outboundTrafficPolicy: {mode: REGISTRY_ONLY}")
+    text += document("Sidecar", "team", "outboundTrafficPolicy: {mode: ALLOW_ANY}")
+    await world.write_documents(text, OneNamespace())
+    assert listener(await pod(world, "prod"), "outbound_listener").default is None
+    assert listener(await pod(world, "team"), "outbound_listener").default is not None

@@ -1,0 +1,145 @@
+"""A transparent Envoy calls the hosts of ServiceEntries. Connections from one address are redirected to it."""
+
+import http.client
+import json
+import socket
+import ssl
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
+
+from mesh.identity.agent_ca import CertificateSpec
+from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, envoy_binary
+from tests.mesh.envoy.stand import Stand
+from tests.support.certificates import Authority
+from tests.support.netns import ports_of_its_own
+from tests.support.tools import need_program
+
+pytestmark = [pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
+CALLER = "127.0.0.99"
+REDIRECTION = f"""table ip calls {{ chain output {{
+    type nat hook output priority -100; ip saddr {CALLER} meta l4proto tcp redirect to :15001
+}}; }}"""
+DOCUMENTS = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: api}}
+spec:
+  hosts: [api.example, www.example]
+  ports:
+  - {{number: 80, name: http, protocol: HTTP}}
+  - {{number: 443, name: https, protocol: HTTPS, targetPort: {secure}}}
+  resolution: DNS
+  endpoints:
+  - {{address: localhost, ports: {{http: {one}}}, labels: {{version: one}}}}
+  - {{address: localhost, ports: {{http: {two}}}, labels: {{version: two}}}}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: api}}
+spec: {{host: api.example, subsets: [{{name: one, labels: {{version: one}}}}, {{name: two, labels: {{version: two}}}}]}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{name: api}}
+spec:
+  hosts: [api.example]
+  http:
+  - {{match: [{{uri: {{prefix: /two}}}}], timeout: 0.5s, route: [{{destination: {{host: api.example, subset: two}}}}]}}
+  - route: [{{destination: {{host: api.example, subset: one}}}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: wild}}
+spec:
+  hosts: ["*.wild.example"]
+  ports: [{{number: 80, name: http, protocol: HTTP, targetPort: {one}}}, {{number: {secure}, name: tls, protocol: TLS}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: db}}
+spec:
+  hosts: [db.example]
+  addresses: [127.5.0.0/16, 240.0.0.0/8]
+  ports: [{{number: 5432, name: db, protocol: TCP, targetPort: {db}}}]
+  resolution: STATIC
+  endpoints: [{{address: 127.0.0.1}}]
+"""
+
+
+@pytest.fixture
+def stand(tmp_path: Path) -> Iterator[Stand]:
+    with ports_of_its_own():
+        subprocess.run([need_program("nft"), "-f", "-"], input=REDIRECTION, text=True, check=True, timeout=30)
+        subprocess.run(["ip", "route", "add", "local", "240.0.0.0/8", "dev", "lo"], check=True, timeout=30)
+        made = Stand(tmp_path)
+        try:
+            yield made
+        finally:
+            made.stop()
+
+
+def get(host: str, port: int, path: str = "/", tls: bool = False, address: str = HOST) -> str | int:
+    """Return who has responded to a request, or else its status; 0 if the connection was closed."""
+    connection = http.client.HTTPConnection(host, port)
+    try:
+        connection.sock = socket.create_connection((address, port), 20, (CALLER, 0))
+        if tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
+        connection.request("GET", path)
+        response = connection.getresponse()
+        return str(json.load(response)["from"]) if response.status == 200 else response.status
+    except (OSError, http.client.HTTPException):
+        return 0
+    finally:
+        connection.close()
+
+
+def greeting(address: str, port: int) -> str:
+    """Return the first line from a server that speaks first."""
+    try:
+        with socket.create_connection((address, port), 20, (CALLER, 0)) as connection:
+            return connection.recv(100).decode().strip()
+    except OSError:
+        return ""
+
+
+async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = Authority(stand.folder)
+    monkeypatch.setenv("SSL_CERT_FILE", authority.ca)
+    files = authority.files("secure", CertificateSpec("server", dns_names=("secure.example",)))
+    secure = HttpApp("secure", authority.context(files, server_side=True, verify=False))
+    apps = {"one": HttpApp("one"), "two": HttpApp("two"), "secure": secure, "db": TcpApp("db")}
+    stand.apps.update(apps)
+    admin = stand.apps["admin"] = TcpApp("admin")
+    mesh = TcpApp("mesh")
+    ports = [{"Name": "main", "Port": mesh.port, "Default": True}, {"Name": "admin", "Port": admin.port}]
+    await stand.add("mesh", mesh, LocalServicePorts=ports)
+    await stand.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    await stand.write_documents(DOCUMENTS.format(**{name: stand.apps[name].port for name in apps}))
+    await stand.add("client", Mode="transparent")
+    await stand.until(lambda: get("api.example", 80), lambda found: found == "one")
+
+    assert Counter(get("api.example", 80) for _ in range(20)) == {"one": 20}
+    assert Counter(get("api.example", 80, "/two") for _ in range(20)) == {"two": 20}
+    assert Counter(get("www.example", 80) for _ in range(20)).keys() == {"one", "two"}
+    assert (get("a.wild.example", 80), get("other.example", 80)) == ("one", 404)
+    assert (get("www.example", 443, tls=True), get("other.example", 443, tls=True)) == ("secure", 0)
+    assert (get("a.wild.example", secure.port, tls=True), get("wild.example", secure.port, tls=True)) == ("secure", 0)
+    assert (greeting("127.5.1.1", 5432), greeting("127.6.1.1", 5432), greeting("127.5.1.1", 5433)) == ("db", "", "")
+
+    # No port of a service's address leads anywhere else, though a block covers it.
+    virtual = stand.server.store.virtual_ips.address("mesh", None, "")
+    await stand.until(lambda: greeting(virtual, 1), lambda found: found == "mesh")
+    assert [greeting(virtual, port) for port in (80, 443, 5432, admin.port)] == ["mesh", "mesh", "mesh", "admin"]
+
+    stand.apps["two"].delay = 5
+    assert get("api.example", 80, "/two") == 504
+    assert not stand.plane.refused
