@@ -147,7 +147,9 @@ class Agent:
         registry_caller = (
             TokenCaller(server, lambda: server.management_secret) if server is not None else self.agent_caller
         )
-        self.all_proxies = CombinedProxyRegistry(self.local, registry_caller, config.datacenter, self.namespaces.named)
+        self.all_proxies = CombinedProxyRegistry(
+            self.local, registry_caller, config.datacenter, self.access.authorizer, self._has_namespaces
+        )
         self.proxies = self._create_proxies()
         self.events = self._create_events()
 
@@ -256,6 +258,7 @@ class Agent:
             self.all_proxies.catalogued.node_address,
             lambda: self.namespaces.enabled,
             self.namespace_tracker,
+            self.all_proxies.catalogued.find_pod,
         )
 
     def _has_namespaces(self) -> bool:

@@ -333,6 +333,8 @@ PASSTHROUGH_CLUSTER = "original-destination"
 """Leads from a transparent proxy to whatever address outside the mesh the service has dialed."""
 PASSTHROUGH_HTTP_CLUSTER = "original-destination-http"
 """The same for requests, which keep their version of HTTP."""
+OTHER_PORTS_CLUSTER = f"{LOCAL_CLUSTER}~other-ports"
+"""Leads from a Pod's sidecar to the port that a caller without TLS has dialed."""
 NO_CLUSTER = "nowhere"
 """Stands for the cluster of a missing service: the response to such requests is 500."""
 
@@ -340,6 +342,11 @@ NO_CLUSTER = "nowhere"
 def local_cluster_name(port: str) -> str:
     """Return the cluster for a named port of a sidecar's own service; `port` is "" for the default one."""
     return f"{LOCAL_CLUSTER}_{port}" if port else LOCAL_CLUSTER
+
+
+def inbound_suffix(service: str, namespace: str) -> str:
+    """Return what follows the port in the names of a service's clusters and route tables, if a Pod has several."""
+    return f"@{service}@{spelled(namespace)}"
 
 
 def local_cluster_port(cluster: str) -> str | None:

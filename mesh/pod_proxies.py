@@ -38,6 +38,8 @@ class PodProxy(msgspec.Struct, frozen=True, omit_defaults=True):
     """The Pod's network namespace, in which the proxy listens and connects."""
     namespace: str = ""
     """Its namespace in the catalog, in stored form."""
+    pod: str = ""
+    """Its `mesh.services.labels.pod_key`, by which the Pod's other registrations are found."""
 
     @property
     def label(self) -> str:

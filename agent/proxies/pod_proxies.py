@@ -6,6 +6,7 @@ Pods.
 
 import asyncio
 import contextlib
+import functools
 import logging
 from collections.abc import Callable, Collection, Mapping
 
@@ -19,6 +20,8 @@ from mesh.pod_proxies import Network, PodProxy
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, RpcError
+from model.scoped_ids import ScopedID
+from model.structs.catalog import ServiceRef
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
@@ -42,19 +45,29 @@ class _Pod:
         self.is_checked = False
         """Whether its token has been resolved, or rejected."""
         self.authorizer: Authorizer | None = None
-        """The permissions of its token in its namespace; None: it has none."""
+        """The permissions of its token; None: it has none."""
         self._declared_at = asyncio.get_running_loop().time()
         self._handle: ProxySnapshotHandle | None = None
         self._last_snapshot: Snapshot | None = None
         self._is_expected: Callable[[], bool] = lambda: False
+        self._is_granted: Callable[[ServiceRef], bool] = lambda _: False
+        self._key: ScopedID | None = None
         self._stack = contextlib.ExitStack()
 
     def track(self, snapshots: ProxySnapshots, catalogued: CatalogProxies, on_change: Callable[[], None]) -> None:
-        """Keep its snapshot fresh. Called only once its token is valid, as clients can make up names."""
-        if self._handle is not None:
+        """Keep its snapshot fresh, with its current permissions. Needs a valid token, as clients can make up names."""
+        assert self.authorizer is not None
+        if self._key is not None:
+            catalogued.authorize(self._key, self.authorizer)
             return
         proxy = self.declared
-        key = self._stack.enter_context(catalogued.track(proxy.node, proxy.proxy_id, proxy.token, proxy.namespace))
+        if not self.authorizer.allowed_some_anywhere("service", "write"):
+            return
+        tracking = catalogued.track(
+            proxy.node, ScopedID(proxy.proxy_id, proxy.namespace), proxy.token, self.authorizer, proxy.pod
+        )
+        self._key = key = self._stack.enter_context(tracking)
+        self._is_granted = functools.partial(catalogued.is_granted, key)
         self._handle = self._stack.enter_context(snapshots.track(key))
         self._handle.on_change.append(on_change)
         self._stack.callback(self._handle.on_change.remove, on_change)
@@ -77,7 +90,8 @@ class _Pod:
         latest = self._latest_snapshot
         if latest is None or self.authorizer is None:
             return None
-        return latest if self.authorizer.allowed("service", "write", latest.service) else None
+        may_write = self.authorizer.within(latest.namespace).allowed("service", "write", latest.service)
+        return latest if may_write or self._is_granted(latest.service_ref) else None
 
     @property
     def is_settled(self) -> bool:
@@ -137,7 +151,7 @@ class PodSnapshotSource:
         """Resolve a Pod's token; returns whether Envoy's resources change."""
         authorizer: Authorizer | None = None
         try:
-            authorizer = (await tokens.authorizer(pod.declared.token)).within(pod.declared.namespace)
+            authorizer = await tokens.authorizer(pod.declared.token)
         except RpcError as error:
             if not isinstance(error, AccessDenied):
                 return False
@@ -148,7 +162,7 @@ class PodSnapshotSource:
         before = pod.snapshot, pod.undecided
         pod.authorizer, pod.is_checked = authorizer, True
         is_declared = self._pods.get(pod.declared) is pod  # Others may have been declared meanwhile.
-        if is_declared and authorizer is not None and authorizer.allowed_some("service", "write"):
+        if is_declared and authorizer is not None:
             pod.track(self._proxy_snapshots, self._catalogued, self._bump_version)
         return (pod.snapshot, pod.undecided) != before
 

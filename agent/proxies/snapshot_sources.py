@@ -12,6 +12,7 @@ from model.acl.authorizer import Authorizer
 from model.errors import PermissionDenied
 from model.kinds import CONNECT_PROXY
 from model.scoped_ids import ScopedID
+from model.structs.catalog import ServiceRef
 
 
 class SnapshotSource(Protocol):
@@ -39,7 +40,7 @@ class SnapshotSource(Protocol):
 class SingleProxySource:
     """The proxy of one service, or a gateway."""
 
-    __slots__ = ("_context", "_handle", "_label", "_on_change", "_prepare")
+    __slots__ = ("_context", "_handle", "_is_granted", "_label", "_on_change", "_prepare")
     networks: ClassVar[Mapping[str, Network]] = {}
     undecided: ClassVar[Collection[str]] = ()
 
@@ -50,8 +51,13 @@ class SingleProxySource:
         proxy_id: str,
         on_change: Callable[[], None],
         prepare: Callable[[Snapshot], None],
+        is_granted: Callable[[ServiceRef], bool],
     ) -> None:
-        """`prepare` is called in a thread with each large snapshot, before it becomes the current one."""
+        """`prepare` is called in a thread with each large snapshot, before it becomes the current one.
+
+        `is_granted` returns whether the token's access to a service has been checked already.
+        """
+        self._is_granted = is_granted
         self._label = naming.service_label(proxy_id, key.namespace)
         self._context = snapshots.track(key)
         self._handle = self._context.__enter__()
@@ -79,7 +85,8 @@ class SingleProxySource:
         snapshot = self._handle.snapshot
         if snapshot is None:
             return {} if self._handle.is_withdrawn else None
-        authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
+        if not self._is_granted(snapshot.service_ref):
+            authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
         return {self._label: snapshot}
 
 

@@ -22,7 +22,7 @@ from eventloop.tasks import Tasks
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity
-from mesh.snapshot.draft import Registration, Unavailable
+from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
     AccessDenied,
@@ -155,6 +155,7 @@ class ProxySnapshots:
         remote_address: Callable[[ScopedID], str | None] = lambda _: None,
         has_namespaces: Callable[[], bool] = lambda: False,
         namespaces: NamespaceTracker | None = None,
+        find_pod: Callable[[ScopedID], PodServices | None] = lambda _: None,
     ) -> None:
         """`synced` is set once the agent's services are in the catalog, since they also call each other.
 
@@ -162,6 +163,7 @@ class ProxySnapshots:
         agent to answer DNS queries.
         """
         self._remote_address = remote_address
+        self._find_pod = find_pod
         self._has_namespaces = has_namespaces
         self._namespaces = namespaces or NamespaceTracker(caller, cluster.datacenter)
         self._namespaces.on_change.append(self._namespace_changed)
@@ -263,8 +265,13 @@ class ProxySnapshots:
     def withdraw_namespace(self, namespace: str) -> None:
         """Stop the proxies of a deleted namespace, and drop the replies that they were composed of."""
         for proxy, handle in list(self._handles.items()):
-            if proxy[0].namespace == namespace:
+            if self._namespace_of(proxy[0]) == namespace:
                 self._withdraw(proxy, handle)
+
+    def _namespace_of(self, proxy_id: ScopedID) -> str:
+        """Return a proxy's namespace; a Pod may have left the one that it started in."""
+        pod = self._find_pod(proxy_id)
+        return pod.main.namespace if pod is not None else proxy_id.namespace
 
     def _withdraw(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> None:
         self._release_long_polls(proxy, set())
@@ -323,14 +330,15 @@ class ProxySnapshots:
         handle, service = self._handles.get(proxy), self._proxies.services.get(proxy_id)
         if handle is None:
             return
-        if self._namespaces.is_missing(proxy_id.namespace):
+        if self._namespaces.is_missing(self._namespace_of(proxy_id)):
             self._withdraw(proxy, handle)
             return
         if service is None or service.kind not in PROXY_KINDS:
             self._release_long_polls(proxy, set())
             handle.update(None)
             return
-        self._has_seen_namespace |= bool(service.namespace)
+        pod = self._find_pod(proxy_id)
+        self._has_seen_namespace |= any(item.namespace for item in (service, *(pod.further if pod else ())))
         cluster, remote_address = self._cluster, self._remote_address(proxy_id)
         registration = Registration(
             service,
@@ -343,6 +351,7 @@ class ProxySnapshots:
             has_ipv6=cluster.has_ipv6 or ":" in (service.address or remote_address or ""),
             locality=service.locality or cluster.locality or UNKNOWN_LOCALITY,
             recursors=cluster.recursors if reads_http and remote_address is not None else None,
+            pod=pod,
         )
         token, version = self._proxies.service_token(proxy_id), handle.version
         answers = await self._follow_dependencies(

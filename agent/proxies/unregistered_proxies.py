@@ -3,13 +3,14 @@
 import asyncio
 import hashlib
 from collections import ChainMap
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshots import SNAPSHOT_TTL, ProxyRegistry
 from mesh.naming import PREPARED_QUERY
+from model.acl.authorizer import Authorizer
 from model.codec.wire import Wire
 from model.kinds import CONNECT_PROXY
 from model.namespaces import split_namespace
@@ -72,14 +73,21 @@ class CombinedProxyRegistry:
     Implements `agent.proxies.snapshots.ProxyRegistry`.
     """
 
-    def __init__(self, registered: ProxyRegistry, caller: Caller, datacenter: str, named: Callable[[str], str]) -> None:
-        """`caller` and `named` are those of `CatalogProxies`."""
+    def __init__(
+        self,
+        registered: ProxyRegistry,
+        caller: Caller,
+        datacenter: str,
+        resolve_token: Callable[[str], Awaitable[Authorizer]],
+        has_namespaces: Callable[[], bool],
+    ) -> None:
+        """All arguments after `registered` are those of `CatalogProxies`."""
         self._registered = registered
         self._described: dict[ScopedID, NodeService] = {}
         self._tokens: dict[ScopedID, str] = {}
         self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
         self.on_change: list[Callable[[ScopedID], None]] = registered.on_change
-        self.catalogued = CatalogProxies(caller, datacenter, self._notify, named)
+        self.catalogued = CatalogProxies(caller, datacenter, self._notify, resolve_token, has_namespaces)
 
     @property
     def services(self) -> Mapping[ScopedID, NodeService]:

@@ -27,13 +27,14 @@ from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import checkpoint, defer
 from eventloop.tasks import Tasks
 from mesh import naming
-from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, WHOLE_HOST, parse_admin_address
+from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
 from mesh.envoy.resource import ORDER, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
+from model.kinds import PROXY_KINDS
 from model.namespaces import is_valid_name, partition_problem, stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
@@ -347,18 +348,22 @@ class DeltaXdsStream:
             return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
         key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
         is_remote = bool(host) and not snapshots.is_registered(key)
+        pod, catalogued = fields[POD].string_value, self._xds_server.catalogued
+        is_foreign = namespace != authorizer.home
         # In another namespace than the token's, the refusal must not depend on which proxies exist.
-        if (is_remote or namespace != authorizer.home) and not authorizer.within(namespace).allowed_some(
-            "service", "write"
-        ):
-            raise PermissionDenied("the token may not write any service")
+        if (is_remote or is_foreign) and not authorizer.within(namespace).allowed_some("service", "write"):
+            may_have_moved = is_remote and (pod or not is_foreign)
+            if not (may_have_moved and authorizer.allowed_some_anywhere("service", "write")):
+                raise PermissionDenied("the token may not write any service")
         if is_remote:
             self._xds_server.add_remote(self)
             stack = contextlib.ExitStack()
-            key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token, namespace))
+            key = stack.enter_context(catalogued.track(host, key, token, authorizer, pod))
             self._close_callbacks.append(stack.close)
             self._known_as = key
-        return SingleProxySource(snapshots, key, node.id, self._on_change, self._prepare)
+        return SingleProxySource(
+            snapshots, key, node.id, self._on_change, self._prepare, partial(catalogued.is_granted, key)
+        )
 
     def _decode(self, message: bytes) -> "_DeltaRequest":
         try:
@@ -486,18 +491,29 @@ class DeltaXdsStream:
             return
         try:
             self._authorizer = await self._xds_server.tokens.authorizer(self._call.metadata.get(TOKEN_HEADER, ""))
+            if self._known_as is not None:
+                self._xds_server.catalogued.authorize(self._known_as, self._authorizer)
             snapshots = self._source.snapshots(self._authorizer) if self._source is not None else None
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()
             elif snapshots is None and self._version <= 0:
                 self._withdraw_unregistered()
-            service = self._xds_server.catalogued.service_instead(self._known_as) if self._known_as else None
-            if service is not None and self._authorizer.within(service.namespace).service_read(service.service):
-                self.finish(Code.INTERNAL, NOT_A_PROXY)
+            if self._known_as is not None:
+                self._refuse_unserved(self._known_as, self._authorizer)
         except AccessDenied as error:
             self._reject(error)
         except RpcError:
             pass
+
+    def _refuse_unserved(self, key: ScopedID, authorizer: Authorizer) -> None:
+        """End the stream if its registration exists, but is not for this Envoy. Raises RpcError."""
+        service = self._xds_server.catalogued.find_unserved(key)
+        if service is None or not authorizer.within(service.namespace).service_read(service.service):
+            return
+        if service.kind in PROXY_KINDS:
+            authorizer.within(service.namespace).require("service", "write", service.proxy.destination_service_name)
+        else:
+            self.finish(Code.INTERNAL, NOT_A_PROXY)
 
     def _withdraw_unregistered(self) -> None:
         """Stop an Envoy that was not connected when its registration was deleted with its namespace."""

@@ -41,10 +41,12 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProxyIdentity(NamedTuple):
-    """The ID of a Pod's proxy in the catalog, and its token."""
+    """The ID of a Pod's proxy in the catalog, and its token; the other fields are as in `PodProxy`."""
 
     proxy_id: str
     token: str
+    namespace: str = ""
+    pod: str = ""
 
 
 class PodRecord(msgspec.Struct, frozen=True):
@@ -53,6 +55,8 @@ class PodRecord(msgspec.Struct, frozen=True):
     visitor: JoinRequest
     proxy_id: str = ""
     token: str = ""
+    namespace: str = ""
+    pod: str = ""
 
 
 class Login(Protocol):
@@ -115,7 +119,14 @@ class PodRegistry:
             if not member.proxy_id and is_ours(name) and name not in self._join_tasks:
                 self._join_tasks[name] = self._tasks.run("adding a Pod", self._join(name, member.visitor))
         return [
-            PodProxy(entry.proxy_id, self._node, entry.token, Network(str(self._netns_directory / name), self._ipv6))
+            PodProxy(
+                entry.proxy_id,
+                self._node,
+                entry.token,
+                Network(str(self._netns_directory / name), self._ipv6),
+                entry.namespace,
+                entry.pod,
+            )
             for name, (_, entry) in sorted(self._records.items())
             if entry.proxy_id
         ]
@@ -124,9 +135,7 @@ class PodRegistry:
         try:
             identity = await self._wait_for_login(request)
             # Its credential is no longer needed.
-            self._write(
-                network, PodRecord(msgspec.structs.replace(request, credential=""), identity.proxy_id, identity.token)
-            )
+            self._write(network, PodRecord(msgspec.structs.replace(request, credential=""), *identity))
         except Exception:
             log.exception("cannot add a Pod: pod=%s/%s", request.namespace, request.name)
             await asyncio.sleep(MAX_PAUSE)

@@ -184,6 +184,8 @@ def assignment_message(cluster: str, endpoints: tuple[Endpoint, ...]) -> Message
             member.endpoint.address.CopyFrom(
                 type(member.endpoint.address)(**address_message(endpoint.address, endpoint.port))
             )
+            if endpoint.alternative:
+                member.endpoint.additional_addresses.add(address=address_message(endpoint.alternative, endpoint.port))
             member.load_balancing_weight.value = endpoint.weight
     return message
 

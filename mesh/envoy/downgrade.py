@@ -179,6 +179,15 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
     "envoy.config.core.v3.HeaderValueOption": (
         _Change((1, 24), "append_action", lambda option: option.append_action, _use_append_flag),
     ),
+    "envoy.config.endpoint.v3.Endpoint": (
+        _Change(
+            (1, 28),
+            "reaching a program that listens only on its Pod's address",
+            lambda endpoint: endpoint.additional_addresses,
+            _clear("additional_addresses"),
+            is_equivalent=False,
+        ),
+    ),
     "envoy.config.listener.v3.Listener": (
         _Change(
             (1, 28),

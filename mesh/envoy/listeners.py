@@ -63,16 +63,20 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     message.access_log.extend(access_logs(telemetry.access_log, listener=True))
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()
-    if any(_may_be_silent(listener, chain) for chain in listener.chains):
+    if _may_wait_for_silent_callers(listener):
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True
     return message
 
 
-def _may_be_silent(listener: Listener, chain: FilterChain) -> bool:
-    """Return whether a chain makes Envoy wait for a handshake from callers that may wait for their server."""
-    is_plain = chain.plain_only and isinstance(chain.proxy, TcpProxy)
-    return is_plain or (listener.redirected and bool(chain.server_names))
+def _may_wait_for_silent_callers(listener: Listener) -> bool:
+    """Return whether Envoy waits for a handshake from callers that may wait for their server."""
+    chains = listener.chains
+    if listener.redirected and not listener.reads_server_names and any(chain.server_names for chain in chains):
+        return True
+    plain = [chain for chain in chains if chain.tls is None and isinstance(chain.proxy, TcpProxy)]
+    secure_ports = {chain.port for chain in chains if chain.tls is not None and listener.reads_server_names}
+    return any(chain.plain_only or chain.port in secure_ports for chain in plain)
 
 
 def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
@@ -80,6 +84,8 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
     if listener.redirected:
         yield named_config("envoy.filters.listener.original_dst", original_dst_pb2.OriginalDst())
     inspected_ports = {chain.port for chain in listener.chains if _needs_client_hello(chain)}
+    if listener.reads_server_names:
+        inspected_ports |= {chain.port for chain in listener.chains if chain.tls is not None}
     if inspected_ports:
         inspector = named_config("envoy.filters.listener.tls_inspector", tls_inspector_pb2.TlsInspector())
         # It waits for the caller's data, so it would delay protocols in which the server speaks first.

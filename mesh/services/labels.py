@@ -20,3 +20,8 @@ def metadata_key(label: str) -> str:
         return key
     digest = hashlib.sha256(label.encode(errors="replace")).hexdigest()[:16]
     return f"label-{digest}"
+
+
+def pod_key(uid: str, proxy_port: int) -> str:
+    """Return what the proxy registrations that share one Envoy have in common; a Pod may have several Envoys."""
+    return f"{uid}:{proxy_port}"

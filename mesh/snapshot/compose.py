@@ -19,6 +19,7 @@ from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
 from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, WorkloadLabels
+from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.kinds import CONNECT_PROXY, ServiceKind
@@ -54,6 +55,7 @@ def compose(registration: Registration, results: Results) -> Composition:
     _COMPOSERS[service.kind](draft, trust_domain)
     add_telemetry_listener(draft, trust_domain)
     add_extensions(draft, trust_domain)
+    merge_further_services(draft, trust_domain)
     add_safe_retries(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
     routes = list(draft.routes.values())
@@ -88,7 +90,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         name_servers=tuple(draft.name_servers),
         udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
-        has_unprivileged_code=_has_unprivileged_code(draft),
+        has_unprivileged_code=any(map(_has_unprivileged_code, (draft, *draft.further))),
         namespace=draft.namespace,
     )
     return Composition(snapshot, dependencies)

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple, TypeVar, cast
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.naming import PREPARED_QUERY, gateway_wildcards
+from mesh.naming import PREPARED_QUERY, gateway_wildcards, local_cluster_name
 from mesh.policies.selection import Workload, select, workload_of
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances, Intentions, NamespacesEnabled, Rules
@@ -33,6 +33,7 @@ from mesh.snapshot.settings import PROXY_KEYS, Settings
 from model.budget import charge
 from model.kinds import EntryKind
 from model.namespaces import partition_problem, resolve
+from model.scoped_ids import ScopedID
 from model.structs.catalog import ExposePath, Locality, NodeService, Upstream
 from model.structs.config_entries import (
     MeshConfigEntry,
@@ -45,6 +46,14 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry
 T = TypeVar("T")
 
 
+class PodServices(NamedTuple):
+    """The proxy registrations that one Envoy of a Pod serves; `first` is the ID that it was started with."""
+
+    first: ScopedID
+    main: NodeService
+    further: tuple[NodeService, ...] = ()
+
+
 class Registration(NamedTuple):
     """A proxy as registered with its agent, central defaults included.
 
@@ -53,7 +62,7 @@ class Registration(NamedTuple):
     plane only carries bytes, so routers, splitters and everything else about requests is left out. `consul_version` is
     the one that lictor emulates. `has_ipv6`: whether connections by IPv6 may be redirected to the proxy, too.
     `locality` is where the proxy runs, if that is known. `recursors` are the DNS servers for names outside the mesh,
-    for a proxy that may have to answer DNS requests, else None.
+    for a proxy that may have to answer DNS requests, else None. For the sidecar of a `pod`, `service` is its main one.
     """
 
     service: NodeService
@@ -67,6 +76,7 @@ class Registration(NamedTuple):
     has_ipv6: bool = False
     locality: Locality = UNKNOWN_LOCALITY
     recursors: tuple[Endpoint, ...] | None = None
+    pod: PodServices | None = None
 
 
 class Unavailable(NamedTuple):
@@ -106,6 +116,10 @@ class Draft:
         self.name_servers: list[NameServer] = []
         self.udp_listeners: list[UdpListener] = []
         self.problems: list[str] = []
+        self.inbound_suffix = ""
+        """Distinguishes the inbound clusters and route tables of a Pod's services."""
+        self.further: list[Draft] = []
+        """The drafts for the inbound side of a Pod's further services."""
         self.dns_names: set[str] = set()
         """Host names that the proxy's certificate must be valid for."""
         config = registration.service.proxy.config
@@ -117,6 +131,18 @@ class Draft:
         upstreams = filter(self._check_partition, self.service.proxy.upstreams or ())
         self.upstreams = [self._resolve_upstream(item) for item in upstreams]
         """Those of the registration, each with its namespace in stored form."""
+
+    def add_further(self, service: NodeService) -> "Draft":
+        """Return the draft for another registration of the Pod, which has its own listeners and extensions."""
+        draft = Draft(self.registration._replace(service=service), self._results)
+        draft.dependencies, draft.routes, draft.peers = self.dependencies, self.routes, self.peers
+        draft.clusters, draft.endpoints, draft.certificates = self.clusters, self.endpoints, self.certificates
+        self.further.append(draft)
+        return draft
+
+    def local_cluster_name(self, port: str) -> str:
+        """Return the cluster for a port of the sidecar's service; `port` is "" for the default one."""
+        return local_cluster_name(port + self.inbound_suffix)
 
     @property
     def has_namespaces(self) -> bool:

@@ -1,6 +1,7 @@
 """The inbound side of a sidecar: calls from the mesh to each port of the service, and exposed paths."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -9,12 +10,13 @@ from mesh.chains import UDP
 from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.headers import MAX_HEADERS_KB
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
-from mesh.naming import LOCAL_CLUSTER, PERMISSIVE_LISTENER, PUBLIC_LISTENER
+from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
+from mesh.policies.selection import mutual_tls_mode
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization, for_plain_callers, for_port
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.endpoints import is_address
+from mesh.snapshot.endpoints import is_address, is_ip_address
 from mesh.snapshot.parts import (
     AppProtocol,
     Cluster,
@@ -29,7 +31,6 @@ from mesh.snapshot.parts import (
 )
 from mesh.snapshot.requests import (
     Authorization,
-    Normalization,
     RequestMatch,
     Route,
     RouteTable,
@@ -40,19 +41,69 @@ from mesh.snapshot.settings import EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
 from model.structs.catalog import ExposePath
 
+CUSTOM_LISTENER = "envoy_public_listener_json"
 _HTTP2 = ("http2", "grpc")
+
+
+class InboundPort(NamedTuple):
+    """A port of a service, the rules for its callers, and its chain for TLS; `name` is "" for the default one."""
+
+    name: str
+    number: int
+    authorization: Authorization
+    chain: FilterChain
 
 
 def add_public_listener(draft: Draft, trust_domain: str) -> None:
     """Add the listener for calls from the mesh, and a cluster for each port of the service itself."""
-    proxy, settings = draft.service.proxy, draft.settings
-    address = settings.string("bind_address") or draft.bind_address
-    port = int(settings.number("bind_port", 0, 65535) or draft.service.port)
-    custom_listener = settings.string("envoy_public_listener_json")
-    validated = validated_providers(proxy.envoy_extensions)
-    authorization_rules = compose_authorization(
-        draft, proxy.destination_service_name, draft.namespace, trust_domain, validated
+    authorization = compose_own_authorization(draft, trust_domain)
+    ports, tunnels = compose_ports(draft, lambda _: authorization)
+    by_number = {port.number: port for port in (*ports[1:], ports[0])}
+    permissive = [port for number, port in by_number.items() if tls_mode(draft, number) == PERMISSIVE]
+    chains = [port.chain for port in ports]
+    # Services have callers without TLS while they migrate into the mesh. Their calls are redirected here.
+    chains += (
+        FilterChain(compose_plain_proxy(draft, port), PERMISSIVE_LISTENER, port=port.number) for port in permissive
     )
+    chains += compose_direct_plain_chains(draft, ports[0])
+    listener = compose_listener(draft, (*chains, *tunnels), bool(permissive))
+    if custom := draft.settings.string(CUSTOM_LISTENER):
+        normalization = draft.normalization(authorization.matches_paths)
+        listener = msgspec.structs.replace(listener, custom=custom, normalization=normalization)
+    draft.listeners.append(listener)
+
+
+def compose_own_authorization(draft: Draft, trust_domain: str) -> Authorization:
+    """Return the rules for the callers of a sidecar's service."""
+    proxy = draft.service.proxy
+    validated = validated_providers(proxy.envoy_extensions)
+    return compose_authorization(draft, proxy.destination_service_name, draft.namespace, trust_domain, validated)
+
+
+def listener_port(draft: Draft) -> int:
+    """Return the port at which a sidecar listens for calls from the mesh."""
+    return int(draft.settings.number("bind_port", 0, 65535) or draft.service.port)
+
+
+def compose_listener(draft: Draft, chains: Sequence[FilterChain], is_redirected: bool) -> Listener:
+    """Return the listener for calls from the mesh."""
+    address, port = draft.settings.string("bind_address") or draft.bind_address, listener_port(draft)
+    return Listener(
+        naming.listener_name(PUBLIC_LISTENER, address, port),
+        address,
+        port,
+        "inbound",
+        tuple(chains),
+        redirected=is_redirected,
+        balance_connections=bool(draft.settings.choice("balance_inbound_connections", (EXACT_BALANCE,))),
+    )
+
+
+def compose_ports(
+    draft: Draft, authorization_at: Callable[[int], Authorization]
+) -> tuple[list[InboundPort], list[FilterChain]]:
+    """Return the ports of a service, the default one first, and the chains for datagrams; adds their clusters."""
+    proxy, settings = draft.service.proxy, draft.settings
     protocols = settings.section(PORT_PROTOCOLS)
     # The default port is called without a name, and also by its name if that has a different protocol.
     port_numbers = {
@@ -60,64 +111,50 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
         for item in proxy.local_service_ports or ()
         if not item.default or protocols.string(item.name) not in ("", settings.string("protocol"))
     }
-    protocol = draft.protocol(settings.string("protocol"))
-    _add_local_cluster(draft, "", proxy.local_service_port, protocol)
-    # A custom listener has routes of its own, so the rules are part of the chain.
-    chains = [_compose_chain(draft, authorization_rules, "", "tcp" if custom_listener else protocol)]
-    tunnels = []
-    if settings.string("protocol") == UDP:
-        names = {item.name.lower() for item in proxy.local_service_ports or ()} - port_numbers.keys()
-        tunnels += compose_tunnel_chains(draft, chains[0], ("", *sorted(names)))
-    for name, number in port_numbers.items():
-        declared = protocols.string(name) or settings.string("protocol")
-        _add_local_cluster(draft, name, number, draft.protocol(declared))
-        chains.append(_compose_chain(draft, authorization_rules, name, draft.protocol(declared)))
+    default_names = sorted({item.name.lower() for item in proxy.local_service_ports or ()} - port_numbers.keys())
+    ports, tunnels = [], []
+    for name, number in (("", proxy.local_service_port), *port_numbers.items()):
+        declared = (name and protocols.string(name)) or settings.string("protocol")
+        protocol, authorization = draft.protocol(declared), authorization_at(number)
+        _add_local_cluster(draft, name, number, protocol)
+        if not name and settings.string(CUSTOM_LISTENER):
+            protocol = "tcp"  # A custom listener has routes of its own, so the rules are part of the chain.
+        chain = _compose_chain(draft, authorization, name, protocol)
+        ports.append(InboundPort(name, number, authorization, chain))
         if declared == UDP:
-            tunnels += compose_tunnel_chains(draft, chains[-1], (name,))
-    if proxy.mutual_tls_mode == PERMISSIVE:
-        numbers = {number: name for name, number in (*port_numbers.items(), ("", proxy.local_service_port))}
-        chains += _plain_chains(
-            draft, authorization_rules, dict(zip(("", *port_numbers), chains, strict=True)), numbers
-        )
-    draft.listeners.append(
-        Listener(
-            naming.listener_name(PUBLIC_LISTENER, address, port),
-            address,
-            port,
-            "inbound",
-            (*chains, *tunnels),
-            redirected=proxy.mutual_tls_mode == PERMISSIVE,
-            balance_connections=bool(settings.choice("balance_inbound_connections", (EXACT_BALANCE,))),
-            custom=custom_listener,
-            normalization=draft.normalization(authorization_rules.matches_paths)
-            if custom_listener
-            else Normalization(),
-        )
-    )
+            tunnels += compose_tunnel_chains(draft, chain, (name,) if name else ("", *default_names))
+    return ports, tunnels
 
 
-def _plain_chains(
-    draft: Draft, authorization: Authorization, secure: Mapping[str, FilterChain], numbers: Mapping[int, str]
-) -> Iterator[FilterChain]:
-    """Yield the chains for callers without TLS, which services have while they migrate into the mesh.
+def tls_mode(draft: Draft, number: int, fallback: str = "") -> str:
+    """Return the mode of mutual TLS at a port of a service; "" is strict.
 
-    Calls to the service's own ports (`numbers`, with their names) that are redirected here get through. With the
-    extension for plain callers, so do calls to the proxy's port, and intentions apply. `secure` has the chains for TLS.
+    It is that of a policy, else the proxy's own, else the `fallback`, else that of a policy that is only a default.
     """
-    checks_plain_callers = any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
+    explicit = mutual_tls_mode([policy for policy in draft.policies if not policy.is_default], number)
+    return explicit or draft.service.proxy.mutual_tls_mode or fallback or mutual_tls_mode(draft.policies, number)
 
-    def proxy_for(port: str) -> TcpProxy | HttpProxy:
-        if not checks_plain_callers:
-            return TcpProxy((WeightedCluster(naming.local_cluster_name(port)),))
-        proxy = secure[port].proxy
-        assert not isinstance(proxy, UdpTunnel)
-        at_port = draft.routes[proxy.routes].authorization if isinstance(proxy, HttpProxy) else None
-        return _plain_proxy(draft, for_plain_callers(at_port or authorization), proxy)
 
-    for number, name in numbers.items():
-        yield FilterChain(proxy_for(name), PERMISSIVE_LISTENER, port=number)
-    if checks_plain_callers:
-        yield FilterChain(proxy_for(""), PERMISSIVE_LISTENER, plain_only=True)
+def _checks_plain_callers(draft: Draft) -> bool:
+    return any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
+
+
+def compose_direct_plain_chains(draft: Draft, default: InboundPort) -> list[FilterChain]:
+    """Return the chain, if any, for calls without TLS to the proxy's own port, as the extension for them allows."""
+    if not _checks_plain_callers(draft) or tls_mode(draft, default.number) != PERMISSIVE:
+        return []
+    return [FilterChain(compose_plain_proxy(draft, default), PERMISSIVE_LISTENER, plain_only=True)]
+
+
+def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy:
+    """Return the proxy for a port's callers without TLS. Intentions apply only with the extension for those."""
+    secure = port.chain.proxy
+    assert not isinstance(secure, UdpTunnel)
+    if not _checks_plain_callers(draft):
+        local = (WeightedCluster(draft.local_cluster_name(port.name)),)
+        return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)
+    at_port = draft.routes[secure.routes].authorization if isinstance(secure, HttpProxy) else None
+    return _plain_proxy(draft, for_plain_callers(at_port or port.authorization), secure)
 
 
 def _plain_proxy(draft: Draft, authorization: Authorization, secure: TcpProxy | HttpProxy) -> TcpProxy | HttpProxy:
@@ -132,6 +169,13 @@ def _plain_proxy(draft: Draft, authorization: Authorization, secure: TcpProxy | 
     return msgspec.structs.replace(secure, routes=table, client_certificate="drop")
 
 
+def _local_endpoint(draft: Draft, number: int) -> Endpoint:
+    """Return the address of a port of the service. A program in a Pod may listen only on the Pod's address."""
+    address, own = draft.service.proxy.local_service_address or "127.0.0.1", draft.service.address
+    has_alternative = draft.registration.pod is not None and number and address == "127.0.0.1" != own
+    return Endpoint(address, number, alternative=own if has_alternative and is_ip_address(own) else "")
+
+
 def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtocol) -> None:
     proxy, settings = draft.service.proxy, draft.settings
     own_host, colon, own_port = settings.string("local_service_address").rpartition(":")
@@ -140,10 +184,10 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
     elif colon and not port and own_port.isascii() and own_port.isdigit() and 0 < int(own_port) <= 65535:
         local = Endpoint(own_host.strip("[]") or "127.0.0.1", int(own_port))
     else:
-        local = Endpoint(proxy.local_service_address or "127.0.0.1", number)
+        local = _local_endpoint(draft, number)
     draft.add_cluster(
         Cluster(
-            naming.local_cluster_name(port),
+            draft.local_cluster_name(port),
             proxy.destination_service_name,
             "static",
             (local,),
@@ -159,12 +203,12 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
     """Return the chain for calls to a port, which callers name by their ALPN; "" for the default port."""
     settings = draft.settings
     max_connections = settings.count("max_inbound_connections") or 0
-    destination = (WeightedCluster(naming.local_cluster_name(port)),)
+    destination = (WeightedCluster(draft.local_cluster_name(port)),)
     handler: TcpProxy | HttpProxy
     if protocol == "tcp":
         handler = TcpProxy(destination, authorization=authorization_rules, max_connections=max_connections)
     else:
-        table = naming.public_routes(port)
+        table = naming.public_routes(port + draft.inbound_suffix)
         handler = HttpProxy(
             table,
             protocol,
@@ -181,7 +225,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             timeout=settings.milliseconds("local_request_timeout_ms"),
             idle_timeout=settings.milliseconds("local_idle_timeout_ms"),
         )
-        at_port = for_port(authorization_rules, draft.clusters[naming.local_cluster_name(port)].endpoints[0].port)
+        at_port = for_port(authorization_rules, draft.clusters[draft.local_cluster_name(port)].endpoints[0].port)
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.peers)
     tls = ServerTls(
@@ -203,13 +247,11 @@ def add_exposed_paths(draft: Draft) -> None:
             continue
         used_ports.add(path.listener_port)
         port = path.local_path_port or proxy.local_service_port
-        cluster, protocol = LOCAL_CLUSTER, draft.protocol(path.protocol.lower() or "http")
+        cluster, protocol = draft.local_cluster_name(""), draft.protocol(path.protocol.lower() or "http")
         # The service's own cluster may not be known to speak HTTP/2.
-        if port != proxy.local_service_port or (
-            protocol in _HTTP2 and draft.clusters[LOCAL_CLUSTER].protocol not in _HTTP2
-        ):
+        if port != proxy.local_service_port or (protocol in _HTTP2 and draft.clusters[cluster].protocol not in _HTTP2):
             cluster = naming.exposed_cluster(port)
-            local = Endpoint(proxy.local_service_address or "127.0.0.1", port)
+            local = _local_endpoint(draft, port)
             draft.add_cluster(Cluster(cluster, discovery="static", endpoints=(local,), protocol=protocol))
         draft.listeners.append(_exposed_listener(draft, path, cluster))
 

@@ -143,6 +143,8 @@ class Endpoint(Part, frozen=True):
     port: int
     weight: int = 1
     priority: int = 0
+    alternative: str = ""
+    """Another IP address, which is tried when a connection to the first one fails."""
     workload: WorkloadLabels | None = None
     """That of a Pod."""
 
@@ -334,6 +336,8 @@ class Listener(Part, frozen=True):
     """The request normalization of a custom listener; other listeners have it in `HttpProxy`."""
     is_dual_stack: bool = False
     """Whether a listener at `::` also accepts IPv4."""
+    reads_server_names: bool = False
+    """Whether it reads them before any chain needs that, so that adding such a chain closes no connection."""
 
 
 class Tunneling(Part, frozen=True):
@@ -406,6 +410,8 @@ class Extension(Part, frozen=True):
     cluster: str = ""
     namespace: str | None = None
     """That of the services that the arguments name without one, in stored form; None while namespaces are off."""
+    parts: tuple[str, ...] = ()
+    """If set, the only clusters and route tables that it applies to, with the chains that lead to them."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):

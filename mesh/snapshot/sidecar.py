@@ -39,6 +39,7 @@ from mesh.snapshot.parts import (
     TcpProxy,
     port_protocol,
 )
+from mesh.snapshot.pod.listener import add_pod_listener
 from mesh.snapshot.requests import WeightedCluster
 from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
@@ -57,7 +58,10 @@ def compose_sidecar(draft: Draft, trust_domain: str) -> None:
         draft.add_problem(f"the proxy's configuration: unknown Mode {mode!r}, using direct")
     if (tls := draft.service.proxy.mutual_tls_mode) not in ("", "strict", PERMISSIVE):
         draft.add_problem(f"the proxy's configuration: unknown MutualTLSMode {tls!r}, using strict")
-    add_public_listener(draft, trust_domain)
+    if draft.registration.pod is not None:
+        add_pod_listener(draft, draft.registration.pod, trust_domain)
+    else:
+        add_public_listener(draft, trust_domain)
     add_exposed_paths(draft)
     explicit = [item for item in draft.upstreams if item.destination_name != "*"]
     upstreams = Upstreams(draft, trust_domain)
@@ -75,9 +79,11 @@ def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:
     if problem := telemetry_socket.directory_problem(directory):
         draft.add_problem(f"the proxy's configuration: {problem}")
         return
+    pod = draft.registration.pod
+    proxy_id, namespace = pod.first if pod is not None else (draft.service.id, draft.namespace)
     upstream = Upstream(
         destination_name=telemetry_socket.COLLECTOR,
-        local_bind_socket_path=telemetry_socket.socket_path(directory, draft.service.id, draft.namespace),
+        local_bind_socket_path=telemetry_socket.socket_path(directory, proxy_id, namespace),
         config={"protocol": "grpc"},
     )
     Upstreams(draft, trust_domain).add_listener(upstream)

@@ -25,6 +25,8 @@ TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
 _TYPE = "type.googleapis.com/envoy."
 WHOLE_HOST = "whole_host"
 """The key in `node.metadata` of an Envoy that is the proxy of all services of its host."""
+POD = "lictor_pod"
+"""The key in `node.metadata` by which a Pod's Envoy finds its registrations, even without the one of its ID."""
 ADMIN_ADDRESS = "admin_address"
 """The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
 
@@ -108,6 +110,8 @@ class Bootstrap(NamedTuple):
     """That of the proxy, in stored form."""
     hosts_namespaces: bool = False
     """Whether the services of its host may be in several namespaces."""
+    pod: str = ""
+    """For the sidecar of a Pod, its `mesh.services.labels.pod_key`."""
 
 
 def compose_bootstrap(options: Bootstrap) -> dict[str, Any]:
@@ -218,6 +222,8 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     metadata = {"namespace": spelled(bootstrap.namespace), "partition": DEFAULT_PARTITION}
     if bootstrap.node:
         metadata["node_name"] = bootstrap.node
+    if bootstrap.pod:
+        metadata[POD] = bootstrap.pod
     if bootstrap.whole_host:
         metadata[WHOLE_HOST] = "true"
     if (bootstrap.whole_host or bootstrap.holds_keys) and bootstrap.admin != DEFAULT_ADMIN:

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+import msgspec
 from envoy.extensions.filters.http.aws_lambda.v3 import aws_lambda_pb2
 from envoy.extensions.filters.http.header_to_metadata.v3 import header_to_metadata_pb2
 from envoy.extensions.filters.http.lua.v3 import lua_pb2
@@ -40,7 +41,7 @@ from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, W
 from mesh.extensions.istio_metrics import IstioMetrics
 from mesh.extensions.rules import ISTIO_METRICS, KINDS, TRACING, version_matches
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
-from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener, WorkloadLabels
+from mesh.snapshot.parts import Cluster, Endpoint, Extension, FilterChain, HttpProxy, Listener, TcpProxy, WorkloadLabels
 from mesh.snapshot.requests import RouteTable
 from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
@@ -82,7 +83,11 @@ def apply_extensions(message: Message, part: Part, extensions: Sequence[Extensio
     for extension in extensions:
         try:
             arguments = decode_ignoring_unknown(KINDS[extension.name], json.loads(extension.arguments))
-            _EFFECTS[type(arguments)](message, part, arguments, extension)
+            effect = _EFFECTS[type(arguments)]
+            if extension.parts and isinstance(part, Listener):
+                _apply_to_chains(message, part, effect, arguments, extension)
+            elif not extension.parts or part.name in extension.parts:
+                effect(message, part, arguments, extension)
         except (WeakError, json_format.ParseError, TypeError, ValueError, AttributeError) as error:
             reason = f"the extension {extension.name} cannot be applied: {error}"
             if extension.required:
@@ -101,6 +106,29 @@ def _reporting_direction(listener: Listener) -> str:
     """Like `_direction`, but a terminating gateway reports as a caller, as the other gateways do."""
     is_terminating = listener.direction == "inbound" and not naming.is_exposed_routes(listener.name)
     return _direction(listener) or ("outbound" if is_terminating else "")
+
+
+def _apply_to_chains(
+    message: Message, listener: Listener, effect: Effect, arguments: Any, extension: Extension
+) -> None:
+    """Apply an extension only to the chains of a listener that lead to its `parts`."""
+    if listener.custom:
+        return
+    chosen = [number for number, chain in enumerate(listener.chains) if _destination(chain) in extension.parts]
+    if chosen:
+        excerpt = type(message)(filter_chains=[message.filter_chains[number] for number in chosen])
+        chains = tuple(listener.chains[number] for number in chosen)
+        effect(excerpt, msgspec.structs.replace(listener, chains=chains), arguments, extension)
+        for number, changed in zip(chosen, excerpt.filter_chains, strict=True):
+            message.filter_chains[number].CopyFrom(changed)
+
+
+def _destination(chain: FilterChain) -> str:
+    """Return the route table or the first cluster of a chain."""
+    proxy = chain.proxy
+    if isinstance(proxy, TcpProxy):
+        return proxy.clusters[0].cluster if proxy.clusters else ""
+    return proxy.routes if isinstance(proxy, HttpProxy) else proxy.cluster
 
 
 def endpoint_extensions(extensions: Sequence[Extension]) -> tuple[Extension, ...]:

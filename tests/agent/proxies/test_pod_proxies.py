@@ -37,9 +37,9 @@ class Tokens:
             def allowed(kind: str, access: str, name: str) -> bool:
                 return str(ScopedID(name, namespace)) == secret
 
-            return SimpleNamespace(allowed_some=lambda *_: True, allowed=allowed)
+            return SimpleNamespace(allowed=allowed)
 
-        return SimpleNamespace(within=within)
+        return SimpleNamespace(within=within, allowed_some_anywhere=lambda *_: True)
 
 
 class Node:
@@ -53,7 +53,9 @@ class Node:
             track=lambda key: contextlib.nullcontext(self.kept.setdefault(key, ProxySnapshotHandle()))
         )
         catalogued: Any = SimpleNamespace(
-            track=lambda node, proxy_id, token, namespace: contextlib.nullcontext(str(ScopedID(proxy_id, namespace))),
+            track=lambda node, proxy_id, *_: contextlib.nullcontext(str(proxy_id)),
+            authorize=lambda *_: None,
+            is_granted=lambda *_: False,
             services=self.services,
             has_synced=lambda key: True,
         )

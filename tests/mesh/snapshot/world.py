@@ -11,7 +11,7 @@ from mesh.services.central_defaults import defaults_name, upstreams_of, with_def
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
-from mesh.snapshot.draft import Registration, Unavailable
+from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, TrustBundle
 from mesh.snapshot.requests import RouteTable
 from model.errors import RpcError
@@ -123,7 +123,7 @@ class World:
         except RpcError as error:
             return Unavailable(error.text)
 
-    async def compose(self, service: NodeService) -> Snapshot:
+    async def compose(self, service: NodeService, pod: PodServices | None = None) -> Snapshot:
         """Compose a proxy's snapshot, resolving dependencies until none is missing."""
         config = await self.server.call(
             "ConfigEntry.ResolveServiceConfig",
@@ -136,6 +136,7 @@ class World:
             reads_http=self.reads_http,
             locality=service.locality or UNKNOWN_LOCALITY,
             recursors=self.recursors,
+            pod=pod,
         )
         self.answers = {}
         for _ in range(10):

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from agent.cli.commands.connect.envoy import check_version, find_binary
-from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
+from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
 from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, current_pod, read_file
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
@@ -134,10 +134,10 @@ class _LoginAttempt:
             registration = self._login.attempt()
         except (ApiError, CommandError) as error:
             return f"{waits_for}: {error}"
-        return (
-            ProxyIdentity(registration["ID"], self._login.token)
-            if registration is not None
-            else self._login.pending_step
+        if registration is None:
+            return self._login.pending_step
+        return ProxyIdentity(
+            registration["ID"], self._login.token, namespace_of(registration), pod_key_of(registration)
         )
 
 

@@ -11,7 +11,10 @@ from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from mesh import naming
+from mesh.services.labels import MAIN_SERVICE, POD_UID, pod_key
 from model.errors import ACLDisabled, ACLNotFound
+from model.kinds import CONNECT_PROXY
+from model.namespaces import ANY_NAMESPACE, stored
 
 
 class PodIdentity(NamedTuple):
@@ -59,8 +62,6 @@ class PodLogin:
         self._credential = credential
         self._service = service
         self._number = number
-        self._identities: set[str] = set()
-        """The token's service identities."""
         self._has_renewed = False
         self.token = ""
 
@@ -80,44 +81,64 @@ class PodLogin:
                 if not isinstance(error.cause, ACLDisabled):
                     raise
                 self._auth_method = ""  # Manifests cannot know whether external servers use ACLs.
-        pod = self._pod
-        query_filter = f'Kind != "" and Meta["pod-uid"] == "{pod.uid}"'
-        if self._service:
-            query_filter += f' and Proxy.DestinationServiceName == "{self._service}"'
-        path = f"/v1/catalog/node-services/{pod.node}"
         try:
-            result = (
-                self._servers.request("GET", path, self.token, **{"filter": query_filter, "merge-central-config": ""})
-                or {}
-            )
+            return self._choose(self._list_proxies())
         except ApiError as error:
             if self.token and isinstance(error.cause, ACLNotFound):
                 # The token was deleted, by an operator or by a controller that knows only the Pod's predecessor.
                 self.token = ""
             raise
-        registration: dict[str, Any] | None = next(iter(result.get("Services") or ()), None)
-        if registration is not None and self.token:
-            self._renew_early_token(registration)
-        return registration
 
-    def _renew_early_token(self, registration: dict[str, Any]) -> None:
-        """Log in again if the token may lack permissions.
+    def _list_proxies(self) -> list[dict[str, Any]]:
+        """Return the Pod's proxies in all namespaces, with central defaults."""
+        pod = self._pod
+        query_filter = f'Kind != "" and Meta["{POD_UID}"] == "{pod.uid}"'
+        if self._service:
+            query_filter += f' and Proxy.DestinationServiceName == "{self._service}"'
+        path, query = f"/v1/catalog/node-services/{pod.node}", {"filter": query_filter, "merge-central-config": True}
+        try:
+            result = self._servers.request("GET", path, self.token, ns=ANY_NAMESPACE, **query)
+        except ApiError as error:
+            if error.status != 400:
+                raise
+            result = self._servers.request("GET", path, self.token, **query)  # Namespaces are not enabled.
+        return list((result or {}).get("Services") or ())
 
-        Permissions are set up before the registration, but possibly after the login: a Pod may have several services,
-        and a gateway also has a role.
-        """
-        service = (registration.get("Proxy") or {}).get("DestinationServiceName")
-        is_early = service not in self._identities if service else registration.get("Kind", "").endswith("-gateway")
-        if is_early and not self._has_renewed:
-            self._has_renewed = True
+    def _choose(self, proxies: list[dict[str, Any]]) -> dict[str, Any] | None:
+        """Return the main one of the proxies that the token may run; another namespace may register any metadata."""
+        proxies.sort(key=lambda proxy: ((proxy.get("Meta") or {}).get(MAIN_SERVICE) != "true", proxy.get("Port", 0)))
+        if not self.token or not proxies:
+            return next(iter(proxies), None)
+        proxy = next(filter(self._may_run, proxies), None)
+        # Permissions are set up before the registration, but possibly after the login: a Pod may have several service
+        # identities, and a gateway also has a role.
+        if (proxy is None or proxy.get("Kind", "").endswith("-gateway")) and not self._has_renewed:
             early_token, self.token = self.token, self._log_in()
+            self._has_renewed = True
             self._servers.request("POST", "/v1/acl/logout", early_token)
+            proxy = next(filter(self._may_run, proxies), None)
+        return proxy
+
+    def _may_run(self, proxy: dict[str, Any]) -> bool:
+        service = (proxy.get("Proxy") or {}).get("DestinationServiceName") or proxy["Service"]
+        permission = {"Resource": "service", "Segment": service, "Access": "write"}
+        if namespace := proxy.get("Namespace"):
+            permission["Namespace"] = namespace
+        return bool(self._servers.request("POST", "/v1/internal/acl/authorize", self.token, [permission])[0]["Allow"])
 
     def _log_in(self) -> str:
         """Log in; returns the token. Its metadata lets the controller delete it once the Pod is gone."""
         pod = self._pod
         meta = {"pod": f"{pod.namespace}/{pod.name}", "pod-uid": pod.uid, "proxy": str(self._number)}
         body = {"AuthMethod": self._auth_method, "BearerToken": self._credential(), "Meta": meta}
-        token = self._servers.request("POST", "/v1/acl/login", body=body)
-        self._identities = {identity["ServiceName"] for identity in token.get("ServiceIdentities") or ()}
-        return str(token["SecretID"])
+        return str(self._servers.request("POST", "/v1/acl/login", body=body)["SecretID"])
+
+
+def namespace_of(proxy: dict[str, Any]) -> str:
+    """Return the namespace of a proxy's row, in stored form."""
+    return stored(proxy.get("Namespace", ""))
+
+
+def pod_key_of(proxy: dict[str, Any]) -> str:
+    """Return the `pod_key` of a sidecar's row; "" for a gateway."""
+    return pod_key(proxy["Meta"][POD_UID], proxy["Port"]) if proxy["Kind"] == CONNECT_PROXY else ""

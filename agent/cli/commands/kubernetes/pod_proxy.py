@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.commands.connect.envoy import exec_envoy, find_binary
-from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
+from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
@@ -61,6 +61,9 @@ def run(flags: Flags) -> int:
                 settings=settings,
                 token=login.token,
                 node=pod.node,
+                namespace=namespace_of(proxy),
+                pod=pod_key_of(proxy),
+                access_logs=proxy["Proxy"].get("AccessLogs") or {},
                 agent_ca=authority or None,
                 metrics_path=flags["metrics-path"],
                 service_metrics=Address("127.0.0.1", int(metrics_port)) if metrics_port else None,

@@ -10,8 +10,10 @@ import pytest
 from agent.cli.commands.kubernetes import pod_proxy
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
 from http_client.api.protocol import ApiError
+from mesh.services.labels import MAIN_SERVICE
 
 POD = PodIdentity("shop", "web-1", "u1", "n1-virtual")
+AUTHORIZE = "/v1/internal/acl/authorize"
 
 
 class Forgetful:
@@ -27,7 +29,9 @@ class Forgetful:
             return {"SecretID": f"token {len(self.logins)}"}
         if token == "token 1":
             raise ApiError("Unexpected response code: 403 (ACL not found)", 403)
-        return {"Services": [{"ID": "web-1-web-sidecar-proxy"}]}
+        if path == AUTHORIZE:
+            return [{"Allow": True}]
+        return {"Services": [{"ID": "web-1-web-sidecar-proxy", "Service": "web-sidecar-proxy"}]}
 
 
 class Granting:
@@ -35,6 +39,7 @@ class Granting:
 
     def __init__(self) -> None:
         self.tokens = {"early": ["web"], "late": ["admin", "web"]}
+        self._secrets = iter(self.tokens)
         self.ended: list[str] = []
 
     def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
@@ -43,8 +48,9 @@ class Granting:
             self.ended.append(token)
             return None
         if path == "/v1/acl/login":
-            secret = next(iter(self.tokens))
-            return {"SecretID": secret, "ServiceIdentities": [{"ServiceName": one} for one in self.tokens.pop(secret)]}
+            return {"SecretID": next(self._secrets)}
+        if path == AUTHORIZE:
+            return [{"Allow": body[0]["Segment"] in self.tokens[token]}]
         return {"Services": [{"ID": "web-1-admin-sidecar-proxy", "Proxy": {"DestinationServiceName": "admin"}}]}
 
 
@@ -53,6 +59,29 @@ def test_a_token_that_predates_a_service_grant_is_renewed() -> None:
     login = PodLogin(cast(ServerPool, servers), POD, "kubernetes", lambda: "credential", "admin", 1)
     assert login.attempt() is not None and login.attempt() is not None
     assert (login.token, servers.ended) == ("late", ["early"])
+
+
+class Namespaced:
+    """Servers at which another namespace has registered a proxy with the Pod's metadata."""
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Log in, check a permission, or list the proxies."""
+        if path == "/v1/acl/login":
+            return {"SecretID": "token"}
+        if path == AUTHORIZE:
+            return [{"Allow": body[0]["Namespace"] == "shop"}]
+        assert (query["ns"], query["merge-central-config"]) == ("*", True)
+        rows = (("team", "web", "true"), ("shop", "canary", ""), ("shop", "web", "true"))
+        return {
+            "Services": [
+                {"Namespace": place, "Service": name, "Meta": {MAIN_SERVICE: mark}} for place, name, mark in rows
+            ]
+        }
+
+
+def test_a_pod_starts_with_the_main_proxy_that_its_token_may_run() -> None:
+    proxy = PodLogin(cast(ServerPool, Namespaced()), POD, "kubernetes", lambda: "credential").attempt()
+    assert proxy is not None and (proxy["Namespace"], proxy["Service"]) == ("shop", "web")
 
 
 class Open:

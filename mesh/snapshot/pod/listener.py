@@ -1,0 +1,182 @@
+"""The public listener of a Pod: chains for each of its services, and for plain calls to all of its ports.
+
+Envoy closes the connections of a chain that changes. So the names in a service's chains depend neither on the other
+services nor on which is the main one: the registration that Envoy was started with has those of any sidecar, and
+answers to any server name. The others are chosen by their server names.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from mesh import naming
+from mesh.entries.defaults import PERMISSIVE
+from mesh.naming import OTHER_PORTS_CLUSTER, PERMISSIVE_LISTENER
+from mesh.snapshot import inbound
+from mesh.snapshot.dependencies import Identity
+from mesh.snapshot.draft import Draft, PodServices
+from mesh.snapshot.endpoints import is_ip_address
+from mesh.snapshot.inbound import InboundPort
+from mesh.snapshot.parts import Cluster, FilterChain, KeyPair, TcpProxy
+from mesh.snapshot.pod.intentions import inherit, share_port
+from mesh.snapshot.requests import Authorization, WeightedCluster
+from model.budget import charge
+from model.structs.catalog import NodeService
+
+
+class _Service(NamedTuple):
+    """One service of the Pod, with the chains for its callers in the mesh."""
+
+    draft: Draft
+    authorization: Authorization
+    ports: list[InboundPort]
+    chains: list[FilterChain]
+    server_names: tuple[str, ...]
+
+
+def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
+    """Add the listener for calls to a Pod, and the clusters for the ports of its services."""
+    if draft.settings.string(inbound.CUSTOM_LISTENER):
+        if pod.further:
+            draft.add_problem(
+                f"the Pod's further services get no calls: {inbound.CUSTOM_LISTENER} replaces the listener"
+            )
+        inbound.add_public_listener(draft, trust_domain)
+        return
+    services = _compose_services(draft, pod, trust_domain)
+    if not services:
+        return  # The certificates are still missing.
+    default = next((service for service in services if not service.draft.inbound_suffix), services[0])
+    secure = [*default.chains, *_by_server_name([service for service in services if service.draft.inbound_suffix])]
+    plain = _compose_plain_chains(services)
+    chains = _combine(services, secure, plain) if any(plain.values()) else secure
+    listener = inbound.compose_listener(draft, chains, any(plain.values()))
+    draft.listeners.append(msgspec.structs.replace(listener, reads_server_names=True))
+
+
+def _label(proxy: NodeService) -> str:
+    return naming.service_label(proxy.proxy.destination_service_name, proxy.namespace)
+
+
+def _port_numbers(draft: Draft) -> set[int]:
+    proxy = draft.service.proxy
+    return {proxy.local_service_port, *(port.port for port in proxy.local_service_ports or ())} - {0}
+
+
+def _compose_services(main: Draft, pod: PodServices, trust_domain: str) -> list[_Service]:
+    """Return the services that have a certificate, the main one first."""
+    drafts = {_label(pod.main).lower(): main}
+    for proxy in pod.further:
+        if _label(proxy).lower() not in drafts:  # Envoy rejects a listener in which two chains have one server name.
+            drafts[_label(proxy).lower()] = main.add_further(proxy)
+    own = {draft: inbound.compose_own_authorization(draft, trust_domain) for draft in drafts.values()}
+    by_port: dict[int, list[Draft]] = {}
+    for draft in own:
+        for number in _port_numbers(draft):
+            by_port.setdefault(number, []).append(draft)
+    services = []
+    for draft in own:
+        proxy, name = draft.service, draft.service.proxy.destination_service_name
+        if (proxy.id, proxy.namespace) != pod.first:
+            draft.inbound_suffix = naming.inbound_suffix(name, proxy.namespace)
+        authorization = own[draft] if draft is main else inherit(own[draft], own[main])
+        at_ports = {}
+        for number in _port_numbers(draft):
+            others = [other for other in by_port[number] if other is not draft]
+            charge(len(others))
+            at_ports[number] = share_port(
+                authorization, own[main] if main in others else None, [own[other] for other in others]
+            )
+        if service := _compose_service(draft, authorization, at_ports):
+            services.append(service)
+    return services if services and services[0].draft is main else []
+
+
+def _compose_service(draft: Draft, authorization: Authorization, at_ports: dict[int, Authorization]) -> _Service | None:
+    """Return a service's chains; None without its certificate."""
+    name, label, trust_domain = authorization.service, _label(draft.service), authorization.trust_domain
+    ports, tunnels = inbound.compose_ports(draft, lambda number: at_ports.get(number, authorization))
+    leaf = draft.require(Identity(name, namespace=draft.namespace))
+    if leaf is None:
+        return None
+    draft.certificates[label] = KeyPair(label, leaf.certificate, leaf.private_key)
+    chains = [
+        msgspec.structs.replace(chain, tls=msgspec.structs.replace(chain.tls, certificate=label))
+        for chain in (*(port.chain for port in ports), *tunnels)
+        if chain.tls is not None
+    ]
+    server_name = naming.service_sni(name, draft.datacenter, trust_domain, draft.namespace)
+    of_peers = (naming.peered_sni(name, peer, trust_domain, draft.namespace) for peer, _ in authorization.peers)
+    server_names = dict.fromkeys(item.lower() for item in (server_name, f"*.{server_name}", *of_peers))
+    return _Service(draft, authorization, ports, chains, tuple(server_names))
+
+
+def _by_server_name(services: Sequence[_Service]) -> Iterator[FilterChain]:
+    for service in services:
+        for chain in service.chains:
+            yield msgspec.structs.replace(chain, server_names=service.server_names)
+
+
+def _compose_plain_chains(services: Sequence[_Service]) -> dict[int, FilterChain | None]:
+    """Return the chains for callers without TLS by port, 0 for all others; None where TLS is required."""
+    main = services[0]
+    chains: dict[int, FilterChain | None] = {}
+    for service in services:
+        for port in service.ports:
+            mode = inbound.tls_mode(service.draft, port.number, inbound.tls_mode(main.draft, port.number))
+            if mode != PERMISSIVE:
+                chains[port.number] = None
+            elif port.number not in chains:
+                handler = inbound.compose_plain_proxy(service.draft, port)
+                chains[port.number] = FilterChain(handler, PERMISSIVE_LISTENER, port=port.number)
+    chains.pop(0, None)  # A Pod without a Service may have no port.
+    for number in sorted({0, *_policy_ports(main.draft)} - chains.keys()):
+        is_permissive = inbound.tls_mode(main.draft, number) == PERMISSIVE
+        chains[number] = _compose_passthrough(main, number) if is_permissive else None
+    chains.pop(inbound.listener_port(main.draft), None)
+    return chains
+
+
+def _policy_ports(draft: Draft) -> Iterator[int]:
+    """Yield the ports for which policies have settings of their own."""
+    for policy in draft.policies:
+        named = [
+            *((policy.mutual_tls and policy.mutual_tls.ports) or ()),
+            *((policy.authorization and policy.authorization.ports) or ()),
+        ]
+        yield from (int(port) for port in named if port.isascii() and port.isdigit() and 0 < int(port) <= 65535)
+
+
+def _compose_passthrough(main: _Service, number: int) -> FilterChain | None:
+    """Return the chain for plain calls to a port of no service; 0 stands for all that have no chain."""
+    draft = main.draft
+    if not is_ip_address(draft.service.address):
+        return None
+    draft.add_cluster(Cluster(OTHER_PORTS_CLUSTER, discovery="original-destination"))
+    chain = FilterChain(TcpProxy((WeightedCluster(OTHER_PORTS_CLUSTER),)), PERMISSIVE_LISTENER)
+    handler = inbound.compose_plain_proxy(draft, InboundPort("", number, main.authorization, chain))
+    # Only to the Pod itself: it must not relay what others route through it.
+    return msgspec.structs.replace(chain, proxy=handler, port=number, addresses=(draft.service.address,))
+
+
+def _combine(
+    services: Sequence[_Service], secure: Sequence[FilterChain], plain: dict[int, FilterChain | None]
+) -> list[FilterChain]:
+    """Return the chains of a listener that also has plain callers.
+
+    Envoy matches the port first, then the address, and never goes back. So each port gets all chains that it needs.
+    """
+    main = services[0]
+    own_port = inbound.listener_port(main.draft)
+    at_own_port = (*secure, *inbound.compose_direct_plain_chains(main.draft, main.ports[0]))
+    chains = [msgspec.structs.replace(chain, port=own_port) for chain in at_own_port]
+    dialed = [service for service in services if service.draft.service.proxy.transparent_proxy.dialed_directly]
+    for number, chain in sorted(plain.items()):
+        chain = chain or FilterChain(TcpProxy(()), PERMISSIVE_LISTENER, port=number)
+        # Callers that dial the Pod's own address arrive with TLS at the service's port.
+        direct = list(_by_server_name([service for service in dialed if number in _port_numbers(service.draft)]))
+        charge(len(direct))
+        chains += (msgspec.structs.replace(item, port=number) for item in direct)
+        chains.append(chain)
+    return chains
