@@ -30,6 +30,7 @@ from kubernetes_controller.client.objects import (
     ServiceAccount,
     WebhookConfiguration,
 )
+from kubernetes_controller.documents.owners import parse_trusted
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
@@ -138,6 +139,10 @@ class Controller:
 
         with self._injectors.subscribe(update):
             await self._injectors.run()
+
+    def _list_trusted(self) -> list[str]:
+        home = self._namespaces.get(("", self._api.access.namespace))
+        return parse_trusted(home.metadata.annotations) if home is not None else []
 
     def _labels(self, namespace: str) -> Mapping[str, str]:
         resource = self._namespaces.get(("", namespace))
@@ -275,6 +280,7 @@ class Controller:
             self._sources.pods,
             identities.grants,
             has_acls=bool(method),
+            list_trusted=self._list_trusted,
             namespaces=self._namespace_map,
         )
         self._namespace_map.on_change.append(lambda name: entries.trigger())

@@ -2,6 +2,7 @@
 
 import hashlib
 import logging
+import time
 
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.objects import Metadata, timestamp
@@ -9,6 +10,8 @@ from kubernetes_controller.client.objects import Metadata, timestamp
 log = logging.getLogger("lictor.kubernetes")
 
 MAX_REMEMBERED = 10_000
+RENEWAL = 1800
+"""Seconds after which a lasting event is recorded again; by default Kubernetes deletes events after an hour."""
 MAX_MESSAGE = 1000
 """Maximum characters per message; Kubernetes accepts at most 1,024."""
 
@@ -20,9 +23,15 @@ class EventRecorder:
         self._api = api
         self._recorded: dict[str, None] = {}
 
-    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
-        """Record a warning event on an object. `reason` is one word in CamelCase."""
-        digest = hashlib.sha256(f"{about.uid}{reason}{text}".encode()).hexdigest()[:16]
+    async def warn(
+        self, kind: str, version: str, about: Metadata, reason: str, text: str, is_lasting: bool = False
+    ) -> None:
+        """Record a warning event on an object. `reason` is one word in CamelCase.
+
+        One that `is_lasting` does not expire as long as the call is repeated.
+        """
+        period = int(time.time() // RENEWAL) if is_lasting else ""
+        digest = hashlib.sha256(f"{about.uid}{reason}{text}{period}".encode()).hexdigest()[:16]
         if digest in self._recorded:
             return
         now = timestamp()

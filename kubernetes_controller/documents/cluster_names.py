@@ -98,9 +98,7 @@ class ClusterNames(Names):
 
     def resource(self, namespace: str, name: str) -> str:
         """Return the entry name for a gateway that is not run here; it never collides with one that is."""
-        if self.is_mirrored(namespace):
-            return f"{namespace}.{name}_unused"
-        return f"istio.{name}" if name.startswith("gateway.") else name
+        return f"{namespace}.{name}_unused" if "." in name or self.is_mirrored(namespace) else name
 
     def istio_gateway(self, namespace: str, name: str) -> str:
         """Return the name of an Istio Gateway's entry if it is run here; else ""."""

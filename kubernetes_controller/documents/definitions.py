@@ -9,8 +9,9 @@ from mesh.documents import consul
 from mesh.documents.istio import security, services
 from mesh.documents.translation import TRANSLATORS
 
-_ISTIO = (services.GROUP, security.GROUP, "telemetry.istio.io", "extensions.istio.io")
-"""Groups whose documents are all for the mesh."""
+CONDITION_GROUPS = (consul.GROUP, services.GROUP, security.GROUP, "telemetry.istio.io", "extensions.istio.io")
+"""Groups whose documents are all for the mesh, and have conditions in their status."""
+_LINKERD = ("linkerd.io", "policy.linkerd.io")
 ACCEPTOR, DIALER = "PeeringAcceptor", "PeeringDialer"
 PEERING_KINDS = (ACCEPTOR, DIALER)
 
@@ -64,10 +65,15 @@ class Definition(_ApiStruct, frozen=True):
 
     @property
     def is_watched(self) -> bool:
-        """Whether the kind has an effect, or its documents need a notice that it has none."""
-        return self.has_effect or self.spec.group in _ISTIO
+        """Whether its documents are read."""
+        return is_watched(self.spec.group, self.spec.names.kind)
+
+
+def is_watched(group: str, kind: str) -> bool:
+    """Return whether a kind has an effect, or its documents need a notice that it has none."""
+    return (group, kind) in TRANSLATORS or group in (*CONDITION_GROUPS, *_LINKERD)
 
 
 def api_groups() -> Iterator[str]:
     """Return the API groups whose documents are read."""
-    return iter(dict.fromkeys((*(group for group, _ in TRANSLATORS if "." in group), *_ISTIO)))
+    return iter(dict.fromkeys((*(group for group, _ in TRANSLATORS if "." in group), *CONDITION_GROUPS, *_LINKERD)))

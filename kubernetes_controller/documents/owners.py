@@ -2,10 +2,14 @@
 
 A mirrored namespace owns everything in its namespace of lictor. Where several share one, a service belongs to the
 namespace that used its name first. Documents in lictor's own namespace and in Istio's may configure anything.
+
+Settings for the whole mesh, and the gateways that all namespaces share, affect everybody's calls. So their documents
+count only in those two namespaces, and in the ones that the operator trusts.
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
+from typing import NamedTuple
 
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Service
@@ -13,23 +17,37 @@ from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import OwnerLookup
 from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
-from mesh.documents.names import ISTIO_ROOT
+from mesh.documents.names import ISTIO_ROOT, OUTSIDE_PORT
 from mesh.documents.namespaces import label_of
 from mesh.documents.translation import Entry, Translation
 from mesh.naming import split_label
 from model.kinds import SERVICE_ENTRY_KINDS, EntryKind
 from model.names import EntryKey
-from model.namespaces import qualified, resolve, spelled
+from model.namespaces import DEFAULT_NAMESPACE, qualified, resolve, spelled
 
+TRUSTED = "lictor.io/trusted-namespaces"
+"""The annotation of lictor's own namespace that lists others which may have documents of the `MESH_KINDS`."""
+MESH_KINDS = ("ProxyDefaults", "Mesh", "ExportedServices", "IngressGateway", "TerminatingGateway")
+"""consul-k8s' kinds that affect all namespaces; a gateway of a mirrored namespace does not."""
 _DERIVED = (
     re.compile(r".+\.([^.]+)\.(?:consumer|external)(?:-route-[0-9]+)?"),
     re.compile(r"([^.]+)\..+-gateway-route-[0-9]+"),
     re.compile(r"gateway\.([^.]+)\..+"),
 )
 """The names that the controller derives from a Kubernetes namespace, which is their group."""
-_OUTSIDE = re.compile(r"([^.]+)\.([^.]+)\.[0-9]+(?:-udp)?")
-"""The name of a Service's port that gateways call outside the mesh."""
 _SPLITTER = re.compile(r"-route-[0-9]+$")
+
+
+class Trust(NamedTuple):
+    """The namespaces that may have documents of the `MESH_KINDS`, and such documents that count wherever they are."""
+
+    namespaces: Container[str] = ()
+    documents: Container[Reference] = ()
+
+
+def parse_trusted(annotations: Mapping[str, str]) -> list[str]:
+    """Return the trusted namespaces, given the annotations of lictor's own: without any, `default`."""
+    return annotations.get(TRUSTED, DEFAULT_NAMESPACE).replace(",", " ").split()
 
 
 class Owners:
@@ -41,13 +59,18 @@ class Owners:
         service_of: Callable[[Key], Service | None],
         owner_of: OwnerLookup = lambda service, namespace: "",
         home: str = "",
+        trust: Trust | None = None,
         claims: Mapping[str, str] = {},
     ) -> None:
-        """`owner_of` knows the services with Pods in the shared namespace, and `claims` has the owners of others."""
+        """`owner_of` knows the services with Pods in the shared namespace, and `claims` has the owners of others.
+
+        Without `trust`, as without ACLs, every namespace is trusted.
+        """
         self._namespaces = namespaces
         self._service_of = service_of
         self._owner_of = owner_of
         self.home = home
+        self._trust = trust
         self._claims = claims
 
     def is_root(self, namespace: str) -> bool:
@@ -79,13 +102,19 @@ class Owners:
         return self.shared_owner(name, namespace) or self.shared_owner(_SPLITTER.sub("", name), namespace)
 
     def _outside_owner(self, name: str) -> str:
-        match = _OUTSIDE.fullmatch(name)
+        match = OUTSIDE_PORT.fullmatch(name)
         return match[2] if match and self._service_of((match[2], match[1])) is not None else ""
 
     def check(self, document: Reference, key: EntryKey) -> Problem | None:
         """Return the problem if a document must not define an entry."""
         if self.is_root(document.namespace):
             return None
+        if document.group == consul.GROUP and document.kind in MESH_KINDS and not self._is_trusted(document, key):
+            reason = (
+                f"affects all namespaces, so it must be in {self.home!r}, or in a namespace that is listed in the "
+                f"annotation {TRUSTED} of that one"
+            )
+            return Problem(document, "", reason, refused=True)
         if key.kind == EntryKind.PROXY_DEFAULTS and document.group != consul.GROUP:
             key = EntryKey(EntryKind.SERVICE_DEFAULTS, "*")
         if key.kind not in SERVICE_ENTRY_KINDS:
@@ -99,9 +128,14 @@ class Owners:
         subject = "all services, which belong" if key.name == "*" else f"the service {name!r}, which belongs"
         return Problem(document, "", f"is about {subject} to the namespace {owner!r}", refused=True)
 
+    def _is_trusted(self, document: Reference, key: EntryKey) -> bool:
+        if self._trust is None or not self._namespaces.is_shared(key.namespace) or key.kind in SERVICE_ENTRY_KINDS:
+            return True
+        return document.namespace in self._trust.namespaces or document in self._trust.documents
+
     def find_foreign_documents(self, translation: Translation) -> dict[int, Problem]:
         """Return, by position, the documents that would change what belongs to other namespaces."""
-        return {
+        return dict(_find_foreign_providers(translation)) | {
             position: problem
             for entry in translation.entries
             for key in _list_subjects(entry)
@@ -126,7 +160,18 @@ class Owners:
                     claimant = service.metadata.creation_timestamp, namespace
                     claims[name] = min(claims.get(name, claimant), claimant)
         first = {name: namespace for name, (_, namespace) in claims.items()}
-        return Owners(self._namespaces, self._service_of, self._owner_of, self.home, first)
+        return Owners(self._namespaces, self._service_of, self._owner_of, self.home, self._trust, first)
+
+
+def _find_foreign_providers(translation: Translation) -> Iterator[tuple[int, Problem]]:
+    """Yield the documents that define a JWT provider under the qualified name of another namespace's."""
+    for entry in (item for item in translation.entries if item.key.kind == EntryKind.JWT_PROVIDER):
+        owner = entry.key.name.rpartition(".")[2]
+        if "." in entry.key.name and any(document.namespace == owner for document in entry.documents):
+            reason = f"has the name of a JWT provider of the namespace {owner!r}"
+            for document, position in zip(entry.documents, entry.positions, strict=True):
+                if document.namespace != owner:
+                    yield position, Problem(document, "", reason, refused=True)
 
 
 def _list_subjects(entry: Entry) -> Iterator[EntryKey]:

@@ -22,6 +22,8 @@ from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Pod, Resource, Service
+from kubernetes_controller.documents.owners import MESH_KINDS, Trust
+from kubernetes_controller.documents.statuses import Remarks, StatusWriter
 from kubernetes_controller.documents.submission import Submission, encode_submission
 from kubernetes_controller.documents.translation import (
     Cluster,
@@ -30,7 +32,7 @@ from kubernetes_controller.documents.translation import (
     reference_to,
     translate_cluster,
 )
-from kubernetes_controller.documents.watches import Documents, may_take_over, synced_status
+from kubernetes_controller.documents.watches import Documents, may_take_over
 from kubernetes_controller.gateways.gateways import Binding, GatewayController
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
@@ -38,9 +40,9 @@ from kubernetes_controller.pods.workloads import PodTemplates
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents import smi
 from mesh.documents.consul import GROUP
-from mesh.documents.document import DENIES_MORE, Problem, Reference
+from mesh.documents.document import Problem, Reference
 from mesh.documents.istio import security
-from mesh.documents.state import NO_NAMESPACE
+from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
 from mesh.entries.plan import key_of
 from mesh.naming import split_label
 from model.errors import NamespacesDisabled
@@ -90,15 +92,17 @@ class ConfigEntrySync:
         has_acls: bool = True,
         namespaces: NamespaceMap | None = None,
         ensure_namespace: Callable[[str], Awaitable[str]] = _assume_namespace,
+        list_trusted: Callable[[], Collection[str]] = tuple,
+        remarks: Remarks = lambda resource: (),
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
         namespace `home` may configure any service; without ACLs, so may all that share its namespace of lictor.
         Without `gateways`, Gateway API documents are ignored. Policies are resolved using `pods` and `grants`.
         `ensure_namespace` creates lictor's namespace for one of Kubernetes, and returns why it cannot, or "".
+        `list_trusted` returns further namespaces that may have consul-k8s' documents for the whole mesh.
         """
         self._documents = documents
         self._cluster = cluster
-        self._events = events
         self._services = services
         self._kubernetes = kubernetes
         self._owner_of = owner_of
@@ -125,8 +129,10 @@ class ConfigEntrySync:
         """Services by namespace and name, and when they were deleted."""
         self._addresses: dict[str, str] = {}
         """The addresses assigned to services without Pods."""
-        self._observed: dict[Reference, int] = {}
-        """The generation of each document's last written status; consul-k8s' CRDs do not store it there."""
+        self._statuses = StatusWriter(documents, events, services, remarks, gateways is not None)
+        self._list_trusted = list_trusted
+        self._inherited: frozenset[Reference] | None = None
+        """The documents for the whole mesh that were in force when this controller began."""
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
         """Trigger a sync if selectors or ports changed: documents may refer to all services of a namespace, to those
@@ -220,6 +226,7 @@ class ConfigEntrySync:
             pods,
             deleted,
             has_acls=self._has_acls,
+            trust=Trust(self._list_trusted(), await self._find_inherited(entries)),
         )
         draft = await asyncio.to_thread(self._translate, cluster, present)
         resources, translation, binding = draft.resources, draft.translation, draft.binding
@@ -238,19 +245,8 @@ class ConfigEntrySync:
         await self._assign_addresses(translation.addresses)
         problems += [*translation.foreign, *(problem for _, problem in self._withdrawn.values())]
         problems += binding.problems if binding is not None else ()
-        self._observed = {key: number for key, number in self._observed.items() if key in resources}
-        by_document: dict[Reference, list[Problem]] = {}
-        for problem in problems:
-            by_document.setdefault(problem.document, []).append(problem)
-        for reference, (path, resource) in resources.items():
-            await checkpoint()
-            await self._report(path, resource, by_document.get(reference, []))
-        for problem in problems:
-            target = problem.document
-            service = self._services.get((target.namespace, target.name)) if target[:2] == ("", "Service") else None
-            if service is not None:
-                text = f"{problem.field} {problem.reason}".strip()
-                await self._events.warn("Service", "v1", service.metadata, "NotTranslated", text)
+        problems += await self._statuses.list_remarks(resources)
+        await self._statuses.report(resources, problems, translation.effective)
         if self._gateways is not None and binding is not None:
             await self._gateways.apply(binding, translation.ports, problems)
         self._last_sync = versions, now
@@ -313,17 +309,35 @@ class ConfigEntrySync:
             self._submitted = digest, problems
         return problems
 
+    async def _list_stored(self) -> dict[Reference, list[str]]:
+        """Return this cluster's documents that the servers have stored, each with its entries."""
+        documents = {}
+        for row in await self._cluster.get_items("/v1/config-documents"):
+            await checkpoint()
+            stored = msgspec.json.decode(row)
+            if stored["Source"] == f"kubernetes/{self._kubernetes}":
+                reference = Reference(stored["Group"], stored["Kind"], stored["Namespace"], stored["Name"])
+                documents[reference] = stored.get("Entries") or []
+        return documents
+
+    async def _find_inherited(self, entries: dict[EntryKey, Any]) -> frozenset[Reference]:
+        """Return the documents for the whole mesh that an earlier release accepted from any namespace."""
+        if self._inherited is None:
+            stored: list[Reference] = []
+            if self._has_acls and not self._namespaces.mirroring.is_enabled:
+                marks = (entry.meta or {} for entry in entries.values())  # The earliest releases stored no documents.
+                marked = {meta.get(MADE_OF) for meta in marks if meta.get(MADE_IN) == self._kubernetes}
+                present = (reference_to(resource) for _, resource in self._documents)
+                stored = [*(item for item in present if str(item) in marked), *await self._list_stored()]
+            self._inherited = frozenset(item for item in stored if item.group == GROUP and item.kind in MESH_KINDS)
+        return self._inherited
+
     async def _withdraw_foreign(self, draft: "_Draft") -> None:
         """Withdraw documents whose stored version is about another namespace's service: the servers keep the earlier
         version of a refused document, and the service may have had no owner then.
         """
-        for row in await self._cluster.get_items("/v1/config-documents"):
-            await checkpoint()
-            stored = msgspec.json.decode(row)
-            reference = Reference(stored["Group"], stored["Kind"], stored["Namespace"], stored["Name"])
-            if stored["Source"] != f"kubernetes/{self._kubernetes}" or reference not in draft.resources:
-                continue
-            for kind, _, path in (text.partition("/") for text in stored.get("Entries") or ()):
+        for reference, entries in (await self._list_stored()).items():
+            for kind, _, path in (text.partition("/") for text in entries if reference in draft.resources):
                 namespace, name = split_namespace(path)
                 if problem := draft.translation.owners.check(reference, EntryKey(kind, name, namespace)):
                     self._withdrawn[reference] = draft.resources[reference][1].spec, problem
@@ -347,28 +361,6 @@ class ConfigEntrySync:
             self._addresses.pop(name, None)
             if is_found and name in addresses:
                 self._addresses[name] = addresses[name]
-
-    # Reporting
-
-    async def _report(self, path: str, resource: Resource, problems: list[Problem]) -> None:
-        """Report the result: in the status (consul-k8s), as an event (other documents), or both (Istio policies)."""
-        text = "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
-        text = f"spec {resource.defect}" if resource.defect else text
-        if not path.startswith(f"/apis/{GROUP}/"):
-            if text:
-                await self._events.warn(resource.kind, resource.api_version, resource.metadata, "NotTranslated", text)
-            if not path.startswith(f"/apis/{security.GROUP}/"):
-                return
-        if resource.metadata.deletion_timestamp is not None:
-            await self._documents.release(path, resource)
-            return
-        reference = reference_to(resource)
-        is_refused = any(problem.refused for problem in problems)
-        failure = "Refused" if is_refused else DENIES_MORE if any(item.code == DENIES_MORE for item in problems) else ""
-        status = synced_status(resource, bool(failure), text, self._observed.get(reference, -1), failure)
-        if status is not None:
-            await self._documents.update_status(path, resource, status)
-            self._observed[reference] = resource.metadata.generation
 
 
 class _Draft(NamedTuple):

@@ -7,7 +7,7 @@ from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Pod, Resource, Service
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
-from kubernetes_controller.documents.owners import Owners
+from kubernetes_controller.documents.owners import Owners, Trust
 from kubernetes_controller.gateways.backends import Backends, Ports
 from kubernetes_controller.gateways.gateways import Binding, Destinations
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
@@ -42,6 +42,7 @@ class Cluster(NamedTuple):
     """Services that may be recreated; policies keep applying to them in the meantime."""
     gateways: tuple[Binding, Backends] | None = None
     has_acls: bool = True
+    trust: Trust = Trust()
 
 
 class ClusterTranslation(NamedTuple):
@@ -56,6 +57,8 @@ class ClusterTranslation(NamedTuple):
     """The ports outside the mesh that gateways call."""
     namespaces: set[str]
     """The Kubernetes namespaces whose namespaces of lictor get entries."""
+    effective: set[Reference]
+    """The documents that generate entries."""
     names: Names
     owners: Owners
 
@@ -85,7 +88,8 @@ def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> Cluste
             providers,
         )
 
-    owners = Owners(cluster.namespaces, cluster.services.get, cluster.owner_of, cluster.home)
+    trust = cluster.trust if cluster.has_acls else None
+    owners = Owners(cluster.namespaces, cluster.services.get, cluster.owner_of, cluster.home, trust)
     names = names_for(owners)
     written, translation = _survey(documents, names)
     if cluster.has_acls:
@@ -111,6 +115,7 @@ def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> Cluste
             for document in entry.documents
             if entry.key.namespace and entry.key.namespace in cluster.namespaces.targets(document.namespace)
         },
+        {document for entry in translation.entries for document in entry.documents},
         names,
         owners,
     )

@@ -13,7 +13,7 @@ from kubernetes_controller.client.informer import Handler, Informer
 from kubernetes_controller.client.objects import Resource, timestamp
 from kubernetes_controller.documents.definitions import Definition
 from mesh.documents.consul import GROUP
-from mesh.documents.istio import mesh_config, security
+from mesh.documents.istio import mesh_config
 from mesh.documents.names import ISTIO_ROOT
 
 log = logging.getLogger("lictor.kubernetes")
@@ -118,10 +118,16 @@ class Documents:
         for handler in self._handlers:
             handler(before, after)
 
-    async def update_status(self, path: str, resource: Resource, status: dict[str, Any]) -> None:
-        """Merge fields into the status of a document of the kind at `path`."""
-        if path != CONFIG_MAPS:  # They have none.
-            await self._patch(f"{document_path(path, resource)}/status", {"status": status})
+    async def update_status(self, path: str, resource: Resource, status: dict[str, Any]) -> bool:
+        """Merge fields into the status of a document of the kind at `path`; returns whether that succeeded."""
+        body: dict[str, Any] = {"status": status}
+        if not resource.api_version.startswith(f"{GROUP}/"):  # Another controller may have added a condition since.
+            body["metadata"] = {"resourceVersion": resource.metadata.resource_version}
+        return await self._patch(f"{document_path(path, resource)}/status", body)
+
+    async def annotate(self, path: str, resource: Resource, name: str, value: str | None) -> None:
+        """Set an annotation of a document of the kind at `path`, or remove it."""
+        await self._patch(document_path(path, resource), {"metadata": {"annotations": {name: value}}})
 
     async def release(self, path: str, resource: Resource) -> None:
         """Remove consul-k8s' finalizer from a deleted document, if nothing else blocks the deletion."""
@@ -129,18 +135,21 @@ class Documents:
             finalizers = [name for name in resource.metadata.finalizers if name != FINALIZER]
             await self._patch(document_path(path, resource), {"metadata": {"finalizers": finalizers}})
 
-    async def _patch(self, target: str, body: dict[str, Any]) -> None:
+    async def _patch(self, target: str, body: dict[str, Any]) -> bool:
         try:
             await self._api.merge(target, body)
         except KubernetesError as error:
             if error.status not in (404, 409):
                 log.warning("cannot update a document: path=%s error=%s", target, error)
+            return False
+        return True
 
 
 def document_path(path: str, resource: Resource) -> str:
     """Return the path of a document of the kind at `path`."""
     base, _, plural = path.rpartition("/")
-    return f"{base}/namespaces/{resource.metadata.namespace}/{plural}/{resource.metadata.name}"
+    namespace, name = resource.metadata.key
+    return f"{base}/namespaces/{namespace}/{plural}/{name}" if namespace else f"{path}/{name}"
 
 
 def may_take_over(resource: Resource) -> bool:
@@ -180,4 +189,4 @@ def synced_status(
     since = previous.get("lastTransitionTime") if previous.get("status") == new_condition["status"] else None
     times = {"lastTransitionTime": since if isinstance(since, str) else now, "observedGeneration": generation}
     status: dict[str, Any] = {"conditions": [{**new_condition, **times}, *others]}
-    return status if refused or resource.api_version.startswith(security.GROUP) else {**status, "lastSyncedTime": now}
+    return {**status, "lastSyncedTime": now} if not refused and ".istio.io/" not in resource.api_version else status

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kubernetes_controller.client.api import KubernetesApi
-from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.informer import Informer, Objects
 from kubernetes_controller.gateways.objects import ConfigMap, Key, Secret
 from mesh.documents.gateway_api.listeners import CA_KEY, read_certificate
 from mesh.entries.api_gateways import normalize_certificate
@@ -14,15 +14,12 @@ from model.errors import RpcError
 
 
 class Certificates:
-    """Watches both kinds. Checks are slow and may run in a thread; documents use the version last checked."""
+    """Watches both kinds."""
 
     def __init__(self, api: KubernetesApi) -> None:
         # Only TLS Secrets are read, and only if Gateways are enabled.
         self.secrets = Informer(api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
         self.config_maps = Informer(api, "/api/v1/configmaps", ConfigMap)
-        self._checked_secrets: dict[Key, tuple[Secret, str]] = {}
-        """Verified certificates and their problems."""
-        self._checked_authorities: dict[Key, tuple[str, str]] = {}
 
     async def run(self, on_change: Callable[[], None]) -> None:
         """Watch until cancelled."""
@@ -41,9 +38,20 @@ class Certificates:
         await self.secrets.synced.wait()
         await self.config_maps.synced.wait()
 
+
+class CertificateChecks:
+    """Checks both kinds. That is slow and may run in a thread; documents use the version last checked."""
+
+    def __init__(self, secrets: Objects[Secret], config_maps: Objects[ConfigMap]) -> None:
+        self._secrets = secrets
+        self._config_maps = config_maps
+        self._checked_secrets: dict[Key, tuple[Secret, str]] = {}
+        """Verified certificates and their problems."""
+        self._checked_authorities: dict[Key, tuple[str, str]] = {}
+
     def certificate_problem(self, key: Key) -> str:
         """Return the problem of a certificate, or ""; each version is verified once."""
-        secret = self.secrets.get(key)
+        secret = self._secrets.get(key)
         if secret is None:
             self._checked_secrets.pop(key, None)
             return "there is no Secret of type kubernetes.io/tls with this name"
@@ -59,7 +67,7 @@ class Certificates:
 
     def authority_problem(self, key: Key) -> str:
         """Return the problem of the CA certificates in a ConfigMap, or ""."""
-        config_map = self.config_maps.get(key)
+        config_map = self._config_maps.get(key)
         text = config_map.data.certificates if config_map is not None else None
         if text is None:
             self._checked_authorities.pop(key, None)

@@ -24,7 +24,7 @@ from kubernetes_controller.gateways.attachment import (
     parse_gateway,
 )
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends, Ports
-from kubernetes_controller.gateways.certificates import Certificates
+from kubernetes_controller.gateways.certificates import CertificateChecks, Certificates
 from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
 from kubernetes_controller.gateways.objects import (
     BACKEND_POLICY,
@@ -102,42 +102,20 @@ class Binding(NamedTuple):
         ]
 
 
-class GatewayController:
-    """Runs the Gateways of a cluster."""
+class GatewayBinder:
+    """Finds out which documents of gateways are in force; see `GatewayController` for the arguments."""
 
     def __init__(
         self,
-        api: KubernetesApi,
-        injection: Injection,
-        services: Informer[Service],
+        services: Objects[Service],
         labels_of: Callable[[str], Mapping[str, str]],
-        mesh_services: MeshServices,
-        on_change: Callable[[], None],
-        inherited_classes: Callable[[], Sequence[str]] = tuple,
+        certificates: CertificateChecks,
+        inherited_classes: Callable[[], Sequence[str]],
     ) -> None:
-        """`labels_of` returns a namespace's labels; `on_change` is called when documents have to be translated
-        again. `inherited_classes` returns the classes of a replaced mesh, which need no GatewayClass.
-        """
-        self._api = api
-        self._injection = injection
         self._services = services
         self._labels_of = labels_of
-        self._on_change = on_change
+        self._certificates = certificates
         self._inherited_classes = inherited_classes
-        self._home = api.access.namespace
-        self.backends = Backends(self._home, mesh_services, on_change)
-        self.certificates = Certificates(api)
-
-    async def run(self) -> None:
-        """Watch the objects that Gateways depend on besides their documents, until cancelled."""
-        with self._services.subscribe(lambda *_: self._on_change()):
-            await self.certificates.run(self._on_change)
-
-    async def wait_until_synced(self) -> None:
-        """Wait until the certificates are known."""
-        await self.certificates.wait_until_synced()
-
-    # Binding
 
     def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
         """Attach routes to Gateways. Invalid documents are left out, and so are those of other controllers.
@@ -145,7 +123,10 @@ class GatewayController:
         It verifies certificates, which takes a while: call it in a thread. `is_experimental` is the channel of the
         installed definitions.
         """
-        check_certificate, check_authority = self.certificates.certificate_problem, self.certificates.authority_problem
+        check_certificate, check_authority = (
+            self._certificates.certificate_problem,
+            self._certificates.authority_problem,
+        )
         by_kind: dict[str, list[Resource]] = {}
         for resource in resources:
             if resource.api_version.startswith(f"{GROUP}/"):
@@ -232,13 +213,51 @@ class GatewayController:
         for policy in (item for item in binding.policies if item.gateways):
             yield translation.policy_document(policy)
             authorities.update(policy.authorities)
-        yield from (self.certificates.secret_document(key, source) for key, source in secrets.items())
-        yield from map(self.certificates.config_map_document, sorted(authorities))
+        yield from (self._certificates.secret_document(key, source) for key, source in secrets.items())
+        yield from map(self._certificates.config_map_document, sorted(authorities))
         for resource, attachments in binding.routes:
             if any(attachment.listeners for attachment in attachments):
                 yield translation.route_document(resource, attachments)
 
-    # Applying
+
+class GatewayController:
+    """Runs the Gateways of a cluster."""
+
+    def __init__(
+        self,
+        api: KubernetesApi,
+        injection: Injection,
+        services: Informer[Service],
+        labels_of: Callable[[str], Mapping[str, str]],
+        mesh_services: MeshServices,
+        on_change: Callable[[], None],
+        inherited_classes: Callable[[], Sequence[str]] = tuple,
+    ) -> None:
+        """`labels_of` returns a namespace's labels; `on_change` is called when documents have to be translated
+        again. `inherited_classes` returns the classes of a replaced mesh, which need no GatewayClass.
+        """
+        self._api = api
+        self._injection = injection
+        self._services = services
+        self._on_change = on_change
+        self._home = api.access.namespace
+        self.backends = Backends(self._home, mesh_services, on_change)
+        self.certificates = Certificates(api)
+        checks = CertificateChecks(self.certificates.secrets, self.certificates.config_maps)
+        self._binder = GatewayBinder(services, labels_of, checks, inherited_classes)
+
+    async def run(self) -> None:
+        """Watch the objects that Gateways depend on besides their documents, until cancelled."""
+        with self._services.subscribe(lambda *_: self._on_change()):
+            await self.certificates.run(self._on_change)
+
+    async def wait_until_synced(self) -> None:
+        """Wait until the certificates are known."""
+        await self.certificates.wait_until_synced()
+
+    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
+        """See `GatewayBinder.bind`."""
+        return self._binder.bind(resources, is_experimental)
 
     async def apply(self, binding: Binding, ports: Ports, problems: Sequence[Problem]) -> None:
         """Deploy Gateways and update all statuses. `ports` are those that routes lead to."""

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from kubernetes_controller.controller import NAME
-from kubernetes_controller.documents.definitions import api_groups
+from kubernetes_controller.documents.definitions import CONDITION_GROUPS, api_groups
+from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
@@ -13,7 +14,7 @@ from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.pods.annotations import INJECT
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
-from mesh.documents.istio import mesh_config, security
+from mesh.documents.istio import mesh_config
 
 PEERING_ROLE = "lictor-peering"
 REVIEWER = "lictor-token-review"
@@ -99,7 +100,10 @@ def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
         "Finds out which kinds of documents are installed.", "apiextensions.k8s.io", "customresourcedefinitions", _READ
     )
     yield rule("Documents that generate configuration entries.", " ".join(api_groups()), "*", _READ)
-    yield rule("Their status.", f"{GROUP} {security.GROUP}", "*/status", "patch")
+    yield rule("Their status.", " ".join(CONDITION_GROUPS), "*/status", "patch")
+    yield rule("", GATEWAY_API, "httproutes/status grpcroutes/status", "patch")
+    others = (group for group in api_groups() if group not in (*CONDITION_GROUPS, GATEWAY_API))
+    yield rule("The other kinds get an annotation with their problems.", " ".join(others), "*", "patch")
     yield rule(
         "Istio's settings, which define providers.", "core", "configmaps", "list watch", [mesh_config.CONFIG_MAP]
     )

@@ -45,11 +45,15 @@ from mesh.entries.plan import (
     strip_server_fields,
     write_sort_key,
 )
-from model.kinds import EntryKind
+from mesh.entries.references import chained_services
+from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
+from model.namespaces import qualified
+from model.structs.catalog import ServiceRef
 
 MAX_ROUNDS = 100
 """Maximum number of translation passes; each omits the documents that the previous one rejected."""
+_LEADING_KINDS = (*ROUTING_KINDS, EntryKind.INGRESS_GATEWAY)
 
 
 def compile_entries(
@@ -94,6 +98,8 @@ class _Compilation:
         """Names of refused documents."""
         self._frozen: set[EntryKey] = set()
         """Entries that stay unchanged, since they or one of their documents are refused."""
+        self._dropped: set[EntryKey] = set()
+        """Entries that are removed, since they would keep another namespace from changing its service."""
         self._unusable: dict[str, str] = {}
         """See `Baseline.unusable`."""
 
@@ -106,7 +112,7 @@ class _Compilation:
         self._raise_if_refused()
         for _ in range(MAX_ROUNDS):
             generated = generate_entries(self._documents, self._baseline)
-            affected = self._find_affected(previous, generated) | unknown
+            affected = self._find_affected(previous, generated) | unknown | self._dropped
             self._affected |= affected
             if self._take_over_entries(generated, affected):
                 generated = generate_entries(self._documents, self._baseline)
@@ -116,7 +122,8 @@ class _Compilation:
             try:
                 changes = self._plan_changes(desired, affected)
             except PlanError as error:
-                self._exclude_documents(error, generated)
+                if not self._drop_foreign_routes(error, generated):
+                    self._exclude_documents(error, generated)
                 continue
             return self._compose_outcome(generated, desired, changes, affected)
         self._add_problem([None], "the documents have too many conflicts")
@@ -339,7 +346,7 @@ class _Compilation:
                 desired[key] = by_hand
             elif submission.prune and submission.source != FILES and self._is_abandoned(by_hand):
                 desired[key] = None
-        return desired
+        return desired | dict.fromkeys(self._dropped)
 
     def _merge_entry(self, generated: GeneratedEntries, item: Entry) -> Any:
         """Merge the documented and the manual part of an entry. Raises ConflictingFields with the reason."""
@@ -470,6 +477,30 @@ class _Compilation:
         else:
             self._documents[document] = previous
         return True
+
+    def _drop_foreign_routes(self, error: PlanError, generated: GeneratedEntries) -> bool:
+        """Remove other Kubernetes namespaces' routes that contradict a service's change; returns whether any do."""
+        records, source, count = self._state.records, self._submission.source, len(self._dropped)
+
+        def authors(key: EntryKey) -> frozenset[DocumentId]:
+            return generated.documents(key) | (records[key].documents if key in records else frozenset())
+
+        for key, involved in error.involved.items() if source != FILES else ():
+            service, owners = ServiceRef(key.name, key.namespace), {item.namespace for _, item in authors(key)}
+            others = {
+                EntryKey(kind, item.name, item.namespace)
+                for item in involved
+                if item != service
+                for kind in _LEADING_KINDS
+            }
+            for other in sorted(others - self._dropped - self._manual.keys()) if owners else ():
+                documents = authors(other)
+                is_foreign = all(origin == source and item.namespace not in owners for origin, item in documents)
+                if is_foreign and service in chained_services(self._state.entries.get(other)):
+                    self._dropped.add(other)
+                    text = f"leads to {qualified(key.name, key.namespace)}, which has changed: {error.reasons[key]}"
+                    self._add_problem(sorted(documents), text)
+        return len(self._dropped) > count
 
     def _exclude_documents(self, error: PlanError, generated: GeneratedEntries) -> None:
         """Exclude the newest document of each entry that is refused. Raises Rejected.

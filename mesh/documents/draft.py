@@ -111,6 +111,7 @@ class SharedState:
     tls_modes: dict[str, list[TlsMode]] = field(default_factory=dict)
     main_services: dict[str, str] = field(default_factory=dict)
     sole_routers: dict[str, Document] = field(default_factory=dict)
+    fallbacks: list[tuple[Document, ServiceConfigEntry]] = field(default_factory=list)
     default_ports: list[tuple[Document, str, str, Sequence[str]]] = field(default_factory=list)
 
 
@@ -127,6 +128,8 @@ class Draft:
         """The document that defines all routes of a service."""
         self._default_ports = state.default_ports
         """The arguments of `require_default_protocol`."""
+        self._fallbacks = state.fallbacks
+        """The protocols that routes need at other namespaces' ports outside the mesh; their owners come first."""
         self._rules = state.rules
         self._gateway_rules = state.gateway_rules
         self._tokens = state.tokens
@@ -227,6 +230,12 @@ class Draft:
     def finish(self) -> None:
         """Compose the protocols and routes that several documents may define for one service."""
         self._finish_default_ports()
+        for document, entry in self._fallbacks:
+            if (protocol := self.documented_protocol(entry.name)) in ("", entry.protocol):
+                self.add(document, entry)
+            elif "tcp" in (protocol, entry.protocol):
+                reason = f"leads to {entry.name}, which other routes call with {protocol}, so nothing answers there"
+                document.note("", reason, names.WRONG_PROTOCOL)
         for service, service_routes in self._routes.items():
             first, *others = dict.fromkeys(item.document for item in service_routes)
             self.names = first.names
@@ -300,7 +309,11 @@ class Draft:
             fields: dict[str, Any] = (
                 {"ports": [PortConfig(port, required_protocol)]} if port else {"protocol": required_protocol}
             )
-            self.add(document, msgspec.structs.replace(entry, **fields))
+            entry, outside = msgspec.structs.replace(entry, **fields), names.OUTSIDE_PORT.fullmatch(service)
+            if outside and outside[2] != document.reference.namespace and self.names.in_kubernetes:
+                self._fallbacks.append((document, entry))
+            else:
+                self.add(document, entry)
 
     def require_default_protocol(self, document: Document, service: str, protocol: str, named: Sequence[str]) -> None:
         """Require a protocol for the default port only: the `named` ports that use TCP keep it."""

@@ -81,6 +81,8 @@ INGRESS_LABELS = frozenset(
 GATEWAY_LABEL = "gateway.networking.k8s.io/gateway-name"
 GATEWAY_CLASS_LABEL = "gateway.networking.k8s.io/gateway-class-name"
 _APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
+OUTSIDE_PORT = re.compile(r"([^./]+)\.([^.]+)\.[0-9]+(?:-udp)?")
+"""The service for a port of a Kubernetes Service that gateways call outside the mesh; with its name and namespace."""
 ACCOUNT_PATTERN = re.compile(r"/ns/([^/*]+)/sa/([^/*]+|\*)")
 """A pattern of `Names.callers` for one service account, or for all of one namespace."""
 

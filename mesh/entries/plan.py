@@ -55,11 +55,12 @@ class Change(NamedTuple):
 
 
 class PlanError(Exception):
-    """Some changes are not possible in any order; `reasons` has the error of each."""
+    """Some changes are not possible in any order; `reasons` has the error of each, `involved` the services in it."""
 
-    def __init__(self, reasons: Mapping[EntryKey, str]) -> None:
+    def __init__(self, reasons: Mapping[EntryKey, str], involved: Mapping[EntryKey, Collection[ServiceRef]]) -> None:
         super().__init__("; ".join(f"{key}: {reason}" for key, reason in reasons.items()))
         self.reasons = reasons
+        self.involved = involved
 
 
 def key_of(entry: Any) -> EntryKey:
@@ -184,6 +185,7 @@ def plan_changes(
     steps: list[Change] = []
     while pending:
         reasons: dict[EntryKey, str] = {}
+        involved: dict[EntryKey, Collection[ServiceRef]] = {}
         for change in pending:
             try:
                 others = related.get(change.key)
@@ -191,6 +193,7 @@ def plan_changes(
                 _check_step(state, entries, change, datacenter, namespaces)
             except RpcError as error:
                 reasons[change.key] = error.text
+                involved[change.key] = error.involved if isinstance(error, Conflict) else ()
                 continue
             steps.append(change)
             if change.after is None:
@@ -198,7 +201,7 @@ def plan_changes(
             else:
                 state[change.key] = change.after
         if len(reasons) == len(pending):
-            raise PlanError(reasons)
+            raise PlanError(reasons, involved)
         pending = [change for change in pending if change.key in reasons]
     return steps
 

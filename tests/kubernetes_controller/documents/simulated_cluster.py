@@ -4,6 +4,7 @@ from typing import Any, cast
 
 import msgspec
 import yaml
+from msgspec.structs import force_setattr
 
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
@@ -19,7 +20,7 @@ from tests.mesh.documents.fake_cluster import Written
 
 _GROUPS = {
     "security.istio.io": ("AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"),
-    "networking.istio.io": ("VirtualService", "DestinationRule", "ServiceEntry"),
+    "networking.istio.io": ("VirtualService", "DestinationRule", "ServiceEntry", "EnvoyFilter"),
     "access.smi-spec.io": ("TrafficTarget",),
     "split.smi-spec.io": ("TrafficSplit",),
     "gateway.networking.k8s.io": ("HTTPRoute",),
@@ -32,6 +33,9 @@ class SimulatedCluster:
     def __init__(self, default_allow: bool = True, is_mirrored: bool = False) -> None:
         self.servers = Written(default_allow)
         self.namespaces = NamespaceMap(Mirroring(is_mirrored))
+        self.trusted: list[str] = []
+        self.remarks: dict[str, list[str]] = {}
+        self.patches = 0
         self.blocked: set[str] = set()
         """The namespaces that cannot be created."""
         self.conditions: dict[str, dict[str, Any]] = {}
@@ -52,6 +56,8 @@ class SimulatedCluster:
             "lictor",
             grants=self._owners.grants,
             namespaces=self.namespaces,
+            list_trusted=lambda: self.trusted,
+            remarks=lambda resource: self.remarks.get("/".join(resource.metadata.key), ()),
             ensure_namespace=self._ensure_namespace,
         )
         self._count = 0
@@ -94,7 +100,24 @@ class SimulatedCluster:
             f"/apis/{group}/v1/{kind}", Informer(cast(Any, self), "", Resource)
         )
         informer.synced.set()
+        if (before := informer.get(resource.metadata.key)) is not None:
+            metadata = msgspec.structs.replace(
+                resource.metadata,
+                annotations={**before.metadata.annotations, **annotations},
+                creation_timestamp=before.metadata.creation_timestamp,
+            )
+            force_setattr(resource, "metadata", metadata)
+            force_setattr(resource, "status", before.status)
         informer._store(resource.metadata.key, resource)
+
+    def get(self, kind: str, path: str) -> Resource:
+        """Return a document as the API server has it."""
+        return next(item for _, item in self._documents if (item.kind, "/".join(item.metadata.key)) == (kind, path))
+
+    def delete(self, kind: str, path: str) -> None:
+        """Delete a document."""
+        key = self.get(kind, path).metadata.key
+        next(item for name, item in self._documents._kinds.items() if name.endswith(f"/{kind}"))._store(key, None)
 
     async def sync(self) -> None:
         """Let the controller work until nothing changes."""
@@ -108,10 +131,23 @@ class SimulatedCluster:
     # The API server
 
     async def merge(self, target: str, body: dict[str, Any]) -> None:
-        *_, namespace, _, name, _ = target.split("/")
-        self.conditions[f"{namespace}/{name}"] = body["status"]["conditions"][0]
+        base, _, rest = target.partition("/namespaces/")
+        namespace, kind, name, *_ = rest.split("/")
+        stored = self._documents._kinds[f"{base}/{kind}"]._objects
+        resource = stored[namespace, name]
+        self.patches += 1
+        if "status" in body:
+            force_setattr(resource, "status", {**resource.status, **body["status"]})
+            self.conditions[f"{namespace}/{name}"] = (body["status"].get("conditions") or [{}])[0]
+        else:
+            merged = {**resource.metadata.annotations, **body["metadata"]["annotations"]}
+            annotations = {key: value for key, value in merged.items() if value is not None}
+            metadata = msgspec.structs.replace(resource.metadata, annotations=annotations)
+            force_setattr(resource, "metadata", metadata)
 
-    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
+    async def warn(
+        self, kind: str, version: str, about: Metadata, reason: str, text: str, is_lasting: bool = False
+    ) -> None:
         self.events["/".join(about.key)] = text
 
     # The servers

@@ -119,3 +119,37 @@ async def test_a_namespace_that_cannot_be_created_stops_no_other_and_is_tried_ag
     await cluster.sync()
     assert entry(cluster, "service-defaults", "staging/web").protocol == "grpc"
     assert cluster.conditions["staging/web"]["status"] == "True"
+
+
+async def test_a_route_from_another_namespace_does_not_keep_a_service_from_changing() -> None:
+    cluster = mirrored("team/web", "prod/api")
+    cluster.apply("ServiceDefaults", "prod/api", "protocol: http")
+    cluster.apply("VirtualService", "team/web", ROUTE % "api.prod")
+    await cluster.sync()
+    cluster.apply("ServiceDefaults", "prod/api", "protocol: tcp")
+    await cluster.sync()
+    assert entry(cluster, "service-defaults", "prod/api").protocol == "tcp"
+    assert (cluster.conditions["prod/api"]["status"], cluster.conditions["team/web"]["status"]) == ("True", "False")
+
+
+async def test_settings_for_the_whole_mesh_count_only_in_trusted_namespaces() -> None:
+    cluster = mirrored()
+    cluster.apply("ProxyDefaults", "team/global", "config: {protocol: http}")
+    await cluster.sync()
+    assert not cluster.servers.entries
+    assert "lictor.io/trusted-namespaces" in cluster.conditions["team/global"]["message"]
+    cluster.trusted.append("team")
+    await cluster.sync()
+    assert entry(cluster, "proxy-defaults", "global").config == {"protocol": "http"}
+
+
+async def test_settings_for_the_whole_mesh_that_an_earlier_release_accepted_stay() -> None:
+    earlier, cluster = SimulatedCluster(), SimulatedCluster()
+    earlier.trusted.append("team")
+    earlier.apply("ProxyDefaults", "team/global", "config: {protocol: http}")
+    await earlier.sync()
+    cluster.servers = earlier.servers
+    cluster.apply("ProxyDefaults", "team/global", "config: {protocol: grpc}")
+    cluster.apply("Mesh", "team/mesh", "allowEnablingPermissiveMutualTLS: true")
+    await cluster.sync()
+    assert [item.config for item in cluster.servers.entries.values()] == [{"protocol": "grpc"}]

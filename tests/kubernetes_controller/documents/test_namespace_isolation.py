@@ -62,7 +62,7 @@ def entries_outside_team(cluster: SimulatedCluster) -> dict[tuple[str, str], Any
     return {
         key: entry
         for key, entry in cluster.servers.said().items()
-        if not (key[1].startswith(("mine", "thief")) or key[1].endswith(".team") or key[0] == "mesh")
+        if not (key[1].startswith(("mine", "thief")) or ".team" in key[1] or key[0] == "mesh")
     }
 
 

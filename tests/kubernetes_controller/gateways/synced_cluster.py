@@ -143,6 +143,8 @@ class Synced:
         ]
         return {"Changes": [], "Problems": problems}
 
-    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
+    async def warn(
+        self, kind: str, version: str, about: Metadata, reason: str, text: str, is_lasting: bool = False
+    ) -> None:
         """Record an event."""
         self.events[about.name] = text

@@ -147,7 +147,7 @@ def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
     for namespace in ("shop", "team"):
         about = Metadata(name=namespace, namespace=namespace, resource_version="1")
         controller.certificates.secrets._store(about.key, Secret(about, data))
-    controller._labels_of = lambda name: {"edge": "yes"} if name == "team" else {}
+    controller._binder._labels_of = lambda name: {"edge": "yes"} if name == "team" else {}
     allowed = {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"edge": "yes"}}}}
     route = document(
         "HTTPRoute", "web", parentRefs=[{"kind": "ListenerSet", "name": "more", "namespace": "team"}], rules=[]
@@ -228,6 +228,6 @@ def test_a_gateways_alias_replaces_no_service_and_is_deleted_with_it(api: Api) -
 def test_the_class_of_a_replaced_mesh_is_run_once_that_is_gone(api: Api, meshes: tuple[str, ...], is_run: bool) -> None:
     assert not Replacement(meshes, running=meshes).gateway_classes
     found = running(api)
-    found._inherited_classes = lambda: Replacement(meshes).gateway_classes
+    found._binder._inherited_classes = lambda: Replacement(meshes).gateway_classes
     settle(found, gateway("a", gatewayClassName="istio"))
     assert any(path.endswith("/shop/services/a-istio") for path in api.applied) == is_run
