@@ -19,11 +19,13 @@ from connect_proxy.relay import Side
 from connect_proxy.session import MuxStream, Session, negotiated_alpn
 from eventloop.tasks import Tasks
 from mesh.intentions import caller_of, decide
-from mesh.naming import ServiceIdentity
+from mesh.naming import ServiceIdentity, account_in
+from mesh.policies.calls import Call, find_connection_denial, intention_result
+from mesh.policies.conditions import SOURCE_IP
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
 from mesh.snapshot.requests import Authorization
 from model.go.errors import accept_text, format_address, system_text
-from model.namespaces import qualified
+from model.namespaces import qualified, stored
 from model.structs.catalog import ServiceRef
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -51,10 +53,13 @@ class Caller(NamedTuple):
 
 
 class CallerIdentity(NamedTuple):
-    """A caller as intentions see it: a service of this cluster or of a peer."""
+    """A caller as intentions and policies see it: a service of this cluster or of a peer. See `Caller`."""
 
     identity: ServiceIdentity
     peer: str
+    account: str = ""
+    address: str = ""
+    protocol: str | None = None
 
     def __str__(self) -> str:
         name = qualified(self.identity.service, self.identity.namespace)
@@ -82,7 +87,7 @@ class ProxyListener:
 
     @property
     def _default_chain(self) -> FilterChain:
-        """Return the chain for callers that select no port; TLS, limits and intentions are the same for all."""
+        """Return the chain for callers that select no port; TLS and limits are the same for all."""
         return self.listener.chains[0]
 
     @property
@@ -258,7 +263,8 @@ class ProxyListener:
                 mesh,
             )
             return False
-        source = CallerIdentity(service, peer)
+        address = str(caller.address[0]) if isinstance(caller.address, tuple) else ""
+        source = CallerIdentity(service, peer, account_in(caller.uris), address, caller.protocol)
         if not _is_allowed(source, authorization):
             state.counters["denied"] += 1
             log.info("denied by intention: source=%s destination=%s", source, state.service)
@@ -277,13 +283,17 @@ class ProxyListener:
         is_closed = self._plain_chain is None
         for downstream, source in list(self._callers.items()):
             if (is_closed and downstream in self._plain_callers) or (
-                source is not None and not _is_allowed(source, proxy.authorization)
+                source is not None and not _is_allowed(source, self._authorization_for(source) or proxy.authorization)
             ):
                 self.state.counters["ended"] += 1
                 log.info(
                     "closed a connection, now denied by intention: source=%s destination=%s", source, self.state.service
                 )
                 downstream.abort()
+
+    def _authorization_for(self, source: CallerIdentity) -> Authorization | None:
+        proxy = self._select_chain(Caller(source.address, [source.identity.uri], source.protocol)).proxy
+        return proxy.authorization if isinstance(proxy, TcpProxy) else None
 
     @property
     def connection_count(self) -> int:
@@ -312,7 +322,7 @@ class ProxyListener:
 
 
 def _is_allowed(source: CallerIdentity, authorization: Authorization) -> bool:
-    """Return whether the service is exported to a caller's peer, if it has one, and intentions allow the caller.
+    """Return whether the service is exported to a caller's peer, if it has one, and the rules allow the caller.
 
     Rules that require a JWT never allow it: tokens are part of requests, which are not parsed here.
     """
@@ -321,7 +331,13 @@ def _is_allowed(source: CallerIdentity, authorization: Authorization) -> bool:
     service, default_allow = ServiceRef(authorization.service, authorization.namespace), authorization.default_allow
     caller = caller_of(source.identity, authorization.has_namespaces, default_allow)
     allowed, rule = decide(authorization.rules, caller, service, default_allow, source.peer)
-    return allowed and not (rule is not None and rule.jwt)
+    if not authorization.policies:
+        return allowed and not (rule is not None and rule.jwt)
+    local = ServiceRef(source.identity.service, stored(source.identity.namespace))
+    call = Call(local, source.account, source.identity.trust_domain if source.peer else "", {SOURCE_IP: source.address})
+    return not find_connection_denial(
+        authorization.policies, authorization.port, call, intention_result(rule, default_allow)
+    )
 
 
 def _open_socket(listener: Listener) -> socket.socket:

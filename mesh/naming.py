@@ -198,6 +198,12 @@ def primary_uri(uris: Sequence[str]) -> str:
     return uris[0] if len(uris) == 1 or has_account else ""
 
 
+def account_in(uris: Sequence[str]) -> str:
+    """Return the account among the URIs of a certificate as `NAMESPACE/NAME`; "" if it has none."""
+    match = re.fullmatch(account_uri("([^/]+)", "([^/]+)"), uris[-1]) if uris else None
+    return "/".join(match.groups()) if match else ""
+
+
 # Patterns
 
 ANY_IDENTITY_GLOB = "spiffe://*"
@@ -395,6 +401,11 @@ def direct_cluster(server_name: str, port: str) -> str:
 def destination_cluster(server_name: str) -> str:
     """Return the cluster for a name from `destination_sni`."""
     return f"destination.{server_name}"
+
+
+def local_authorizer_cluster(address: str, port: int, protocol: str) -> str:
+    """Return the name of the cluster of an authorization service on the proxy's host."""
+    return f"local_authorizer_{protocol}_{address.replace(':', '-')}_{port}"
 
 
 def exposed_cluster(port: int) -> str:

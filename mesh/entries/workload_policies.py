@@ -84,6 +84,11 @@ def _selector_problems(selector: WorkloadSelector) -> Iterator[str]:
     for field, names in (("Services", selector.services), ("Gateways", selector.gateways)):
         if any(not name or "*" in name for name in names or ()):
             yield f"{field}: must be names, without wildcards"
+    for host in selector.hosts or ():
+        if not _PAIR.fullmatch(host) or "*" in host.removesuffix("/*"):
+            yield f"Hosts: {_quote(host)} is neither NAMESPACE/NAME nor NAMESPACE/*"
+    if selector.hosts and not selector.kubernetes_namespace:
+        yield "Hosts: only with KubernetesNamespace; Services selects instances of all kinds"
     for number, requirement in enumerate(selector.expressions or ()):
         field = f"Expressions[{number}]"
         if not requirement.key:
@@ -100,6 +105,8 @@ def _authorization_problems(authorization: PolicyAuthorization) -> Iterator[str]
     for port in authorization.ports or ():
         if not (_is_port(port) if port.isdigit() else _PORT_NAME.fullmatch(port)):
             yield f"Ports: {_quote(port)} is neither the number nor the name of a port"
+    if authorization.is_fallback and authorization.action != "allow":
+        yield "IsFallback: only for the action allow"
     extension = authorization.extension
     if (extension is not None) != (authorization.action == "custom"):
         yield "Extension: required for the action custom, and only for it"
@@ -120,6 +127,8 @@ def _authorization_problems(authorization: PolicyAuthorization) -> Iterator[str]
     for field, condition in conditions:
         if problem := condition_problem(condition):
             yield f"{field}: {problem}"
+        elif extension is not None and condition.key.startswith(tuple(keys.TOKEN_KEYS)):
+            yield f"{field}: a custom policy is evaluated before tokens are verified"
 
 
 def _conditions_of(rule: PolicyRule) -> Iterator[tuple[str, PolicyCondition]]:
@@ -157,8 +166,8 @@ def _value_problem(attribute: str, value: str) -> str:
         return "it has a zone" if "%" in value else ""
     if attribute == keys.PORT:
         return "" if _is_port(value) else "it is not a port number"
-    if attribute in (keys.ACCOUNT, keys.SERVICE):
-        is_valid = _PAIR.fullmatch(value) and (attribute == keys.SERVICE or "*" not in value)
+    if attribute == keys.ACCOUNT or attribute in keys.SERVICE_KEYS:
+        is_valid = _PAIR.fullmatch(value) and (attribute != keys.ACCOUNT or "*" not in value)
         return "" if is_valid else "it is not NAMESPACE/NAME"
     if attribute in (keys.PATH_REGEX, keys.HEADER_REGEX):
         return regex_problem(value)

@@ -16,7 +16,7 @@ from google.protobuf import any_pb2, json_format
 from mesh.envoy.http.jwt import jwt_filter
 from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.messages import Message, named_config, pack
-from mesh.envoy.rbac import allowed_identities, rbac_rules
+from mesh.envoy.policies.access import access_rules, admitted_identities
 from mesh.envoy.tls import client_socket, server_socket
 from mesh.snapshot.parts import Cluster, Listener, TcpProxy
 from mesh.snapshot.requests import Authorization, Normalization
@@ -94,7 +94,7 @@ def custom_listener(listener: Listener) -> Message:
     fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
     for chain in (*message.filter_chains, *fallback):
         reads_http = any(filter_.typed_config.Is(_HTTP.DESCRIPTOR) for filter_ in chain.filters)
-        callers = allowed_identities(authorization) if authorization is not None and not reads_http else ()
+        callers = admitted_identities(authorization) if authorization is not None and not reads_http else ()
         chain.transport_socket.CopyFrom(type(chain.transport_socket)(**server_socket(default_chain.tls, callers)))
         if authorization is not None:
             _insert_authorization(chain, authorization, reads_http, listener.normalization)
@@ -111,7 +111,7 @@ def _insert_authorization(
     chain: Message, authorization: Authorization, reads_http: bool, normalization: Normalization
 ) -> None:
     """Insert the intentions before all other filters."""
-    rules = rbac_rules(authorization, http=reads_http)
+    rules = access_rules(authorization, http=reads_http)
     if not reads_http:
         first = network_rbac_pb2.RBAC(rules=rules, stat_prefix="connect_authz")
         remaining = list(chain.filters)

@@ -27,7 +27,8 @@ from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.http.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import ADS, Message, ads_source, duration, named_config
-from mesh.envoy.rbac import allowed_identities, rbac_rules
+from mesh.envoy.policies.access import NETWORK_RBAC, access_rules, admitted_identities
+from mesh.envoy.policies.filters import custom_filters, shadow_filters
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel
@@ -105,7 +106,7 @@ def _match_ports(numbers: Set[int]) -> dict[str, Any]:
 def _needs_client_hello(chain: FilterChain) -> bool:
     """Return whether a chain depends on the caller's TLS ClientHello."""
     by_name = isinstance(chain.proxy, TcpProxy) and chain.proxy.by_server_name
-    return bool(chain.server_names or chain.protocols or chain.plain_only or by_name)
+    return bool(chain.server_names or chain.protocols or chain.plain_only or by_name or chain.needs_server_name)
 
 
 def _filter_chain(chain: FilterChain, telemetry: Telemetry) -> Message:
@@ -124,7 +125,7 @@ def _filter_chain(chain: FilterChain, telemetry: Telemetry) -> Message:
         message.filter_chain_match.CopyFrom(listener_components_pb2.FilterChainMatch(**match))
     if chain.tls is not None:
         authorization = chain.proxy.authorization if isinstance(chain.proxy, TcpProxy | UdpTunnel) else None
-        callers = allowed_identities(authorization) if authorization is not None else ()
+        callers = admitted_identities(authorization) if authorization is not None else ()
         message.transport_socket.CopyFrom(type(message.transport_socket)(**server_socket(chain.tls, callers)))
         if chain.tls.handshake_timeout is not None:
             message.transport_socket_connect_timeout.CopyFrom(duration(chain.tls.handshake_timeout))
@@ -142,10 +143,10 @@ def _network_filters(chain: FilterChain, telemetry: Telemetry) -> Iterable[dict[
         yield named_config(_HTTP_MANAGER, _http_manager(proxy, chain.stat_prefix, telemetry))
         return
     if proxy.authorization is not None:
-        rules = rbac_rules(proxy.authorization, http=False)
-        yield named_config(
-            "envoy.filters.network.rbac", network_rbac_pb2.RBAC(rules=rules, stat_prefix="connect_authz")
-        )
+        yield from custom_filters(proxy.authorization, http=False)
+        yield from shadow_filters(proxy.authorization, http=False)
+        rules = access_rules(proxy.authorization, http=False)
+        yield named_config(NETWORK_RBAC, network_rbac_pb2.RBAC(rules=rules, stat_prefix="connect_authz"))
     if isinstance(proxy, UdpTunnel):
         yield named_config(_HTTP_MANAGER, tunnel_manager(proxy, chain.stat_prefix, telemetry))
         return
@@ -212,9 +213,13 @@ def _http_filters(proxy: HttpProxy) -> Iterator[dict[str, Any]]:
         stats = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
         yield named_config("envoy.filters.http.grpc_stats", stats)
         yield named_config("envoy.filters.http.grpc_http1_bridge", grpc_bridge_pb2.Config())
-    yield from chain_filters(proxy)
+    if proxy.marking is not None:  # An authorization service may add the token that is verified next.
+        yield from custom_filters(proxy.marking, http=True)
+    shadows = list(shadow_filters(proxy.marking, http=True)) if proxy.marking is not None else []
+    yield from chain_filters(proxy, shadows)
     if proxy.authorized:
         yield jwt_filter()
+        yield from shadows
         # The rules come with the routes; without them, every request is denied.
         yield named_config(RBAC, http_rbac_pb2.RBAC(rules={"action": "ALLOW"}))
     yield named_config("envoy.filters.http.router", router_pb2.Router())

@@ -21,6 +21,8 @@ from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, Reque
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled, stored
 from model.structs.catalog import ServiceRef
 
+NOBODY = "nobody"
+"""An expression that matches no identity."""
 _ANY = {"any": True}
 
 
@@ -31,15 +33,15 @@ def rbac_rules(authorization: Authorization, http: bool) -> Message:
     """
     default = authorization.default_allow
     policies = {}
-    for number, (rule, shadowed) in enumerate(_effective_rules(authorization.rules)):
-        permissions = _permissions(rule, default, http)
+    for number, (rule, shadowed) in enumerate(effective_rules(authorization.rules)):
+        permissions = match_requests(rule, default, http)
         if permissions:
-            principal = _principal(authorization, rule, shadowed)
+            principal = match_callers(authorization, rule, shadowed, denies=default)
             policies[f"intention-{number}"] = {"permissions": permissions, "principals": [principal]}
     return rbac_pb2.RBAC(action="DENY" if default else "ALLOW", policies=policies)
 
 
-def _effective_rules(rules: tuple[Rule, ...]) -> Iterator[tuple[Rule, list[ServiceRef]]]:
+def effective_rules(rules: tuple[Rule, ...]) -> Iterator[tuple[Rule, list[ServiceRef]]]:
     """Yield the rules that can match, each with those of its callers that earlier rules match."""
     matched: dict[str, dict[ServiceRef, None]] = {}
     for rule in rules:
@@ -50,13 +52,14 @@ def _effective_rules(rules: tuple[Rule, ...]) -> Iterator[tuple[Rule, list[Servi
         earlier[source] = None
 
 
-def _principal(authorization: Authorization, rule: Rule, shadowed: list[ServiceRef]) -> dict[str, Any]:
+def match_callers(authorization: Authorization, rule: Rule, shadowed: list[ServiceRef], denies: bool) -> dict[str, Any]:
+    """Return the principal for the callers of a rule, without the `shadowed` ones."""
     if authorization.plain:
         return _ANY
     domain = dict(authorization.peers).get(rule.source_peer, "") if rule.source_peer else authorization.trust_domain
     source = source_side(rule)
     excluded = [_service_pattern(domain, other) for other in shadowed]
-    if authorization.default_allow and source in (ServiceRef(WILDCARD), EVERY_SERVICE):
+    if denies and source in (ServiceRef(WILDCARD), EVERY_SERVICE):
         # These policies deny. The CA also signs for agents and gateways, which must not get past them.
         callers = naming.trust_domain_pattern(domain)
         if authorization.has_namespaces and source != EVERY_SERVICE:
@@ -99,7 +102,15 @@ def allowed_identities(authorization: Authorization) -> tuple[str, ...]:
             names, allows_all = _allowed_names(authorization, rules, namespace, peer)
             limited = limited or not allows_all
             expressions += [naming.service_pattern(domain, name, pattern) for name in names]
-    return tuple(expressions or ("nobody",)) if limited else ()
+    return tuple(expressions or (NOBODY,)) if limited else ()
+
+
+def named_identities(authorization: Authorization) -> Iterator[str]:
+    """Yield expressions for the callers that intentions allow by name."""
+    domains = {"": authorization.trust_domain, **dict(authorization.peers)}
+    for rule in authorization.rules:
+        if rule.action == "allow" and rule.source_name != WILDCARD and rule.source_peer in domains:
+            yield _service_pattern(domains[rule.source_peer], source_side(rule))
 
 
 def _allowed_names(
@@ -140,7 +151,7 @@ def _complement(branch: dict[str, Any], first: bool = False) -> str:
     return f"(?:{'|'.join(alternatives)})" + ("" if first or "" in branch else "?")
 
 
-def _permissions(rule: Rule, default_allow: bool, http: bool) -> list[dict[str, Any]]:
+def match_requests(rule: Rule, default_allow: bool, http: bool) -> list[dict[str, Any]]:
     """Return the requests of a caller that policies have to match: those where the decision is not the default."""
     unlike_default = "deny" if default_allow else "allow"
     if not rule.permissions:

@@ -127,7 +127,8 @@ def translate_snapshot(
             result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
     by_route = snapshot.kind == ServiceKind.API_GATEWAY
     if authorizations or (by_route and snapshot.routes):
-        config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations))
+        everywhere = {name for item in authorizations for name in item.policy_providers}
+        config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations), everywhere)
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}

@@ -24,8 +24,12 @@ class InsertOptions(Wire, frozen=True):
 
 
 class Target(Wire, frozen=True):
-    """The authorization service: a service of the mesh, or one on the proxy's host."""
+    """The authorization service: a service of the mesh, or one on the proxy's host.
 
+    `port` is the name of the service's port, for a workload policy.
+    """
+
+    port: str = ""
     service: ServiceRef = ServiceRef()
     timeout: ReadableDuration = 0
     uri: str = ""

@@ -9,6 +9,7 @@ from typing import NamedTuple
 SOURCE_IP, REMOTE_IP, DESTINATION_IP = "source.ip", "remote.ip", "destination.ip"
 PRINCIPAL, NAMESPACE, ACCOUNT = "source.principal", "source.namespace", "source.serviceAccount"
 TRUST_DOMAIN, SERVICE = "source.trustDomain", "source.service"
+SERVICE_WITHOUT_ACCOUNT = "source.serviceWithoutAccount"
 PORT, SERVER_NAME = "destination.port", "connection.sni"
 METHOD, HOST, PATH, PATH_REGEX = "request.method", "request.host", "request.path", "request.path.regex"
 HEADER, HEADER_REGEX = "request.headers", "request.headers.regex"
@@ -16,7 +17,8 @@ REQUEST_PRINCIPAL, AUDIENCES = "request.auth.principal", "request.auth.audiences
 PRESENTER, CLAIM = "request.auth.presenter", "request.auth.claims"
 
 ADDRESS_KEYS = frozenset((SOURCE_IP, REMOTE_IP, DESTINATION_IP))
-IDENTITY_KEYS = frozenset((PRINCIPAL, NAMESPACE, ACCOUNT, TRUST_DOMAIN, SERVICE))
+SERVICE_KEYS = frozenset((SERVICE, SERVICE_WITHOUT_ACCOUNT))
+IDENTITY_KEYS = SERVICE_KEYS | {PRINCIPAL, NAMESPACE, ACCOUNT, TRUST_DOMAIN}
 TOKEN_KEYS = frozenset((REQUEST_PRINCIPAL, AUDIENCES, PRESENTER, CLAIM))
 HTTP_KEYS = TOKEN_KEYS | {METHOD, HOST, PATH, PATH_REGEX, HEADER, HEADER_REGEX}
 _KEYS = ADDRESS_KEYS | IDENTITY_KEYS | HTTP_KEYS | {PORT, SERVER_NAME}
@@ -39,6 +41,11 @@ def parse_key(key: str) -> Key | None:
     names = tuple(match[2][1:-1].split("][")) if match[2] else ()
     is_valid = bool(names) if match[1] == CLAIM else len(names) == (match[1] in (HEADER, HEADER_REGEX))
     return Key(match[1], names) if is_valid else None
+
+
+def is_known(attribute: str) -> bool:
+    """Return whether this release knows an attribute; servers of a later one may accept more."""
+    return attribute in _KEYS
 
 
 def is_template(path: str) -> bool:

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key
 from model.kinds import CONNECT_PROXY, ServiceKind
+from model.namespaces import spelled
 from model.structs.catalog import NodeService
 from model.structs.workload_policy import LabelRequirement, PolicyEgress, WorkloadPolicyConfigEntry, WorkloadSelector
 
@@ -69,15 +70,23 @@ def may_select(entry: WorkloadPolicyConfigEntry, name: str, namespace: str) -> b
     selector = entry.selector
     if entry.namespace != namespace and (entry.namespace or not selector.all_namespaces):
         return False
-    return not (selector.services or selector.gateways) or _has_name(
-        (*(selector.services or ()), *(selector.gateways or ())), name
-    )
+    names = (*(selector.services or ()), *(selector.gateways or ()))
+    return not names or _has_name(names, name) or _lists_host(selector, name, namespace)
+
+
+def _lists_host(selector: WorkloadSelector, name: str, namespace: str) -> bool:
+    return any(_has_name(selector.hosts or (), f"{spelled(namespace)}/{item}") for item in (name, "*"))
 
 
 def selects(entry: WorkloadPolicyConfigEntry, workload: Workload) -> bool:
     """Return whether a policy selects a workload."""
     selector = entry.selector
-    if not may_select(entry, workload.name, workload.namespace) or not _selects_kind(selector, workload):
+    if not may_select(entry, workload.name, workload.namespace):
+        return False
+    is_host = not (workload.kubernetes_namespace or workload.is_gateway)
+    if selector.hosts and is_host and _lists_host(selector, workload.name, workload.namespace):
+        return True
+    if not _selects_kind(selector, workload):
         return False
     wanted, actual = selector.kubernetes_namespace, workload.kubernetes_namespace
     if wanted and not (wanted in (ANY_POD, actual) if actual else workload.is_gateway and selector.gateways):

@@ -1,57 +1,118 @@
-"""The intentions to a service, as the proxy in front of it needs them."""
+"""The intentions and the workload policies of a service, as the proxy in front of it needs them."""
 
 import json
 from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from mesh import naming
 from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import provider_problem
+from mesh.extensions.authorization import ExtAuthz
 from mesh.intentions import plain_intention
-from mesh.policies.selection import Workload, workload_of
+from mesh.policies.rules import compile_policy, named_ports
+from mesh.policies.selection import Policies, Workload, default_action, workload_of
 from mesh.snapshot.dependencies import Entry, PeerRoots
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.requests import Authorization, JwtProvider, Permission, Rule
+from mesh.snapshot.parts import Cluster, Endpoint
+from mesh.snapshot.requests import Authorization, Authorizer, JwtProvider, Permission, Rule
+from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.go.json import to_json
+from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import EntryKind
-from model.structs.catalog import ServiceRef
+from model.namespaces import resolve
+from model.structs.catalog import EnvoyExtension, ServiceRef
 from model.structs.jwt import JWTProviderConfigEntry
+
+OTHER_PORT = -1
+"""Stands for the ports that no policy names."""
 
 
 def compose_authorization(
     draft: Draft, service: str, namespace: str, trust_domain: str, validated: Sequence[str] = ()
 ) -> Authorization:
-    """Return the intentions to a service, with the cluster's default for callers that none matches.
+    """Return the intentions and the policies of a service, with the default for callers that none matches.
 
     With `validated` providers, invalid tokens are rejected regardless of the intentions. `namespace` is the service's,
     in stored form.
     """
-    workload = (workload_of(draft.service) or Workload(service))._replace(name=service, namespace=namespace)
-    rules, has_namespaces, _ = draft.rules(workload)
+    workload = workload_of(draft.service)
+    rules, has_namespaces, entries = draft.rules(workload or Workload(service, namespace))
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
     peers = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
     draft.peers.update((peer.peer, peer) for peer in peers)
-    domains = tuple((peer.peer, peer.trust_domain) for peer in peers)
-    default_allow = draft.registration.default_allow
-    return Authorization(
+    authorization = Authorization(
         service,
         trust_domain,
         rules,
-        default_allow,
-        domains,
+        draft.registration.default_allow,
+        tuple((peer.peer, peer.trust_domain) for peer in peers),
         providers,
         validates=bool(validated),
         namespace=namespace,
         has_namespaces=has_namespaces,
     )
+    # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
+    return with_policies(draft, authorization, entries, validates=workload is not None) if entries else authorization
 
 
-def for_plain_callers(authorization: Authorization) -> Authorization:
-    """Return the rules for callers without TLS."""
-    rule = plain_intention(authorization.rules, ServiceRef(authorization.service, authorization.namespace))
+def with_policies(
+    draft: Draft, authorization: Authorization, entries: Policies, validates: bool = True
+) -> Authorization:
+    """Add the workload policies that select a proxy to its authorization."""
+    names = sorted({name for entry in entries for name in entry.jwt_providers or ()})
+    providers = {*authorization.providers, *(compose_provider(draft, name) for name in names)}
+    action, ports = default_action(entries), named_ports(draft.service)
+    policies = []
+    for entry in entries:
+        if (section := entry.authorization) is not None:
+            policy = compile_policy(entry, section, ports)
+            if section.extension is not None and not policy.dry_run and draft.registration.reads_http:
+                authorizer = _compose_authorizer(draft, section.extension, entry.namespace, authorization.trust_domain)
+                policy = msgspec.structs.replace(policy, authorizer=authorizer)
+            policies.append(policy)
+    return msgspec.structs.replace(
+        authorization,
+        default_allow=action == "allow" if action else authorization.default_allow,
+        default_action=action,
+        policies=tuple(policies),
+        policy_providers=tuple(names),
+        providers=tuple(sorted(providers, key=lambda provider: provider.name)),
+        validates=authorization.validates or (validates and bool(names)),
+    )
+
+
+def _compose_authorizer(
+    draft: Draft, extension: EnvoyExtension, namespace: str, trust_domain: str
+) -> Authorizer | None:
+    """Add the cluster of an authorization service; `namespace` is that of the policy. None if it cannot be called."""
+    arguments = decode_ignoring_unknown(ExtAuthz, extension.arguments)
+    target, protocol = arguments.target, draft.protocol("grpc" if arguments.config.grpc_service else "http")
+    if target.uri:
+        host, _, port = target.uri.rpartition(":")
+        endpoint = Endpoint("127.0.0.1" if host == "localhost" else host.strip("[]"), int(port))
+        name = naming.local_authorizer_cluster(endpoint.address, endpoint.port, protocol)
+        draft.add_cluster(Cluster(name, discovery="static", endpoints=(endpoint,), protocol=protocol))
+    else:
+        place = resolve(target.service.namespace, namespace) if draft.has_namespaces else ""
+        chain = msgspec.structs.replace(draft.local_chain(target.service.name, place, target.port), protocol=protocol)
+        traffic = chain_traffic(draft, chain, trust_domain, UpstreamOptions())
+        shares = traffic and (traffic.clusters or (traffic.routes[-1].clusters if traffic.routes else ()))
+        if not shares:
+            draft.add_problem(f"the authorization service {target.service.name} cannot be called, so calls are denied")
+            return None
+        name = max(shares, key=lambda share: share.weight).cluster
+    return Authorizer(json.dumps(extension.arguments, sort_keys=True), name)
+
+
+def for_plain_callers(authorization: Authorization, has_intentions: bool = True) -> Authorization:
+    """Return the rules for callers without TLS; policies apply to them even where intentions do not."""
+    destination = ServiceRef(authorization.service, authorization.namespace)
+    rule = plain_intention(authorization.rules, destination) if has_intentions else None
     if rule is None:
-        return msgspec.structs.replace(authorization, rules=(), default_allow=True, plain=True)
+        default_allow = authorization.default_action != "deny"
+        return msgspec.structs.replace(authorization, rules=(), default_allow=default_allow, plain=True)
     return msgspec.structs.replace(authorization, rules=(rule,), plain=True)
 
 
@@ -63,7 +124,15 @@ def for_port(authorization: Authorization, number: int) -> Authorization:
         if rule.permissions and not permissions:
             permissions = (Permission("allow" if authorization.default_allow else "deny"),)
         rules.append(msgspec.structs.replace(rule, permissions=permissions))
-    return msgspec.structs.replace(authorization, rules=tuple(rules))
+    return policies_for_port(msgspec.structs.replace(authorization, rules=tuple(rules)), number)
+
+
+def policies_for_port(authorization: Authorization, number: int) -> Authorization:
+    """Return an authorization with only the policies for one port, which is 0 if it is unknown."""
+    if not authorization.policies or not number:
+        return authorization
+    policies = tuple(policy for policy in authorization.policies if policy.ports is None or number in policy.ports)
+    return msgspec.structs.replace(authorization, policies=policies, port=number if policies else 0)
 
 
 def _resolve_ports(permission: Permission, number: int) -> Permission | None:

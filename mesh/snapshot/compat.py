@@ -5,7 +5,7 @@ added, and never change their meaning. The first release had different fields: t
 to the snapshot, and its agents' documents are converted to snapshots.
 
 Proxies up to 0.6 compare only the names of their callers, and would take `staging/web` for `web`. Once namespaces are
-enabled they get no snapshot that admits a caller.
+enabled, or a workload policy applies, they get no snapshot that admits a caller.
 """
 
 from typing import Any
@@ -14,6 +14,7 @@ import msgspec
 
 from mesh import naming
 from mesh.naming import LOCAL_CLUSTER, PUBLIC_LISTENER
+from mesh.policies.calls import may_deny
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -29,7 +30,7 @@ from mesh.snapshot.requests import Authorization, Part, Rule, WeightedCluster
 from model.kinds import CONNECT_PROXY
 
 CHECKS_NAMESPACES = "checks-namespaces"
-"""The query parameter by which a proxy states that it checks the namespaces of its callers."""
+"""The query parameter by which a proxy states that it checks the namespaces of its callers, and workload policies."""
 OLDER_PROXIES_QUERY = "lictor:older-proxies"
 """The gossip query to which an agent responds with the IDs of its proxies that do not, one a line."""
 
@@ -125,11 +126,11 @@ def _snapshot_fields(snapshot: Snapshot) -> dict[str, Any]:
 
 
 def needs_namespace_checks(snapshot: Snapshot) -> bool:
-    """Return whether a snapshot admits callers that may be in several namespaces."""
+    """Return whether a snapshot admits callers that may be in several namespaces, or has workload policies."""
     return any(
         isinstance(chain.proxy, TcpProxy)
         and chain.proxy.authorization is not None
-        and chain.proxy.authorization.has_namespaces
+        and (chain.proxy.authorization.has_namespaces or may_deny(chain.proxy.authorization.policies))
         for listener in snapshot.listeners
         for chain in listener.chains
     )
@@ -141,7 +142,7 @@ def deny_all_callers(snapshot: Snapshot) -> Snapshot:
     def deny(chain: FilterChain) -> FilterChain:
         if not isinstance(chain.proxy, TcpProxy) or chain.proxy.authorization is None:
             return chain
-        authorization = msgspec.structs.replace(chain.proxy.authorization, rules=(), default_allow=False)
+        authorization = msgspec.structs.replace(chain.proxy.authorization, rules=(), default_allow=False, policies=())
         return msgspec.structs.replace(chain, proxy=msgspec.structs.replace(chain.proxy, authorization=authorization))
 
     listeners = (msgspec.structs.replace(item, chains=tuple(map(deny, item.chains))) for item in snapshot.listeners)

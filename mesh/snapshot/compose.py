@@ -20,6 +20,8 @@ from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gat
 from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, WorkloadLabels
 from mesh.snapshot.pod.further import merge_further_services
+from mesh.snapshot.policies.chains import add_policy_filters
+from mesh.snapshot.policies.gateways import add_gateway_policies
 from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.kinds import CONNECT_PROXY, ServiceKind
@@ -57,6 +59,8 @@ def compose(registration: Registration, results: Results) -> Composition:
     add_extensions(draft, trust_domain)
     merge_further_services(draft, trust_domain)
     add_safe_retries(draft)
+    add_gateway_policies(draft, trust_domain)
+    add_policy_filters(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
     routes = list(draft.routes.values())
     if routes and draft.mesh.validate_clusters:

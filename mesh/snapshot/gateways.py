@@ -14,7 +14,7 @@ from mesh.naming import (
 )
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
-from mesh.snapshot.authorization import compose_authorization
+from mesh.snapshot.authorization import compose_authorization, policies_for_port
 from mesh.snapshot.dependencies import (
     Datacenters,
     Defaults,
@@ -322,7 +322,9 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
         )
         draft.add_cluster(cluster, egress.endpoints)
         to_cluster = (WeightedCluster(name),)
-        handler: TcpProxy | HttpProxy = TcpProxy(to_cluster, authorization=authorization_rules)
+        numbers = {endpoint.port for endpoint in egress.endpoints or ()}
+        at_port = policies_for_port(authorization_rules, numbers.pop() if len(numbers) == 1 else 0)
+        handler: TcpProxy | HttpProxy = TcpProxy(to_cluster, authorization=at_port)
         if protocol != "tcp":
             route = Route(
                 to_cluster,
@@ -334,7 +336,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
                 else settings.milliseconds("local_request_timeout_ms"),
                 hash_on=hash_policies(balancer),
             )
-            draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), authorization_rules)
+            draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), at_port)
             normalization = draft.normalization(authorization_rules.matches_paths)
             handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True, service=label)
         stat_prefix = naming.upstream_stats(service, datacenter, namespace)

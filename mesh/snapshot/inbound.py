@@ -13,7 +13,13 @@ from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.policies.selection import mutual_tls_mode
 from mesh.services.central_defaults import PORT_PROTOCOLS
-from mesh.snapshot.authorization import compose_authorization, for_plain_callers, for_port
+from mesh.snapshot.authorization import (
+    OTHER_PORT,
+    compose_authorization,
+    for_plain_callers,
+    for_port,
+    policies_for_port,
+)
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address, is_ip_address
@@ -29,6 +35,7 @@ from mesh.snapshot.parts import (
     UdpTunnel,
     port_protocol,
 )
+from mesh.snapshot.policies.plain_callers import checking_plain_proxy
 from mesh.snapshot.requests import (
     Authorization,
     RequestMatch,
@@ -150,23 +157,12 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     """Return the proxy for a port's callers without TLS. Intentions apply only with the extension for those."""
     secure = port.chain.proxy
     assert not isinstance(secure, UdpTunnel)
-    if not _checks_plain_callers(draft):
-        local = (WeightedCluster(draft.local_cluster_name(port.name)),)
-        return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)
-    at_port = draft.routes[secure.routes].authorization if isinstance(secure, HttpProxy) else None
-    return _plain_proxy(draft, for_plain_callers(at_port or port.authorization), secure)
-
-
-def _plain_proxy(draft: Draft, authorization: Authorization, secure: TcpProxy | HttpProxy) -> TcpProxy | HttpProxy:
-    """Return a copy of the proxy for TLS callers, with the rules for plaintext callers."""
-    if isinstance(secure, TcpProxy):  # Plaintext callers are indistinguishable, so the decision is known here.
-        is_allowed = all(
-            rule.action == "allow" and not rule.permissions and not rule.jwt for rule in authorization.rules
-        )
-        return TcpProxy(secure.clusters if is_allowed else (), max_connections=secure.max_connections)
-    table = naming.plain_routes(secure.routes)
-    draft.routes[table] = msgspec.structs.replace(draft.routes[secure.routes], name=table, authorization=authorization)
-    return msgspec.structs.replace(secure, routes=table, client_certificate="drop")
+    at_port = draft.routes[secure.routes].authorization if isinstance(secure, HttpProxy) else secure.authorization
+    authorization = at_port or policies_for_port(port.authorization, port.number or OTHER_PORT)
+    if _checks_plain_callers(draft) or authorization.has_policies:
+        return checking_plain_proxy(draft, secure, for_plain_callers(authorization, _checks_plain_callers(draft)))
+    local = (WeightedCluster(draft.local_cluster_name(port.name)),)
+    return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)
 
 
 def _local_endpoint(draft: Draft, number: int) -> Endpoint:
@@ -204,9 +200,12 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
     settings = draft.settings
     max_connections = settings.count("max_inbound_connections") or 0
     destination = (WeightedCluster(draft.local_cluster_name(port)),)
+    number = draft.clusters[draft.local_cluster_name(port)].endpoints[0].port
     handler: TcpProxy | HttpProxy
     if protocol == "tcp":
-        handler = TcpProxy(destination, authorization=authorization_rules, max_connections=max_connections)
+        handler = TcpProxy(
+            destination, authorization=policies_for_port(authorization_rules, number), max_connections=max_connections
+        )
     else:
         table = naming.public_routes(port + draft.inbound_suffix)
         handler = HttpProxy(
@@ -225,7 +224,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             timeout=settings.milliseconds("local_request_timeout_ms"),
             idle_timeout=settings.milliseconds("local_idle_timeout_ms"),
         )
-        at_port = for_port(authorization_rules, draft.clusters[draft.local_cluster_name(port)].endpoints[0].port)
+        at_port = for_port(authorization_rules, number)
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.peers)
     tls = ServerTls(

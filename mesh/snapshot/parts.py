@@ -276,6 +276,8 @@ class HttpProxy(Part, frozen=True, tag="http"):
     faults: bool = False
     persistence: bool = False
     tokens: bool = False
+    marking: Authorization | None = None
+    """The policies that need filters of their own: custom and audit policies, and those in a dry run."""
 
 
 class UdpTunnel(Part, frozen=True, tag="tunnel"):
@@ -307,6 +309,8 @@ class FilterChain(Part, frozen=True):
     plain_only: bool = False
     sources: tuple[str, ...] = ()
     protocols: tuple[str, ...] = ()
+    needs_server_name: bool = False
+    """Whether policies depend on the server name that callers request."""
 
 
 class Listener(Part, frozen=True):

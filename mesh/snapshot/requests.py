@@ -4,10 +4,12 @@ All parts are frozen and hashable: results computed from one (an encoded resourc
 itself, and every proxy whose snapshot has an equal part shares them.
 """
 
+from collections.abc import Iterator
 from typing import Protocol
 
 import msgspec
 
+from mesh.policies.conditions import PATH, PATH_REGEX
 from model.namespaces import DEFAULT_NAMESPACE
 
 
@@ -283,6 +285,48 @@ class JwtProvider(Part, frozen=True):
     definition: str
 
 
+class Condition(Part, frozen=True):
+    """A condition of a policy, with the parts of its key; see `model.structs.workload_policy.PolicyCondition`."""
+
+    attribute: str
+    names: tuple[str, ...] = ()
+    values: tuple[str, ...] = ()
+    not_values: tuple[str, ...] = ()
+
+
+class PolicyMatch(Part, frozen=True):
+    """A rule of a policy: in each of the `groups`, a call must meet all conditions of one alternative."""
+
+    groups: tuple[tuple[tuple[Condition, ...], ...], ...] = ()
+
+    @property
+    def conditions(self) -> Iterator[Condition]:
+        """Those of all alternatives."""
+        return (condition for group in self.groups for alternative in group for condition in alternative)
+
+
+class Authorizer(Part, frozen=True):
+    """An authorization service: the arguments of `builtin/ext-authz` as JSON, and its cluster."""
+
+    arguments: str
+    cluster: str
+
+
+class Policy(Part, frozen=True):
+    """The authorization of a workload policy, for some port numbers or for all (None).
+
+    A custom one without an `authorizer` denies the calls that it matches.
+    """
+
+    name: str
+    action: str
+    rules: tuple[PolicyMatch, ...] = ()
+    ports: tuple[int, ...] | None = None
+    dry_run: bool = False
+    is_fallback: bool = False
+    authorizer: Authorizer | None = None
+
+
 class Authorization(Part, frozen=True):
     """The rules for callers of a service: the first for a source decides, without one the default.
 
@@ -290,6 +334,10 @@ class Authorization(Part, frozen=True):
     the `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
     request with a token that none of the `providers` accepts gets 401. `namespace` is the service's, in stored form;
     `has_namespaces` is whether the cluster has them enabled (see `mesh.intentions.caller_of`).
+
+    `policies` come before the rules (`mesh.policies.decision`). They see the `port` of the service, 0 if it is unknown,
+    and the tokens of the `policy_providers`. Their `default_action` is part of `default_allow`. `foreign` callers have
+    verified certificates from outside the mesh.
     """
 
     service: str
@@ -302,11 +350,28 @@ class Authorization(Part, frozen=True):
     validates: bool = False
     namespace: str = ""
     has_namespaces: bool = False
+    policies: tuple[Policy, ...] = ()
+    port: int = 0
+    policy_providers: tuple[str, ...] = ()
+    default_action: str = ""
+    foreign: bool = False
+    is_direct: bool = False
+    """Whether `remote.ip` is `source.ip`, as no proxy in front is trusted to name the client."""
+
+    @property
+    def has_policies(self) -> bool:
+        """Whether workload policies may refuse calls, or need to see them."""
+        return bool(self.policies or self.policy_providers or self.default_action == "deny")
+
+    def has_condition(self, *attributes: str) -> bool:
+        """Return whether a policy has a condition on one of some attributes."""
+        rules = (rule for policy in self.policies for rule in policy.rules)
+        return any(condition.attribute in attributes for rule in rules for condition in rule.conditions)
 
     @property
     def matches_paths(self) -> bool:
-        """Whether a permission depends on the path of a request."""
-        return any(
+        """Whether a permission or a policy depends on the path of a request."""
+        return self.has_condition(PATH, PATH_REGEX) or any(
             permission.match.path_exact or permission.match.path_prefix or permission.match.path_regex
             for rule in self.rules
             for permission in rule.permissions

@@ -19,11 +19,13 @@ class WorkloadSelector(Wire, frozen=True):
 
     Only entries of `default` may set `all_namespaces`. Labels are compared with the metadata of the instance. The
     `kubernetes_namespace` "*" means any Pod. Ingress and API gateways are selected by name, by labels, or as Pods.
+    `hosts` (`NAMESPACE/NAME`, where the name may be `*`) adds the instances of those services that are no Pods.
     """
 
     all_namespaces: Annotated[bool, OMIT] = False
     expressions: Annotated[list[LabelRequirement] | None, OMIT] = None
     gateways: Annotated[list[str] | None, OMIT] = None
+    hosts: Annotated[list[str] | None, OMIT] = None
     kubernetes_namespace: Annotated[str, OMIT] = ""
     labels: Annotated[dict[str, str] | None, OMIT] = None
     services: Annotated[list[str] | None, OMIT] = None
@@ -58,12 +60,14 @@ class PolicyAuthorization(Wire, frozen=True):
     """What happens to calls that match a rule: `action` is allow, deny, audit or custom.
 
     With `ports`, the policy says nothing about calls to other ports, which are given by number or name. For custom,
-    `extension` asks an authorization server.
+    `extension` asks an authorization server. An allow policy that `is_fallback` counts only at ports that no other
+    one selects, and then only the most specific of them.
     """
 
     action: str = ""
     dry_run: Annotated[bool, OMIT] = False
     extension: Annotated[EnvoyExtension | None, OMIT] = None
+    is_fallback: Annotated[bool, OMIT] = False
     ports: Annotated[list[str] | None, OMIT] = None
     rules: Annotated[list[PolicyRule] | None, OMIT] = None
 

@@ -33,18 +33,25 @@ def add_filters(listener: Message, arguments: ExtAuthz, cluster: str) -> None:
     config = arguments.config
     options = arguments.insert_options
     position = position_at(options.location, options.filter_name)
-    add_http_filter(listener, named_config("envoy.filters.http.ext_authz", _http_filter(config, cluster)), position)
+    add_http_filter(listener, named_config("envoy.filters.http.ext_authz", http_filter(config, cluster)), position)
     if config.grpc_service is not None:
-        filter_ = network_pb2.ExtAuthz(
-            stat_prefix=config.stat_prefix or "response",
-            grpc_service=grpc_service(config.grpc_service, cluster),
-            transport_api_version="V3",
-            include_peer_certificate=config.include_peer_certificate,
-        )
-        add_network_filter(listener, named_config("envoy.filters.network.ext_authz", filter_), position)
+        filter_ = named_config("envoy.filters.network.ext_authz", network_filter(config, cluster))
+        add_network_filter(listener, filter_, position)
 
 
-def _http_filter(config: ExtAuthzConfig, cluster: str) -> Message:
+def network_filter(config: ExtAuthzConfig, cluster: str) -> Message:
+    """Return the filter for connections, which needs a service with gRPC."""
+    assert config.grpc_service is not None
+    return network_pb2.ExtAuthz(
+        stat_prefix=config.stat_prefix or "response",
+        grpc_service=grpc_service(config.grpc_service, cluster),
+        transport_api_version="V3",
+        include_peer_certificate=config.include_peer_certificate,
+    )
+
+
+def http_filter(config: ExtAuthzConfig, cluster: str) -> Message:
+    """Return the filter for requests."""
     message = http_pb2.ExtAuthz(
         transport_api_version="V3",
         stat_prefix=config.stat_prefix or "response",

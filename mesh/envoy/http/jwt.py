@@ -11,7 +11,7 @@ callers with a valid token.
 import base64
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -50,26 +50,30 @@ def jwt_filter() -> dict[str, Any]:
     return {"name": FILTER, "config_discovery": source}
 
 
-def jwt_authentication(providers: Sequence[JwtProvider], by_route: bool = False, validates: bool = False) -> Message:
+def jwt_authentication(
+    providers: Sequence[JwtProvider], by_route: bool = False, validates: bool = False, everywhere: Collection[str] = ()
+) -> Message:
     """Compose the configuration of the filter: for all requests, or `by_route` for those whose route requests it.
 
-    If it `validates`, a request with a token that no provider accepts gets 401.
+    Then other requests are verified only by the providers named in `everywhere`. If it `validates`, a request with a
+    token that no provider accepts gets 401.
     """
     entries = {provider.name: entry for provider in providers if (entry := _decode_entry(provider)) is not None}
     usable = {name: entry for name, entry in entries.items() if _has_keys(entry)}
-    named: list[dict[str, Any]] = [{"provider_name": name} for name in usable]
+    message = config_pb2.JwtAuthentication(providers={name: _provider_message(entry) for name, entry in usable.items()})
+    if by_route:
+        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**_requirement(usable, validates)))
+    if required := _requirement([name for name in usable if not by_route or name in everywhere], validates):
+        message.rules.add(match={"prefix": "/"}, requires=required)
+    return message
+
+
+def _requirement(providers: Iterable[str], validates: bool) -> dict[str, Any]:
+    named: list[dict[str, Any]] = [{"provider_name": name} for name in providers]
     requirements = [{"requires_any": {"requirements": [item, {"allow_missing_or_failed": {}}]}} for item in named]
     if validates and named:  # It comes last, as it stops at the first valid token.
         requirements.append({"requires_any": {"requirements": [*named, {"allow_missing": {}}]}})
-    required = (
-        {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
-    )
-    message = config_pb2.JwtAuthentication(providers={name: _provider_message(entry) for name, entry in usable.items()})
-    if by_route:
-        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**required))
-    elif required:
-        message.rules.add(match={"prefix": "/"}, requires=required)
-    return message
+    return {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
 
 
 def verifying_route() -> Message:
@@ -200,7 +204,7 @@ def require_any_token(requirements: Sequence[JwtRequirement]) -> dict[str, Any]:
 
 
 def _require_token(requirement: JwtRequirement) -> dict[str, Any]:
-    is_present = _match_metadata(requirement.provider, (), {"present_match": True})
+    is_present = match_metadata(requirement.provider, (), {"present_match": True})
     claims = [_match_claim(requirement.provider, path, value) for path, value in requirement.claims]
     return {"and_rules": {"rules": [is_present, *claims]}}
 
@@ -209,29 +213,31 @@ def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, An
     """Match a claim that is the string, or a list that contains it."""
     text = {"string_match": {"exact": value}}
     forms = (text, {"list_match": {"one_of": text}})
-    return {"or_rules": {"rules": [_match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
+    return {"or_rules": {"rules": [match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
 
 
 def match_claim_patterns(claim: Claim) -> dict[str, Any]:
     """Return the condition that a valid token has a claim that matches one of the patterns."""
     forms: list[dict[str, Any]] = []
     for pattern in map(parse_pattern, claim.values):
-        text = {"string_match": _match_string(pattern)}
+        text = {"string_match": match_string(pattern)}
         forms.append({"list_match": {"one_of": text}})
         if not claim.split:
             forms.append(text)
         elif pattern != ("exact", "") and " " not in pattern.text:
             word = _WORDS[pattern.kind].format(re.escape(pattern.text))
             forms.append({"string_match": {"safe_regex": {"regex": f"(?s)(?:.* )?{word}(?: .*)?"}}})
-    return {"or_rules": {"rules": [_match_metadata(claim.provider, claim.path, form) for form in forms]}}
+    return {"or_rules": {"rules": [match_metadata(claim.provider, claim.path, form) for form in forms]}}
 
 
-def _match_string(pattern: Pattern) -> dict[str, Any]:
+def match_string(pattern: Pattern) -> dict[str, Any]:
+    """Translate a pattern."""
     if pattern.kind == "any":
         return {"safe_regex": {"regex": "(?s).+"}}
     return {pattern.kind: pattern.text}
 
 
-def _match_metadata(provider: str, path: Sequence[str], value: dict[str, Any]) -> dict[str, Any]:
+def match_metadata(provider: str, path: Sequence[str], value: dict[str, Any]) -> dict[str, Any]:
+    """Return the condition on a claim of the valid token of a provider."""
     keys = [{"key": key} for key in (_payload_key(provider), *path)]
     return {"sourced_metadata": {"metadata_matcher": {"filter": FILTER, "path": keys, "value": value}}}

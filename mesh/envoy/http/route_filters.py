@@ -25,12 +25,16 @@ _TOKEN_MARK = "lictor_token_"
 _MILLION = 1_000_000
 
 
-def chain_filters(proxy: HttpProxy) -> Iterator[dict[str, Any]]:
-    """Yield the filters of a chain. They do nothing for routes without settings for them."""
+def chain_filters(proxy: HttpProxy, shadows: Sequence[dict[str, Any]] = ()) -> Iterator[dict[str, Any]]:
+    """Yield the filters of a chain. They do nothing for routes without settings for them.
+
+    `shadows` are filters that need to see the claims of tokens, and every request that is denied.
+    """
     if proxy.cors:
         yield named_config(CORS, cors_pb2.Cors())
     if proxy.tokens:
         yield jwt.jwt_filter()
+        yield from shadows
         yield named_config(_MARKER, rbac_pb2.RBAC())
         yield named_config(RBAC, rbac_pb2.RBAC())
     if proxy.faults:

@@ -1,5 +1,6 @@
 """Translates route tables, including the authorization of requests."""
 
+import functools
 import re
 from typing import Any
 
@@ -13,11 +14,12 @@ from mesh.envoy.http.header_text import escape_header_value
 from mesh.envoy.http.matchers import header_matchers
 from mesh.envoy.http.route_filters import RBAC, route_settings
 from mesh.envoy.messages import Message, duration, named_config, pack
-from mesh.envoy.rbac import rbac_rules
+from mesh.envoy.policies.access import access_rules
 from mesh.envoy.tap import MARK_PREFIX, tap_rules
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import (
+    Authorization,
     HashPolicy,
     HeaderChanges,
     Mirror,
@@ -55,13 +57,24 @@ def route_table_message(table: RouteTable, taps: tuple[TapFilter, ...] = ()) -> 
     if table.validates_clusters:
         message.validate_clusters.value = True
     if table.authorization is not None:
-        rules = rbac_rules(table.authorization, http=True)
+        rules = access_rules(table.authorization, http=True)
         config = rbac_pb2.RBACPerRoute(rbac={"rules": rules})
         if taps:
             config.rbac.shadow_rules.CopyFrom(tap_rules(taps))
             config.rbac.shadow_rules_stat_prefix = MARK_PREFIX
         message.typed_per_filter_config[RBAC].CopyFrom(pack(config))
+        _extend_token_rules(message, table, table.authorization)
     return message
+
+
+def _extend_token_rules(message: Message, table: RouteTable, authorization: Authorization) -> None:
+    """Add the table's rules to those of the routes that require tokens, as a route's replace the table's."""
+    rules_for = functools.cache(lambda tokens: access_rules(authorization, http=True, tokens=tokens))
+    for host, host_message in zip(table.hosts, message.virtual_hosts, strict=True):
+        for route, route_message in zip(host.routes, host_message.routes, strict=True):
+            if route.tokens:
+                config = rbac_pb2.RBACPerRoute(rbac={"rules": rules_for(route.tokens)})
+                route_message.typed_per_filter_config[RBAC].CopyFrom(pack(config))
 
 
 def refusing_table_message(name: str) -> Message:

@@ -13,6 +13,7 @@ import msgspec
 from mesh import naming
 from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import OTHER_PORTS_CLUSTER, PERMISSIVE_LISTENER
+from mesh.policies.conditions import PORT
 from mesh.snapshot import inbound
 from mesh.snapshot.dependencies import Identity
 from mesh.snapshot.draft import Draft, PodServices
@@ -131,21 +132,21 @@ def _compose_plain_chains(services: Sequence[_Service]) -> dict[int, FilterChain
                 handler = inbound.compose_plain_proxy(service.draft, port)
                 chains[port.number] = FilterChain(handler, PERMISSIVE_LISTENER, port=port.number)
     chains.pop(0, None)  # A Pod without a Service may have no port.
-    for number in sorted({0, *_policy_ports(main.draft)} - chains.keys()):
+    for number in sorted({0, *_policy_ports(main)} - chains.keys()):
         is_permissive = inbound.tls_mode(main.draft, number) == PERMISSIVE
         chains[number] = _compose_passthrough(main, number) if is_permissive else None
     chains.pop(inbound.listener_port(main.draft), None)
     return chains
 
 
-def _policy_ports(draft: Draft) -> Iterator[int]:
+def _policy_ports(service: _Service) -> Iterator[int]:
     """Yield the ports for which policies have settings of their own."""
-    for policy in draft.policies:
-        named = [
-            *((policy.mutual_tls and policy.mutual_tls.ports) or ()),
-            *((policy.authorization and policy.authorization.ports) or ()),
-        ]
-        yield from (int(port) for port in named if port.isascii() and port.isdigit() and 0 < int(port) <= 65535)
+    for entry in service.draft.policies:
+        yield from map(int, (entry.mutual_tls and entry.mutual_tls.ports) or ())
+    for policy in service.authorization.policies:
+        yield from policy.ports or ()
+        for condition in (item for rule in policy.rules for item in rule.conditions if item.attribute == PORT):
+            yield from map(int, (*condition.values, *condition.not_values))
 
 
 def _compose_passthrough(main: _Service, number: int) -> FilterChain | None:

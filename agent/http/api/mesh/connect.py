@@ -36,7 +36,7 @@ CHECKS = Param(
 )
 OUTDATED_PROXY = (
     f"namespaces are enabled, and this proxy does not check those of its callers (?{CHECKS_NAMESPACES}): "
-    "restart it with the agent's release of lictor"
+    "restart it with the agent's release of lictor; the same holds once a workload policy selects it"
 )
 NAMESPACE_DELETED = "the proxy's namespace was deleted"
 ROOTS = {"ActiveRootID": str, "TrustDomain": str, "Roots": list[CARoot]}

@@ -1,0 +1,1 @@
+"""Translates workload policies into access control."""

@@ -1,0 +1,113 @@
+"""Combines policies and intentions into one access control, so that they change together, with the route table."""
+
+import functools
+import hashlib
+from collections.abc import Iterator, Sequence
+
+from envoy.config.rbac.v3 import rbac_pb2
+
+from mesh.envoy import rbac
+from mesh.envoy.http.jwt import require_any_token
+from mesh.envoy.http.route_filters import RBAC
+from mesh.envoy.messages import Message
+from mesh.envoy.policies.conditions import identity_expressions, is_of_peer, match_values
+from mesh.envoy.policies.formulas import denying_rules, from_message
+from mesh.intentions import WILDCARD
+from mesh.policies.conditions import IDENTITY_KEYS
+from mesh.policies.decision import Evaluator, IntentionResult, evaluate, find_denials
+from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
+from mesh.snapshot.requests import Authorization, Authorizer, Condition, JwtRequirement, Policy, PolicyMatch
+
+NETWORK_RBAC = "envoy.filters.network.rbac"
+
+
+def access_rules(authorization: Authorization, http: bool, tokens: Sequence[JwtRequirement] = ()) -> Message:
+    """Return the rules for requests, or for connections; a request also needs one of the `tokens`, if there are any.
+
+    Raises ValueError if they cannot be expressed.
+    """
+    if not authorization.policies and not tokens:
+        return rbac.rbac_rules(authorization, http)
+    result = evaluate(authorization.policies, policy_evaluator(authorization, http))
+    denials = list(find_denials(result, _intention_result(authorization, http, result.is_restricted is not False)))
+    if tokens:
+        denials.append(("token", negate(from_message(require_any_token(tokens)))))
+    return rbac_pb2.RBAC(**denying_rules(denials))
+
+
+def policy_evaluator(authorization: Authorization, http: bool) -> Evaluator:
+    """Return the evaluator whose terms are Envoy's matchers."""
+    matches = functools.partial(match_values, authorization)
+    return Evaluator(matches, authorization.port, http, functools.partial(_is_approved, http=http))
+
+
+def mark_prefix(authorizer: Authorizer) -> str:
+    """Return the prefix of the statistics and the metadata about the calls that need an authorization service."""
+    return f"custom_{hashlib.blake2b(authorizer.arguments.encode(), digest_size=4).hexdigest()}_"
+
+
+def match_mark(authorizer: Authorizer, http: bool) -> dict[str, object]:
+    """Return the condition on metadata under which an authorization service is asked."""
+    return {
+        "filter": RBAC if http else NETWORK_RBAC,
+        "path": [{"key": f"{mark_prefix(authorizer)}shadow_engine_result"}],
+        "value": {"string_match": {"exact": "denied"}},
+    }
+
+
+def _is_approved(policy: Policy, http: bool) -> Formula:
+    """A chain without the filters for an authorization service, such as that of an older connection, sets no mark."""
+    if policy.authorizer is None:
+        return False
+    return Term({"sourced_metadata": {"metadata_matcher": match_mark(policy.authorizer, http)}})
+
+
+def _intention_result(authorization: Authorization, http: bool, is_restricted: bool) -> IntentionResult:
+    is_local = True if authorization.plain else negate(is_of_peer(authorization))
+    exceptions: list[Formula] = []
+    default = authorization.default_allow and not is_restricted
+    forbidden: list[Formula] = []
+    for rule, shadowed in rbac.effective_rules(authorization.rules):
+        if is_restricted and rule.action == "deny" and rule.destination_name != WILDCARD:
+            forbidden.append(from_message(rbac.match_callers(authorization, rule, shadowed, denies=True)))
+        elif not is_restricted or rule.source_name != WILDCARD:
+            callers = from_message(rbac.match_callers(authorization, rule, shadowed, denies=default))
+            requests = any_of(map(from_message, rbac.match_requests(rule, default, http)))
+            exceptions.append(all_of((callers, requests, default or bool(rule.source_peer) or is_local)))
+    is_exception = any_of(exceptions)
+    return IntentionResult(negate(is_exception) if default else is_exception, is_exception, any_of(forbidden))
+
+
+def admitted_identities(authorization: Authorization) -> tuple[str, ...]:
+    """Return expressions of which a caller's certificate must match one to connect; none if there is no such limit."""
+    if authorization.plain or authorization.foreign:
+        return ()
+    evaluator = policy_evaluator(authorization, http=False)
+    result = evaluate(authorization.policies, evaluator)
+    if any(condition is True for _, condition in result.denials):
+        return (rbac.NOBODY,)
+    if result.is_restricted is False:
+        return rbac.allowed_identities(authorization)
+    expressions = list(rbac.named_identities(authorization))
+    allowing = [policy for policy in authorization.policies if policy.action == "allow" and not policy.dry_run]
+    for policy in [
+        policy for policy in allowing if not policy.is_fallback and evaluator.covers_port(policy)
+    ] or allowing:
+        for rule in policy.rules:
+            if evaluator.is_matched(Policy(policy.name, policy.action, (rule,), policy.ports)) is False:
+                continue
+            if (conditions := next(_required_identities(rule), None)) is None:
+                return ()
+            expressions += (item for condition in conditions for item in identity_expressions(authorization, condition))
+    return tuple(dict.fromkeys(expressions)) or (rbac.NOBODY,)
+
+
+def _required_identities(rule: PolicyMatch) -> Iterator[list[Condition]]:
+    """Yield sets of conditions on the caller's identity, of each of which a call must meet one."""
+    for alternatives in rule.groups:
+        firsts = [
+            next((item for item in conditions if item.attribute in IDENTITY_KEYS and item.values), None)
+            for conditions in alternatives
+        ]
+        if None not in firsts:
+            yield list(filter(None, firsts))

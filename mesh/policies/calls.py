@@ -1,0 +1,119 @@
+"""Decides about a call without Envoy, from as much as is known about it."""
+
+import ipaddress
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from mesh.computed_headers import parse_pattern
+from mesh.intentions import PLAIN_CALLERS, WILDCARD, IntentionLike
+from mesh.policies import conditions as keys
+from mesh.policies.decision import Evaluator, IntentionResult, PolicyResult, evaluate, find_denials
+from mesh.policies.formulas import UNKNOWN, Formula, any_of
+from mesh.policies.identities import matches, matches_peer, name_patterns
+from mesh.snapshot.requests import Condition, Policy
+from model.budget import charge
+from model.namespaces import spelled
+from model.structs.catalog import ServiceRef
+
+PLAIN = ServiceRef(PLAIN_CALLERS)
+"""The source of calls without a certificate."""
+
+
+class Call(NamedTuple):
+    """What is known about a call; None means unknown.
+
+    `account` is `NAMESPACE/NAME`, or "" if the certificate has none. `peer_domain` is the trust domain of a peer's
+    service. `attributes` are by the keys of conditions, and `headers` by their names in lower case.
+    """
+
+    source: ServiceRef | None = None
+    account: str | None = None
+    peer_domain: str = ""
+    attributes: Mapping[str, str] = {}
+    headers: Mapping[str, str] | None = None
+    has_token: bool | None = None
+
+    def matches(self, condition: Condition, values: Sequence[str]) -> Formula:
+        """Return whether the attribute of a condition matches one of some values."""
+        charge(3 * len(values))
+        attribute = condition.attribute
+        if attribute in keys.IDENTITY_KEYS:
+            return any_of(self._matches_identity(attribute, value) for value in values)
+        if attribute in keys.TOKEN_KEYS:
+            return False if self.has_token is False else UNKNOWN
+        if attribute in (keys.HEADER, keys.HEADER_REGEX):
+            if self.headers is None or condition.names[0].startswith(":"):
+                return UNKNOWN
+            if (actual := self.headers.get(condition.names[0].lower())) is None:
+                return False
+        elif (actual := self.attributes.get(attribute.removesuffix(".regex"))) is None:
+            return UNKNOWN
+        return any_of(_matches_text(attribute, value, actual) for value in values)
+
+    def _matches_identity(self, attribute: str, value: str) -> Formula:
+        source = self.source
+        if source is None or source is PLAIN:
+            return UNKNOWN if source is None else False
+        if self.peer_domain:
+            return matches_peer(attribute, value, self.peer_domain)
+        if (patterns := name_patterns(attribute, value)) is None:
+            return False
+        if attribute in (keys.SERVICE, keys.TRUST_DOMAIN) or value == WILDCARD or self.account == "":
+            return patterns.match(spelled(source.namespace), source.name)
+        if attribute == keys.SERVICE_WITHOUT_ACCOUNT:
+            return UNKNOWN if self.account is None and patterns.match(spelled(source.namespace), source.name) else False
+        return UNKNOWN if self.account is None else patterns.match(*self.account.split("/", 1))
+
+
+def _matches_text(attribute: str, value: str, actual: str) -> Formula:
+    if attribute in keys.ADDRESS_KEYS:
+        try:
+            address = ipaddress.ip_address(actual)
+        except ValueError:
+            return UNKNOWN
+        return (getattr(address, "ipv4_mapped", None) or address) in ipaddress.ip_network(value, strict=False)
+    if attribute in (keys.PATH_REGEX, keys.HEADER_REGEX):
+        return UNKNOWN  # Python's engine may take exponential time.
+    if attribute == keys.PATH and keys.is_template(value):
+        return re.fullmatch(keys.template_expression(value), actual) is not None
+    if attribute == keys.HOST:
+        value, actual = value.lower(), actual.lower()
+    return (attribute, value) == (keys.HEADER, WILDCARD) or matches(parse_pattern(value), actual)
+
+
+def intention_result(intention: IntentionLike | None, default_allow: bool, is_http: bool = False) -> IntentionResult:
+    """Return the result of the intention that decides about a caller; None if there is none."""
+    if intention is None:
+        return IntentionResult(default_allow)
+    needs_requests = bool(intention.permissions) or (
+        intention.action == "allow" and bool(getattr(intention, "jwt", None))
+    )
+    is_allowed: Formula = (UNKNOWN if is_http else False) if needs_requests else intention.action == "allow"
+    return IntentionResult(
+        is_allowed,
+        is_named=is_allowed if intention.source_name != WILDCARD else False,
+        is_forbidden=intention.action == "deny" and intention.destination_name != WILDCARD,
+    )
+
+
+def find_connection_denial(policies: Sequence[Policy], port: int, call: Call, intentions: IntentionResult) -> str:
+    """Return the reason for which a connection must be refused, or "". What is unknown about it counts against it."""
+    result = evaluate(policies, Evaluator(call.matches, port))
+    return next((reason for reason, _ in find_denials(result, intentions)), "")
+
+
+def evaluate_possible(policies: Sequence[Policy], call: Call, port: int = 0, is_http: bool = True) -> PolicyResult:
+    """Evaluate policies as an Envoy may: what depends on the unknown, or on an authorization service, stays open."""
+    return evaluate(policies, Evaluator(call.matches, port, is_http, lambda policy: UNKNOWN, UNKNOWN))
+
+
+def is_allowed(policies: PolicyResult, intentions: IntentionResult) -> bool | None:
+    """Return whether a call is allowed; None if that depends on what is unknown."""
+    is_denied = any_of(condition for _, condition in find_denials(policies, intentions))
+    return not is_denied if isinstance(is_denied, bool) else None
+
+
+def may_deny(policies: Sequence[Policy]) -> bool:
+    """Return whether policies may deny a call that intentions allow."""
+    return bool(find_connection_denial(policies, 0, Call(), IntentionResult(True)))

@@ -1,0 +1,63 @@
+"""Boolean formulas that simplify as they are built, so that what is known decides as much as it can."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """A condition that cannot be evaluated yet; `content` is whatever its evaluator needs."""
+
+    content: Any = None
+
+
+@dataclass(frozen=True, slots=True)
+class Not:
+    """The negation of a formula."""
+
+    operand: "Term | Junction"
+
+
+@dataclass(frozen=True, slots=True)
+class Junction:
+    """Formulas of which all must hold, or one."""
+
+    needs_all: bool
+    operands: tuple["Term | Not | Junction", ...]
+
+
+Formula = bool | Term | Not | Junction
+UNKNOWN = Term()
+
+
+def all_of(formulas: Iterable[Formula]) -> Formula:
+    """Return the conjunction; True without any."""
+    return _join(True, formulas)
+
+
+def any_of(formulas: Iterable[Formula]) -> Formula:
+    """Return the disjunction; False without any."""
+    return _join(False, formulas)
+
+
+def _join(needs_all: bool, formulas: Iterable[Formula]) -> Formula:
+    operands: list[Term | Not | Junction] = []
+    for formula in formulas:
+        if isinstance(formula, bool):
+            if formula != needs_all:
+                return formula
+        elif isinstance(formula, Junction) and formula.needs_all == needs_all:
+            operands += formula.operands
+        else:
+            operands.append(formula)
+    if len(operands) > 1:
+        return Junction(needs_all, tuple(operands))
+    return operands[0] if operands else needs_all
+
+
+def negate(formula: Formula) -> Formula:
+    """Return the negation."""
+    if isinstance(formula, bool):
+        return not formula
+    return formula.operand if isinstance(formula, Not) else Not(formula)

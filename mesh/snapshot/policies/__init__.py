@@ -1,0 +1,1 @@
+"""Applies workload policies to the listeners of a snapshot."""

@@ -1,0 +1,41 @@
+"""Gives filter chains what their policies need besides the access control."""
+
+import msgspec
+
+from mesh.naming import PERMISSIVE_LISTENER
+from mesh.policies.conditions import HTTP_KEYS, SERVER_NAME
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import FilterChain, HttpProxy, TcpProxy
+from mesh.snapshot.requests import Authorization
+
+
+def add_policy_filters(draft: Draft) -> None:
+    """Complete the chains of all listeners, once they and their route tables have their authorizations."""
+    for number, listener in enumerate(draft.listeners):
+        is_own = listener.direction == "inbound" or not draft.service.proxy.destination_service_name
+        if is_own and not listener.custom:
+            chains = tuple(_complete(draft, chain) for chain in listener.chains)
+            draft.listeners[number] = msgspec.structs.replace(listener, chains=chains)
+
+
+def _complete(draft: Draft, chain: FilterChain) -> FilterChain:
+    proxy = chain.proxy
+    authorization = draft.routes[proxy.routes].authorization if isinstance(proxy, HttpProxy) else proxy.authorization
+    if authorization is None or not authorization.policies:
+        return chain
+    if isinstance(proxy, HttpProxy):
+        proxy = msgspec.structs.replace(proxy, marking=_marking_part(authorization))
+    elif chain.stat_prefix != PERMISSIVE_LISTENER and authorization.has_condition(*HTTP_KEYS):
+        draft.add_problem(
+            f"the port {authorization.port} of {authorization.service} carries TCP: rules of policies about requests "
+            "allow no connection there, and deny by their other conditions"
+        )
+    may_have_tls = chain.tls is not None or isinstance(proxy, TcpProxy)
+    needs_server_name = may_have_tls and authorization.has_condition(SERVER_NAME)
+    return msgspec.structs.replace(chain, proxy=proxy, needs_server_name=needs_server_name)
+
+
+def _marking_part(authorization: Authorization) -> Authorization | None:
+    """Return no more than those filters need, since every change of a chain closes its connections."""
+    policies = tuple(item for item in authorization.policies if item.dry_run or item.action in ("audit", "custom"))
+    return msgspec.structs.replace(authorization, policies=policies, rules=(), providers=()) if policies else None
