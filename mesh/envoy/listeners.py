@@ -48,7 +48,7 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         traffic_direction=_DIRECTIONS[listener.direction],
         listener_filters=list(_listener_filters(listener)),
     )
-    if listener.redirected:
+    if listener.redirected and listener.direction == "outbound":
         for chain, chain_message in zip(listener.chains, message.filter_chains, strict=True):
             chain_message.name = chain_name(chain)
         if any(chain.port for chain in listener.chains):  # Their own conditions then only inform tools.
