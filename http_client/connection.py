@@ -41,6 +41,11 @@ class Connection(asyncio.Protocol):
         """True while the connection is open and has no unexpected data."""
         return not (self._buffer or self._at_eof or self._transport.is_closing())
 
+    @property
+    def peer_certificate(self) -> dict[str, Any] | None:
+        """The server's verified certificate, once TLS has started."""
+        return cast("dict[str, Any] | None", self._transport.get_extra_info("peercert"))
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Called by the event loop."""
         self._transport = cast(asyncio.Transport, transport)

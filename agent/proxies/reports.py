@@ -12,6 +12,7 @@ import msgspec
 
 from agent.checks.dial import DialError, dial
 from agent.cluster.delegate import Delegate
+from agent.proxies.handshakes import is_unresponsive, make_context, probe
 from agent.proxies.older_proxies import OlderProxies
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.udp_sockets import is_udp_port_open
@@ -25,10 +26,12 @@ from mesh import naming
 from mesh.chains import UDP
 from mesh.explain import facts
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
+from mesh.snapshot.settings import Settings
 from model.codec.wire import WireError, pack, unpack
 from model.go.errors import format_address
 from model.kinds import PROXY_KINDS
 from model.scoped_ids import ScopedID
+from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
 log = logging.getLogger("lictor.agent.proxy")
@@ -133,14 +136,20 @@ class ProxyInspector:
 
     async def report(self, query: facts.ProxyQuery) -> list[facts.ProxyReport]:
         """Return reports about this agent's proxies of a service, or of a gateway's name."""
-        keys = [
-            key
-            for key, service in self._registry.services.items()
+        proxies = [
+            (key, service)
+            for key, main in self._registry.services.items()
+            for service in self._list_registrations(key, main)
             if service.kind in PROXY_KINDS
             and service.namespace == query.namespace
             and query.service in (service.service, service.proxy.destination_service_name)
         ]
-        return list(await asyncio.gather(*(self._report_proxy(key, query) for key in keys)))
+        return list(await asyncio.gather(*(self._report_proxy(key, service, query) for key, service in proxies)))
+
+    def _list_registrations(self, key: ScopedID, main: NodeService) -> tuple[NodeService, ...]:
+        """Return the registrations that a proxy serves, the main one first: a Pod may have several."""
+        pod = self._registry.catalogued.find_pod(key)
+        return (main, *pod.further) if pod is not None else (main,)
 
     def state(self, key: ScopedID) -> facts.ProxyState:
         """Return the state of a proxy of this agent."""
@@ -163,32 +172,56 @@ class ProxyInspector:
         )
         return state, snapshot
 
-    async def _report_proxy(self, key: ScopedID, query: facts.ProxyQuery) -> facts.ProxyReport:
+    async def _report_proxy(self, key: ScopedID, service: NodeService, query: facts.ProxyQuery) -> facts.ProxyReport:
         state, snapshot = self._inspect(key)
-        service = self._registry.services[key]
         node = self._registry.catalogued.node_of(key)
-        if snapshot is None or node:  # Another host's ports cannot be tested from here.
-            return facts.ProxyReport(node=node or self._node, id=service.id, state=state)
-        groups = (*snapshot.endpoints.values(), *(cluster.endpoints for cluster in snapshot.clusters))
-        known = {format_address(item.address, item.port) for group in groups for item in group}
-        endpoints = [item for item in dict.fromkeys(query.endpoints or ()) if item in known][:MAX_ENDPOINTS]
-        errors = await asyncio.gather(*map(_try_connecting, endpoints))
-        proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
-        udp_clusters = {proxy.cluster for proxy in proxies if isinstance(proxy, UdpTunnel)}
-        tests = [
-            (port, endpoint, UDP if cluster.name in udp_clusters else cluster.protocol)
-            for cluster in snapshot.clusters
-            if (port := naming.local_cluster_port(cluster.name)) is not None
-            for endpoint in cluster.endpoints
-        ]
-        ports = await asyncio.gather(*(_test_port(*test) for test in tests[:MAX_PORTS]))
-        return facts.ProxyReport(
-            node=self._node,
-            id=service.id,
-            state=state,
-            ports=list(ports),
-            endpoints={item: error for item, error in zip(endpoints, errors, strict=True) if error},
-        )
+        timeout = Settings(service.proxy.config, "", lambda _: None).milliseconds("local_request_timeout_ms")
+        report = facts.ProxyReport(node=node or self._node, id=service.id, state=state, request_timeout=timeout)
+        if (pod := self._registry.catalogued.find_pod(key)) is not None and pod.further:
+            report = msgspec.structs.replace(report, pod_services=list(map(_describe, (pod.main, *pod.further))))
+        if snapshot is None:
+            return report
+        if node:  # Of another host's ports, only the proxy's own can be tested from here.
+            is_stalled = await is_unresponsive(snapshot, is_local=False)
+        else:
+            is_stalled, endpoints, ports = await asyncio.gather(
+                is_unresponsive(snapshot, is_local=True), _test_endpoints(snapshot, query), _test_ports(snapshot)
+            )
+            report = msgspec.structs.replace(report, ports=ports, endpoints=endpoints)
+        return msgspec.structs.replace(report, state=msgspec.structs.replace(state, is_stalled=is_stalled))
+
+
+def _describe(proxy: NodeService) -> facts.PodService:
+    ports = {proxy.proxy.local_service_port, *(port.port for port in proxy.proxy.local_service_ports or ())}
+    return facts.PodService(proxy.proxy.destination_service_name, proxy.namespace, sorted(ports))
+
+
+async def _test_endpoints(snapshot: Snapshot, query: facts.ProxyQuery) -> dict[str, str]:
+    """Return the endpoints of a query that a proxy calls and cannot reach, with the reasons."""
+    known = {
+        format_address(endpoint.address, endpoint.port): cluster.tls
+        for cluster in snapshot.clusters
+        for endpoint in snapshot.endpoints.get(cluster.name, cluster.endpoints)
+    }
+    wanted = {item: known[item] for item in query.endpoints or () if item in known}
+    endpoints = list(wanted.items())[:MAX_ENDPOINTS]
+    in_mesh = {tls for _, tls in endpoints if tls is not None and tls.mesh and not tls.peer}
+    contexts = {tls: await make_context(snapshot, tls) for tls in in_mesh}
+    errors = await asyncio.gather(*(probe(item, contexts.get(tls) if tls else None, tls) for item, tls in endpoints))
+    return {item: error for (item, _), error in zip(endpoints, errors, strict=True) if error}
+
+
+async def _test_ports(snapshot: Snapshot) -> list[facts.PortTest]:
+    """Test the ports of the service behind a proxy."""
+    proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
+    udp_clusters = {proxy.cluster for proxy in proxies if isinstance(proxy, UdpTunnel)}
+    tests = [
+        (port, endpoint, UDP if cluster.name in udp_clusters else cluster.protocol)
+        for cluster in snapshot.clusters
+        if (port := naming.local_cluster_port(cluster.name)) is not None
+        for endpoint in cluster.endpoints
+    ]
+    return list(await asyncio.gather(*(_test_port(*test) for test in tests[:MAX_PORTS])))
 
 
 def _read_response(payload: bytes) -> facts.ProxyReports:
@@ -224,19 +257,9 @@ def _shorten(report: facts.ProxyReport) -> facts.ProxyReport:
         state=msgspec.structs.replace(state, refused=refused, problems=problems),
         ports=None if report.ports is None else ports[:2],
         endpoints=dict(list((report.endpoints or {}).items())[:2]),
+        pod_services=report.pod_services
+        and [msgspec.structs.replace(item, ports=(item.ports or [])[:4]) for item in report.pod_services[:3]],
     )
-
-
-async def _try_connecting(address: str) -> str:
-    """Return why connecting to an address fails; "" if it succeeds."""
-    try:
-        async with asyncio.timeout(CONNECT_TIMEOUT):
-            (await dial(address)).close()
-    except TimeoutError:
-        return "i/o timeout"
-    except DialError as error:
-        return str(error).rpartition(": ")[2]
-    return ""
 
 
 async def _test_port(name: str, endpoint: Endpoint, protocol: str) -> facts.PortTest:

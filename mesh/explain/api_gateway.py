@@ -9,12 +9,14 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown, 
 from mesh.explain.findings import Findings
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain
+from mesh.explain.timeouts import report_route_timeouts, report_timeout
 from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
 from mesh.gateways.tokens import accepted_tokens
 from mesh.intentions import jwt_requirements
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.gateway_routes import Rank, ranked_matches
 from mesh.snapshot.requests import RequestMatch
+from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.namespaces import resolve
 from model.structs.api_gateway import (
@@ -29,6 +31,7 @@ from model.structs.api_gateway import (
     URLRewrite,
 )
 from model.structs.catalog import ServiceRef
+from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import HTTPHeaderModifiers, ServiceRouteDestination
 
@@ -165,8 +168,29 @@ def _follow(
         elif chain.nodes:  # The gateway does the routing, so of the service's own routes only the default one applies.
             routes = chain.nodes[chain.start_node].routes
             request = call.request and _rewrite(call.request, way, service)
-            for branch in branches_below(chain, routes[-1].next_node if routes else chain.start_node, ""):
-                yield branch._replace(request=request)
+            key = routes[-1].next_node if routes else chain.start_node
+            timeout = _report_timeout(way, service, chain, key, "" if which == ALL_REQUESTS else which, findings)
+            for branch in branches_below(chain, key, ""):
+                yield branch._replace(request=request, timeout=timeout)
+
+
+def _report_timeout(
+    way: _GatewayPath,
+    service: HTTPService | TCPService,
+    chain: CompiledDiscoveryChain,
+    key: str,
+    which: str,
+    findings: Findings,
+) -> float | None:
+    """Report and return the timeout of a rule, or else that of the service at a node of its chain."""
+    if not isinstance(service, HTTPService):
+        return None
+    timeouts = (len(way.services) == 1 and service.filters.timeout_filter) or way.rule.filters.timeout_filter
+    if timeouts is None or (timeouts.idle_timeout and not timeouts.request_timeout):
+        return report_route_timeouts(chain, key, ServiceRouteDestination(), which, findings)
+    timeout = max(timeouts.request_timeout, 0) / SECOND
+    report_timeout(timeout, which, "TimeoutFilter of the gateway's route", findings)
+    return timeout
 
 
 def _check_outside(

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh.chains import UDP
+from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
@@ -13,11 +13,14 @@ from mesh.explain.extensions import check_extensions
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, service_of, target_for
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
+from mesh.explain.pods import check_shared_port, find_deciding_service
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.redelivery import InstanceFindings, Redelivery
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
+from mesh.explain.timeouts import report_inbound_timeout
 from mesh.intentions import PLAIN_CALLERS
 from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.services.ports import find_port_number
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.redelivery import RETRIES
@@ -110,6 +113,8 @@ class _Destination(NamedTuple):
     way: CallPath
     protocol: str = ""
     """The protocol of the branch that is being checked."""
+    timeout: float | None = None
+    """Its timeout."""
 
     def check(self, branches: list[Branch], findings: Findings) -> None:
         """Check all branches that calls take; if only some branches fail, only some calls do."""
@@ -134,7 +139,9 @@ class _Destination(NamedTuple):
                 f"{branch.which or 'Calls'} to {name} go to {describe_target(branch.targets[0], datacenter)}",
             )
         is_tcp = branch.protocol == UDP and self.way.api_gateway  # Gateways do not tunnel.
-        self._replace(protocol="tcp" if is_tcp else branch.protocol)._check_targets(branch, findings)
+        self._replace(protocol="tcp" if is_tcp else branch.protocol, timeout=branch.timeout)._check_targets(
+            branch, findings
+        )
 
     def _check_targets(self, branch: Branch, findings: Findings) -> None:
         """Check the target that gets the calls of a branch, and the next ones if none of its instances takes them."""
@@ -144,9 +151,10 @@ class _Destination(NamedTuple):
             return
         call, rules = self.call._replace(request=branch.request or self.call.request), Findings()
         service = service_of(reached)
-        authorizes_requests = check_intentions(call, service, self.cluster, rules)
+        reports = self._fetch_reports(reached, rows[:MAX_PROXIES])
+        authorizes_requests = self._check_intentions(call, service, rows, reports, rules)
         check_extensions(call, service, rows, self.cluster, rules)
-        results = self._check_instances(reached, rows[:MAX_PROXIES], authorizes_requests)
+        results = self._check_instances(reached, rows[:MAX_PROXIES], reports, authorizes_requests)
         own_chain = self.cluster.chain(service, CallPath(port=self.way.port))
         received = self.protocol if isinstance(own_chain, Unknown) else own_chain.protocol
         redelivery = Redelivery(self.way, self.protocol, received)
@@ -182,13 +190,29 @@ class _Destination(NamedTuple):
         findings.merge(later_findings)
         return True
 
-    def _check_instances(
-        self, target: DiscoveryTarget, rows: Rows, authorizes_requests: bool
-    ) -> list[InstanceFindings]:
-        """Return the findings about each healthy instance of a target."""
+    def _fetch_reports(self, target: DiscoveryTarget, rows: Rows) -> Sequence[ProxyReport] | Unknown:
         nodes = tuple(dict.fromkeys(row.node.node for row in rows if row.node is not None))
         datacenter = target.datacenter if target.datacenter != self.cluster.datacenter else ""
-        reports = self.cluster.proxies(service_of(target), nodes, datacenter=datacenter) if nodes else ()
+        return self.cluster.proxies(service_of(target), nodes, datacenter=datacenter) if nodes else ()
+
+    def _check_intentions(
+        self, call: Call, service: ServiceRef, rows: Rows, reports: Sequence[ProxyReport] | Unknown, findings: Findings
+    ) -> bool:
+        """Like `check_intentions`, but with those of the other services of the first instance, if that is a Pod."""
+        proxy = rows[0].service if rows else None
+        if proxy is None or isinstance(reports, Unknown):
+            return check_intentions(call, service, self.cluster, findings)
+        pod = next((report.pod_services for report in reports if report.id == proxy.id), None) or ()
+        deciding = find_deciding_service(service, pod, self.cluster, findings)
+        port = find_port_number(proxy.proxy.local_service_ports, self.way.port) or proxy.proxy.local_service_port
+        check_shared_port(call, deciding, port, pod, self.cluster, findings)
+        return check_intentions(call, deciding, self.cluster, findings)
+
+    def _check_instances(
+        self, target: DiscoveryTarget, rows: Rows, reports: Sequence[ProxyReport] | Unknown, authorizes_requests: bool
+    ) -> list[InstanceFindings]:
+        """Return the findings about each healthy instance of a target."""
+        datacenter = target.datacenter if target.datacenter != self.cluster.datacenter else ""
         unreachable = self._find_unreachable(rows)
         results = []
         for row in rows:
@@ -325,6 +349,8 @@ class _Destination(NamedTuple):
             findings.fault("permissions-need-envoy", text)
         if self.protocol == UDP and (obstacle := find_inbound_obstacle(service, not report.state.carries_bytes)):
             findings.fault("udp-not-received", f"{service.id} accepts no datagrams: {obstacle}")
+        if self.protocol in L7_PROTOCOLS and not report.state.carries_bytes:
+            report_inbound_timeout(proxy.destination_service_name, report.request_timeout, self.timeout, findings)
         if not findings.has_fault:
             _check_ports(service, report, self.way.port, self.protocol == UDP, findings)
 

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Protocol
 
 from mesh.explain.requests import Request
 from mesh.services.localities import UNKNOWN_LOCALITY
-from model.codec.wire import WIRE_OMIT, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Wire
 from model.errors import InvalidNamespace
 from model.namespaces import check_name, partition_problem, resolve, spelled, stored
 from model.structs.catalog import CheckServiceNode, Locality, ServiceRef
@@ -117,6 +117,7 @@ class ProxyState(Wire, frozen=True):
 
     `refused` has Envoy's reasons by kind of resource. Its certificate is valid until `valid_before` (Unix time). One
     without support for HTTP only `carries_bytes`. One that `redelivers` takes part in `mesh.snapshot.redelivery`.
+    One that `is_stalled` accepts connections, but completes no handshake.
     """
 
     running: bool = False
@@ -126,6 +127,7 @@ class ProxyState(Wire, frozen=True):
     valid_before: float = 0.0
     carries_bytes: bool = False
     redelivers: bool = False
+    is_stalled: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 
 class PortTest(Wire, frozen=True):
@@ -161,11 +163,20 @@ class ProxyQuery(Wire, frozen=True):
     """That of the service, in stored form."""
 
 
+class PodService(Wire, frozen=True):
+    """A service of a Pod, with its namespace in stored form, and the Pod's ports to which it leads."""
+
+    name: str = ""
+    namespace: Annotated[str, WIRE_OMIT] = ""
+    ports: list[int] | None = None
+
+
 class ProxyReport(Wire, frozen=True):
     """The report of an agent about one of its proxies.
 
     `ports` are those of the service behind it, None if they could not be probed; `endpoints` are those of the query
-    that cannot be reached, with the reason.
+    that cannot be reached, with the reason. `request_timeout` is its own for the service's responses, in seconds: 0 for
+    none, None for Envoy's default. `pod_services` are those of a Pod that has several, the main one first.
     """
 
     endpoints: Annotated[dict[str, str] | None, WIRE_OMIT] = None
@@ -173,6 +184,8 @@ class ProxyReport(Wire, frozen=True):
     node: str = ""
     ports: Annotated[list[PortTest] | None, WIRE_OMIT] = None
     state: ProxyState = ProxyState()
+    request_timeout: Annotated[float | None, OMIT, WIRE_OMIT] = None
+    pod_services: Annotated[list[PodService] | None, OMIT, WIRE_OMIT] = None
 
 
 class ProxyReports(Wire, frozen=True):

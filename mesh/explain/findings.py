@@ -46,6 +46,7 @@ ADVICE = {
     "plain-call": "",
     # Proxies
     "proxy-not-running": "Start it: lictor connect envoy -sidecar-for=ID or lictor connect proxy.",
+    "proxy-stalled": "Check whether its process is stopped or overloaded, or restart it.",
     "proxy-unconfigured": "Check the agent's log; new proxies need a server for their configuration.",
     "proxy-lacks-rights": "Register the service with a token that has a service identity.",
     "proxy-lacks-default-policy": (
@@ -69,6 +70,7 @@ ADVICE = {
     "route-never-matches": "Move it before the route that matches its requests.",
     "redirected": "",
     "route-taken": "",
+    "timeout": "",
     "route-answers": "",
     "route-fault": "Remove the Fault from that route, or from its document.",
     "own-router": "",
@@ -125,6 +127,7 @@ ADVICE = {
     "token-judged-by-proxy": "",
     "jwt-provider-missing": "Create the jwt-provider entry.",
     "allowed": "",
+    "main-service-decides": "",
     # What cannot be seen
     "not-visible": "Use a token that may read it.",
     "proxy-unseen": "On that host, run: lictor explain SRC DST",

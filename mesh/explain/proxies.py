@@ -45,6 +45,8 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
             "proxy-unconfigured", f"The agent has not finished composing the configuration of the proxy {proxy_id}"
         )
         return
+    if state.is_stalled:
+        findings.fault("proxy-stalled", f"The proxy {proxy_id} accepts connections, but completes no TLS handshake")
     if state.valid_before and state.valid_before <= now:
         findings.fault("certificate-expired", f"The certificate of the proxy {proxy_id} has expired")
     for kind, reason in (state.refused or {}).items():

@@ -8,7 +8,7 @@ from mesh.explain.facts import CallPath, ProxyState
 from mesh.explain.findings import Findings, Level
 from model.structs.catalog import ServiceRef
 
-_PROXY_FAULTS = frozenset(("proxy-not-running", "port-unreachable"))
+_PROXY_FAULTS = frozenset(("proxy-not-running", "proxy-stalled", "port-unreachable"))
 """Faults that prevent any connection to the instance's proxy."""
 
 

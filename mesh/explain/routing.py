@@ -6,6 +6,7 @@ from mesh.chains import L7_PROTOCOLS, UDP, dialed_routes
 from mesh.explain.facts import Call, CallPath, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, apply_route, covers, describe_match, matches
+from mesh.explain.timeouts import report_route_timeouts
 from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import RequestMatch
@@ -34,7 +35,8 @@ class Branch(NamedTuple):
 
     `which` describes them, "" for all calls. With `regions` those after the first are tried by their distance, and
     these regions before other remote ones. `request` is the explained one, as a route changes it. `retries` are the
-    further attempts for an undelivered call, `protocol` is that of its chain.
+    further attempts for an undelivered call, `protocol` is that of its chain. The caller waits for `timeout` seconds:
+    0 without a limit, None by default.
     """
 
     which: str
@@ -43,6 +45,7 @@ class Branch(NamedTuple):
     request: Request | None = None
     retries: int = RETRIES
     protocol: str = ""
+    timeout: float | None = None
 
 
 def report_missing_chain(call: Call, chain: Unknown, findings: Findings) -> None:
@@ -59,7 +62,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
     nodes = chain.nodes or {}
     start = nodes[chain.start_node]
     if start.type != "router":
-        return branches_below(chain, chain.start_node, "")
+        return _route_branches(chain, DiscoveryRoute(next_node=chain.start_node), "", findings)
     if numbers := ", ".join(map(str, sorted(dialed_routes(start)))):
         findings.note("other-ports", f"This does not apply to calls to port {numbers}, which have routes of their own")
     routes = start.routes or []
@@ -79,7 +82,9 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
                 if is_aborted(destination.fault, "requests of this route", findings) or _ends_at_proxy(route, findings):
                     return []
                 routed_request = apply_route(call.request, match, destination)
-                return [branch._replace(request=routed_request) for branch in _route_branches(chain, route, "")]
+                return [
+                    branch._replace(request=routed_request) for branch in _route_branches(chain, route, "", findings)
+                ]
         return []
     branches: list[Branch] = []
     refused = []
@@ -92,7 +97,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
             continue
         local = _local_response(route)
         if local is None:
-            branches += _route_branches(chain, route, description)
+            branches += _route_branches(chain, route, description, findings)
         elif local.direct_response is not None and local.direct_response.status >= 400:
             subject = description[0].upper() + description[1:] if _has_conditions(match) else "All other requests"
             refused.append(f"{subject} get {local.direct_response.status} from a route")
@@ -148,12 +153,18 @@ def _has_conditions(match: RequestMatch) -> bool:
     return match != RequestMatch(path_prefix="/")
 
 
-def _route_branches(chain: CompiledDiscoveryChain, route: DiscoveryRoute, description: str) -> list[Branch]:
-    """Return the branches below a route, with its own number of retries."""
-    destination = route.definition.destination if route.definition is not None else None
-    policy = retry_policy(destination) if destination is not None else None
-    branches = branches_below(chain, route.next_node, description)
-    return branches if policy is None else [branch._replace(retries=policy.attempts) for branch in branches]
+def _route_branches(
+    chain: CompiledDiscoveryChain, route: DiscoveryRoute, description: str, findings: Findings
+) -> list[Branch]:
+    """Return the branches below a route, with its own number of retries, and report its timeouts."""
+    destination = _destination_of(route)
+    policy = retry_policy(destination)
+    retries = RETRIES if policy is None else policy.attempts
+    timeout = report_route_timeouts(chain, route.next_node, destination, description, findings)
+    return [
+        branch._replace(retries=retries, timeout=timeout)
+        for branch in branches_below(chain, route.next_node, description)
+    ]
 
 
 def branches_below(chain: CompiledDiscoveryChain, key: str, description: str) -> list[Branch]:

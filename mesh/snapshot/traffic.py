@@ -269,7 +269,7 @@ class _ChainTranslator:
                     self._draft, destination.mirrors or (), stored(self._chain.namespace), self._trust_domain
                 )
             ),
-            timeout=self._timeout(destination, next_key),
+            timeout=route_timeout(destination, self._nodes, next_key),
             idle_timeout=timeout_seconds(destination.idle_timeout),
             retry=retry_policy(destination),
             request_headers=header_changes(destination.request_headers),
@@ -302,14 +302,6 @@ class _ChainTranslator:
                 copies = list(compose_mirrors(self._draft, [mirror], stored(namespace), self._trust_domain))
                 for copy in copies or [Mirror("")]:
                     yield scale_copies(compose_extension(extension, copy.cluster), copy.share / 10_000)
-
-    def _timeout(self, destination: ServiceRouteDestination, next_key: str) -> float | None:
-        """Return a route's own timeout, or the longest of the services that it may lead to."""
-        node = self._nodes[next_key]
-        targets = [node, *(self._nodes[split.next_node] for split in node.splits or ())]
-        service_timeouts = [item.resolver.request_timeout for item in targets if item.resolver is not None]
-        no_limit = next((timeout for timeout in service_timeouts if timeout < 0), 0)
-        return timeout_seconds(destination.request_timeout or no_limit or max(service_timeouts, default=0))
 
     def _clusters_behind(self, key: str) -> tuple[WeightedCluster, ...]:
         """Return the clusters behind a node, with their shares."""
@@ -567,6 +559,17 @@ def retry_policy(destination: ServiceRouteDestination) -> RetryPolicy | None:
         destination.per_try_timeout / SECOND or None,
         backoff=destination.retry_backoff / SECOND or None,
     )
+
+
+def route_timeout(
+    destination: ServiceRouteDestination, nodes: Mapping[str, DiscoveryGraphNode], next_key: str
+) -> float | None:
+    """Return a route's own timeout, or the longest of the services that it may lead to, as `timeout_seconds` does."""
+    node = nodes[next_key]
+    targets = [node, *(nodes[split.next_node] for split in node.splits or ())]
+    service_timeouts = [item.resolver.request_timeout for item in targets if item.resolver is not None]
+    no_limit = next((timeout for timeout in service_timeouts if timeout < 0), 0)
+    return timeout_seconds(destination.request_timeout or no_limit or max(service_timeouts, default=0))
 
 
 def timeout_seconds(nanoseconds: int) -> float | None:

@@ -39,7 +39,7 @@ def share_port(own: Authorization, main: Authorization | None, others: Sequence[
     sources = {source for table in (own_table, main_table, *tables) for source in table.sources}
     charge(len(sources) * (2 + len(tables)))
     added: dict[_Source, Rule] = {}
-    for source in sorted(sources, key=lambda item: (-_count_wildcards(item), item)):
+    for source in sorted(sources, key=lambda item: (-_count_wildcards(item), item[0], item[1].namespace, item[1].name)):
         own_rule, main_rule = own_table.find(source), main_table.find(source)
         theirs = [rule for table in tables if (rule := table.find(source)) is not None]
         is_open = own.default_allow if own_rule is None else _allows(own_rule) and not _is_exact(own_rule)

@@ -45,6 +45,7 @@ class World(EntriesOnly):
         self.closed: dict[int, str] = {}
         self.tested: dict[int, PortTest] = {}
         self.pods: set[str] = set()
+        self.reported: dict[str, dict[str, Any]] = {}
         self.peers = {"east": "ACTIVE"}
         self._addresses = itertools.count(1)
         self.sidecar("client", upstreams=[Upstream(destination_name="db", local_bind_port=5432)])
@@ -180,7 +181,8 @@ class World(EntriesOnly):
                 return state
             if state is not None:
                 ports = None if known.id in self.pods else self._ports(known)
-                reports.append(ProxyReport(self._closed(endpoints), known.id, row.node.node, ports, state))
+                more = self.reported.get(known.id, {})
+                reports.append(ProxyReport(self._closed(endpoints), known.id, row.node.node, ports, state, **more))
         return reports
 
     def _closed(self, endpoints: Sequence[str]) -> dict[str, str]:

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -119,7 +120,7 @@ class Cluster(contextlib.ExitStack):
         self.callback(server.server_close)
         self.callback(server.shutdown)
 
-    def run_proxy(self, pod: Host) -> None:
+    def run_proxy(self, pod: Host) -> "subprocess.Popen[bytes]":
         credential = sign(usual(sub=pod.name))
         CREDENTIALS[credential] = pod.name
         file = self.folder / f"{pod.name}.token"
@@ -136,6 +137,7 @@ class Cluster(contextlib.ExitStack):
             process = subprocess.Popen(command, env=env, stdout=log, stderr=log)
         self.callback(process.wait)
         self.callback(process.kill)
+        return process
 
     def get(self, host: Host, address: str, port: int, path: str = "/") -> str:
         """Return the body of a response, else its status, or "closed"."""
@@ -196,8 +198,7 @@ def test_one_envoy_serves_a_pods_services_as_they_come_and_go(cluster: Cluster) 
     cluster.register(shop, "shop", Upstreams=upstreams)
     allowed = {"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": "shop", "Action": "allow"}]}
     cluster.put("config", allowed)
-    for pod in (web, shop):
-        cluster.run_proxy(pod)
+    envoys = [cluster.run_proxy(pod) for pod in (web, shop)]
     until(lambda: "8080" in cluster.call("web"))
     assert "/svc/shop;URI=spiffe://cluster.local/ns/prod/sa/shop" in cluster.call("web")
     assert '"central"' in cluster.get(web, "127.0.0.1", 19000, "/config_dump")
@@ -215,6 +216,16 @@ def test_one_envoy_serves_a_pods_services_as_they_come_and_go(cluster: Cluster) 
         cluster.put("config", {"Kind": "workload-policy", "Name": "tls", "MutualTLS": tls})
         until(lambda: all(str(port) in cluster.call_plain(port) for port in (8080, 8081, FREE_PORT)))
         assert {cluster.call_plain(port) for port in (POLICY_PORT, 20000, 19000)} == {"closed"}
+
+    for name in ("shop", "canary"):
+        pod = shop if name == "shop" else web
+        instance = {"Service": name, "ID": f"{name}-instance", "Address": pod.address, "Port": 8081}
+        cluster.put("catalog/register", {"Node": "n1-virtual", "Address": cluster.servers.address, "Service": instance})
+    envoys[0].send_signal(signal.SIGSTOP)
+    with cluster.servers.inside():
+        explanation = cluster.agent.cli("explain", f"-token={ROOT}", "shop", "canary").stdout
+    envoys[0].send_signal(signal.SIGCONT)
+    assert "web-canary accepts connections, but completes no" in explanation and "main service web" in explanation
 
     cluster.put("namespace", {"Name": "prod"})
     cluster.grant("web", "web", "canary", "prod/web", policy=policy)

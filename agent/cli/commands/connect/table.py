@@ -424,8 +424,8 @@ intention, a missing upstream, an expired certificate, configuration that Envoy 
 or -header it explains one HTTP request, otherwise all calls. NAMESPACE/SERVICE names a service in another namespace.
 
 Any agent can explain any call of its datacenter: the agents of both sides report whether their proxies are running, and
-probe the ports that they connect to. Anything that cannot be checked from here is listed, with the command to run
-elsewhere.
+complete a TLS handshake with them. It names the configured timeouts. Anything that cannot be checked from here is
+listed, with the command to run elsewhere.
 
 With -from, it reads the .hcl and .json files in a directory before you apply them, and needs no agent. It then ignores
 instances and their health.

@@ -1,0 +1,136 @@
+"""The inbound side of a Pod that is behind several Services."""
+
+import itertools
+import random
+from typing import Any
+
+import msgspec
+
+from mesh.envoy.resource import LISTENER
+from mesh.envoy.translate import translate_snapshot
+from mesh.intentions import decide, destination_side, precedence, source_side
+from mesh.naming import OTHER_PORTS_CLUSTER
+from mesh.snapshot.draft import PodServices
+from mesh.snapshot.parts import FilterChain, Snapshot, TcpProxy
+from mesh.snapshot.pod.intentions import share_port
+from mesh.snapshot.requests import Authorization, Permission, Rule
+from model.scoped_ids import ScopedID
+from model.structs.catalog import NodeService, ServiceRef
+from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener
+
+FIRST = ScopedID("web", "")
+
+
+async def register(world: World, name: str, port: int = 8080, **proxy: Any) -> NodeService:
+    settings = {"DestinationServiceName": name, "LocalServicePort": port, **proxy}
+    fields = {"ID": name, "Kind": "connect-proxy", "Address": "10.1.0.5", "Port": 20000, "Proxy": settings}
+    return await world.register("n1", "10.0.0.1", Service=f"{name}-sidecar-proxy", **fields)
+
+
+async def compose(world: World, main: NodeService, *further: NodeService) -> Snapshot:
+    return await world.compose(main, PodServices(FIRST, main, further))
+
+
+def chains(snapshot: Snapshot) -> tuple[FilterChain, ...]:
+    return listener(snapshot, "public_listener").chains
+
+
+def allows(snapshot: Snapshot, caller: str, service: str) -> bool:
+    proxy = next(chain.proxy for chain in chains(snapshot) if chain.tls and chain.tls.certificate == service)
+    assert isinstance(proxy, TcpProxy) and proxy.authorization is not None
+    rules = proxy.authorization
+    return decide(rules.rules, ServiceRef(caller), ServiceRef(service), rules.default_allow).allowed
+
+
+async def test_a_services_chain_stays_the_same_while_others_come_and_go() -> None:
+    world = World()
+    web, canary = await register(world, "web"), await register(world, "canary", 8081)
+    (alone,) = chains(await compose(world, web))
+    both = await compose(world, web, canary)
+    assert chains(both)[0] == alone and not alone.server_names
+    assert chains(both)[1].server_names == (f"canary.{TAIL}", f"*.canary.{TAIL}")
+    assert chains(await compose(world, canary, web)) == chains(both)
+    assert chains(both)[1] in chains(await compose(world, canary))
+    (endpoint,) = cluster(both, "local_app_@canary@default").endpoints
+    assert (endpoint.address, endpoint.port, endpoint.alternative) == ("127.0.0.1", 8081, "10.1.0.5")
+
+
+async def test_a_further_service_evades_no_intention() -> None:
+    world = World()
+    world.default_allow = False
+    services = [await register(world, name, port) for name, port in (("web", 80), ("canary", 80), ("admin", 90))]
+
+    async def write(service: str, **actions: str) -> None:
+        sources = [{"Name": name, "Action": action} for name, action in actions.items()]
+        await world.write(Kind="service-intentions", Name=service, Sources=sources)
+
+    async def allowed(caller: str) -> list[bool]:
+        snapshot = await compose(world, *services)
+        return [allows(snapshot, caller, name) for name in ("web", "canary", "admin")]
+
+    await write("web", shop="allow", spy="deny")
+    assert (await allowed("shop"), await allowed("spy")) == ([True] * 3, [False] * 3)
+    await write("admin", spy="allow")
+    assert (await allowed("shop"), await allowed("spy")) == ([True, True, False], [False, False, True])
+    await write("canary", spy="allow", shop="deny")
+    assert (await allowed("shop"), await allowed("spy")) == ([False] * 3, [False, False, True])
+
+
+def test_a_denial_at_a_shared_port_holds_and_no_caller_gains_access() -> None:
+    sources = [("a", "default"), ("b", "default"), ("*", "default"), ("a", "prod"), ("*", "prod"), ("*", "*")]
+    chance = random.Random(1)
+
+    def make(service: str, default: bool) -> Authorization:
+        pairs = chance.sample(list(itertools.product(sources, (service, "*"))), chance.randrange(5))
+        rules = [
+            Rule(name, to, action=chance.choice(("allow", "deny")), source_ns=place) for (name, place), to in pairs
+        ]
+        rules.sort(key=lambda rule: -precedence(source_side(rule), destination_side(rule)))
+        return Authorization(service, TRUST, tuple(rules), default)
+
+    for default in (True, False) * 150:
+        own, *others = (make(name, default) for name in ("own", "main", "third"))
+        shared = share_port(own, others[0], others)
+        for caller in itertools.starmap(ServiceRef, itertools.product("abc", ("", "prod", "team"))):
+            result, before, *theirs = (
+                decide(item.rules, caller, ServiceRef(item.service), default) for item in (shared, own, *others)
+            )
+            if any(item.by and item.by.destination_name != "*" and not item.allowed for item in theirs):
+                assert not result.allowed
+            else:
+                assert result.allowed == before.allowed
+
+
+def test_the_main_services_conditions_hold_where_only_the_default_allows() -> None:
+    conditional = Rule("shop", "web", permissions=(Permission("deny"),))
+    main = Authorization("web", TRUST, (conditional,))
+    own = Authorization("canary", TRUST, (Rule("other", "canary", action="allow"),))
+    assert share_port(own, main, [main]).rules[0] == msgspec.structs.replace(conditional, destination_name="canary")
+
+
+async def test_plain_callers_reach_every_permissive_port() -> None:
+    world = World()
+    await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    await world.write(Kind="workload-policy", Name="tls", MutualTLS={"Mode": "permissive", "Ports": {"9000": "strict"}})
+    web = await register(world, "web", TransparentProxy={"DialedDirectly": True})
+    snapshot = await compose(world, web, await register(world, "canary", 8081), await register(world, "admin", 9000))
+    plain = {chain.port: chain.proxy for chain in chains(snapshot) if chain.tls is None}
+    assert {
+        port: [item.cluster for item in proxy.clusters] for port, proxy in plain.items() if isinstance(proxy, TcpProxy)
+    } == {
+        0: [OTHER_PORTS_CLUSTER],
+        8080: ["local_app"],
+        8081: ["local_app_@canary@default"],
+        9000: [],
+    }
+    assert [chain.port for chain in chains(snapshot) if chain.tls] == [20000, 20000, 20000, 8080]
+
+
+async def test_the_extension_of_a_further_service_applies_only_to_its_own_calls() -> None:
+    world = World()
+    await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    arguments = {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": "-- of canary"}
+    settings = {"Config": {"protocol": "http"}, "EnvoyExtensions": [{"Name": "builtin/lua", "Arguments": arguments}]}
+    snapshot = await compose(world, await register(world, "web"), await register(world, "canary", **settings))
+    (encoded,) = (resource.encoded for resource in translate_snapshot(snapshot)[LISTENER].values())
+    assert encoded.count(b"-- of canary") == 1 and encoded.index(b"certificate:web") < encoded.index(b"-- of canary")
