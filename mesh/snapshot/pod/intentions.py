@@ -51,8 +51,10 @@ def share_port(own: Authorization, main: Authorization | None, others: Sequence[
             continue
         elif own_rule is not None and (not _allows(own_rule) or _source_of(own_rule) == source):
             rule = own_rule
+        elif own_rule is None and not own.default_allow:
+            rule = Rule(WILDCARD, WILDCARD, action="deny")
         else:  # The service whose wider rule was added has an exception for this caller.
-            rule = next(filter(None, (*theirs, main_rule, own_rule)))
+            rule = next(filter(_is_exact, filter(None, (*theirs, main_rule))))
         peer, caller = source
         named = msgspec.structs.replace(
             rule, source_peer=peer, source_name=caller.name, source_ns=spelled(caller.namespace)
