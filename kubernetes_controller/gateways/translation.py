@@ -7,6 +7,7 @@ from kubernetes_controller.client.objects import Resource
 from kubernetes_controller.gateways.attachment import GATEWAY, LISTENER_SET, AttachedGateway, ParentAttachment
 from kubernetes_controller.gateways.objects import GROUP, Key
 from kubernetes_controller.gateways.policies import BackendPolicy
+from mesh.documents.istio.topology import PROXY_CONFIG
 
 
 def _references(keys: Iterable[Key]) -> list[dict[str, str]]:
@@ -32,10 +33,12 @@ def gateway_document(gateway: AttachedGateway) -> dict[str, Any]:
             certificates = attached.certificates or ((resource.metadata.namespace, "-"),)
             listener["tls"] = {"certificateRefs": _references(certificates)}
         listeners.append(listener)
+    annotations = {**resource.metadata.annotations, **gateway.spec.infrastructure.annotations}
+    settings = {"annotations": {PROXY_CONFIG: annotations[PROXY_CONFIG]}} if PROXY_CONFIG in annotations else {}
     return {
         "apiVersion": resource.api_version,
         "kind": resource.kind,
-        "metadata": _identifying_metadata(resource),
+        "metadata": {**_identifying_metadata(resource), **settings},
         "spec": {"listeners": listeners, **({"tls": tls} if (tls := _gateway_tls(gateway)) else {})},
     }
 

@@ -229,6 +229,8 @@ def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:
     if not isinstance(value.get("metadata"), dict):  # A native entry, or an IstioOperator.
         return content
     metadata = {key: value["metadata"].get(key) for key in ("name", "namespace", "creationTimestamp")}
+    if value.get("kind") == "WorkloadEntry":  # ServiceEntries select by them.
+        metadata["labels"] = value["metadata"].get("labels")
     annotations = value["metadata"].get("annotations")
     if isinstance(annotations, dict):
         metadata["annotations"] = {key: annotations[key] for key in security.ANNOTATIONS if key in annotations}

@@ -27,6 +27,7 @@ from mesh.entries.direct_responses import (
 )
 from mesh.entries.gateways import check_limits
 from mesh.entries.headers import MAX_PARAMETER_BYTES, headers_problem, headers_size_problem, line_problem
+from mesh.entries.numbers import check_client_address
 from mesh.entries.tls import check_tls
 from mesh.entries.traffic import methods_problem, regex_problem, retry_problem
 from mesh.gateways.tokens import requirement_problem
@@ -76,6 +77,7 @@ def normalize_gateway(entry: APIGatewayConfigEntry) -> APIGatewayConfigEntry:
     if not entry.listeners:
         raise RpcError("api gateway must have at least one listener")
     listeners = [_normalize_listener(listener) for listener in entry.listeners]
+    check_client_address(entry.client_address)
     gateway_tls = entry.tls or GatewayTLSConfig()
     check_tls(gateway_tls.tls_min_version, gateway_tls.tls_max_version, gateway_tls.cipher_suites or ())
     if gateway_tls.sds is not None and not (gateway_tls.sds.cluster_name and gateway_tls.sds.cert_resource):

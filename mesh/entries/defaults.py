@@ -11,7 +11,7 @@ import msgspec
 from mesh import telemetry_socket
 from mesh.chains import UDP
 from mesh.entries.headers import headers_size_problem
-from mesh.entries.numbers import count_problem, milliseconds_problem
+from mesh.entries.numbers import check_client_address, count_problem, milliseconds_problem
 from mesh.entries.tls import check_groups, check_tls
 from mesh.entries.traffic import require_name
 from mesh.extensions.rules import check_extensions
@@ -173,6 +173,7 @@ def normalize_mesh(entry: MeshConfigEntry) -> MeshConfigEntry:
                 check_groups(bounds.tls_min_version, bounds.tls_max_version, bounds.ecdh_curves or ())
         except RpcError as error:
             raise error.prefixed(f"error in {direction} TLS configuration: ") from None
+    check_client_address(entry.client_address)
     _check_normalization(entry.http or MeshHTTPConfig())
     return entry
 

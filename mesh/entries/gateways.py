@@ -7,7 +7,7 @@ import msgspec
 
 from mesh.entries.defaults import upstream_limits_problem
 from mesh.entries.external_hosts import check_external_host
-from mesh.entries.numbers import count_problem
+from mesh.entries.numbers import check_client_address, count_problem
 from mesh.entries.tls import check_tls
 from mesh.entries.traffic import header_changes_problem
 from mesh.services.ports import is_port_name
@@ -35,6 +35,7 @@ def normalize_ingress(entry: IngressGatewayConfigEntry) -> IngressGatewayConfigE
     listeners = [
         msgspec.structs.replace(item, protocol=item.protocol.lower() or "tcp") for item in entry.listeners or ()
     ]
+    check_client_address(entry.client_address)
     _check_tls(entry.tls)
     ports = set()
     check_limits("Defaults", entry.defaults or IngressServiceConfig())

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 
 from mesh.snapshot.settings import MAX_MILLISECONDS
+from model.errors import RpcError
+from model.structs.config_entries import MAX_TRUSTED_HOPS, ClientAddressConfig
 
 MAX_COUNT = (1 << 32) - 1
 
@@ -17,3 +19,9 @@ def milliseconds_problem(times: Mapping[str, int]) -> str:
     """Return what is wrong with the durations in milliseconds, or ""; the maximum is one year."""
     wrong = next((name for name, value in times.items() if value > MAX_MILLISECONDS), "")
     return f"{wrong} must be at most {MAX_MILLISECONDS}, which is a year" if wrong else ""
+
+
+def check_client_address(config: ClientAddressConfig | None) -> None:
+    """Raise RpcError if a gateway would trust an invalid number of proxies."""
+    if config is not None and not 0 <= config.trusted_hops <= MAX_TRUSTED_HOPS:
+        raise RpcError(f"ClientAddress.TrustedHops must be between 0 and {MAX_TRUSTED_HOPS}")

@@ -9,6 +9,7 @@ from envoy.extensions.filters.http.grpc_stats.v3 import config_pb2 as grpc_stats
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2
 from envoy.extensions.filters.listener.original_dst.v3 import original_dst_pb2
+from envoy.extensions.filters.listener.proxy_protocol.v3 import proxy_protocol_pb2
 from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2
 from envoy.extensions.filters.network.connection_limit.v3 import connection_limit_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
@@ -61,6 +62,9 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         change_http_managers(
             message, lambda reader: reader.rds.config_source.CopyFrom(ads_source(listener.initial_fetch_timeout))
         )
+    if listener.trusted_hops is not None:
+        edge = _HttpManager(use_remote_address={"value": True}, xff_num_trusted_hops=listener.trusted_hops)
+        change_http_managers(message, lambda manager: manager.MergeFrom(edge))
     message.access_log.extend(access_logs(telemetry.access_log, listener=True))
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()
@@ -82,6 +86,10 @@ def _may_wait_for_silent_callers(listener: Listener) -> bool:
 
 def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
     """Yield the filters that provide the data by which a chain is chosen."""
+    if listener.proxy_protocol:
+        is_optional = listener.proxy_protocol == "optional"
+        header = proxy_protocol_pb2.ProxyProtocol(allow_requests_without_proxy_protocol=is_optional)
+        yield named_config("envoy.filters.listener.proxy_protocol", header)
     if listener.redirected:
         yield named_config("envoy.filters.listener.original_dst", original_dst_pb2.OriginalDst())
     inspected_ports = {chain.port for chain in listener.chains if _needs_client_hello(chain)}

@@ -17,7 +17,7 @@ from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_routes import Rank, RouteComposer, ranked_matches
 from mesh.snapshot.gateway_tls import PortChains, add_key_pair
-from mesh.snapshot.gateways import listener_addresses
+from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
 from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, TcpProxy, UdpListener
 from mesh.snapshot.requests import DirectResponse, Normalization, RequestMatch, Route, RouteTable, VirtualHost
 from mesh.snapshot.route_filters import pin_shares, with_filters
@@ -64,6 +64,7 @@ def compose_api_gateway(draft: Draft, trust_domain: str) -> None:
     for listeners in by_port.values():
         if any(bound.routes for _, bound in listeners):
             _Port(draft, entry, composer, listeners).add_listener()
+    trust_load_balancers(draft, entry.client_address)
 
 
 def _bound_routes(draft: Draft, bound: BoundAPIGatewayListener, kind: type[Any]) -> list[Any]:

@@ -47,13 +47,13 @@ from mesh.snapshot.parts import (
     port_protocol,
 )
 from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
-from mesh.snapshot.settings import Settings
+from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import ANY_NAMESPACE
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
-from model.structs.config_entries import DestinationConfig
+from model.structs.config_entries import ClientAddressConfig, DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
 _NOT_IN_MESH = frozenset((ServiceRef("consul"),))
@@ -89,6 +89,29 @@ def _bindings(draft: Draft, default: str) -> Iterator[tuple[str, str, int]]:
         yield name, address, port
 
 
+def trust_load_balancers(draft: Draft, config: ClientAddressConfig | None) -> None:
+    """Make the listeners so far, which clients outside the mesh call, learn their addresses as an entry says.
+
+    Without a setting an ingress gateway passes X-Forwarded-For on as Consul's does, unless a policy may depend on it.
+    """
+    config = config or draft.mesh.client_address
+    is_ingress = draft.service.kind == ServiceKind.INGRESS_GATEWAY
+    if config is None and is_ingress and not any(policy.authorization for policy in draft.policies):
+        return
+    config = config or ClientAddressConfig()
+    settings = {"proxy_protocol": "required" if config.proxy_protocol else "", "trusted_hops": config.trusted_hops}
+    draft.listeners[:] = [msgspec.structs.replace(listener, **settings) for listener in draft.listeners]
+
+
+def _add_listeners(draft: Draft, listener: Listener) -> None:
+    """Add a listener at each bind of a gateway that proxies call: some through a load balancer, and others directly."""
+    if draft.settings.flag(ACCEPT_PROXY_PROTOCOL):
+        listener = msgspec.structs.replace(listener, proxy_protocol="optional")
+    for name, address, port in bind_addresses(draft):
+        name = naming.listener_name(name, address, port)
+        draft.listeners.append(msgspec.structs.replace(listener, name=name, address=address, port=port))
+
+
 def _keepalive(settings: Settings) -> tuple[int, int, int] | None:
     """Return the TCP keep-alive for connections to remote datacenters; None for the system's."""
     if not settings.flag("envoy_gateway_remote_tcp_enable_keepalive"):
@@ -118,8 +141,7 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
         for name, addresses in (ours, *(draft.require(PeersServers(datacenter_name)) or ())):
             draft.add_cluster(Cluster(name, connect_timeout=timeout), addresses)
     chains.append(FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS))
-    for name, address, port in bind_addresses(draft):
-        draft.listeners.append(Listener(naming.listener_name(name, address, port), address, port, "", tuple(chains)))
+    _add_listeners(draft, Listener("", "", 0, "", tuple(chains)))
 
 
 def _add_local_clusters(draft: Draft, namespaces: str, trust_domain: str, timeout: float) -> None:
@@ -230,10 +252,7 @@ def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
     # Listen even without any service, and close connections. Otherwise the check would be critical, and the first
     # linked service would be unreachable until it passed again.
     closing = FilterChain(TcpProxy(), UNLINKED_STATS)
-    for name, address, port in bind_addresses(draft):
-        draft.listeners.append(
-            Listener(naming.listener_name(name, address, port), address, port, "inbound", tuple(chains), closing)
-        )
+    _add_listeners(draft, Listener("", "", 0, "inbound", tuple(chains), closing))
 
 
 class _Egress(NamedTuple):

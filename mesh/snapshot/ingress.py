@@ -6,7 +6,7 @@ from mesh import naming
 from mesh.snapshot import parts
 from mesh.snapshot.dependencies import GatewayServices
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.gateways import listener_addresses
+from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
 from mesh.snapshot.requests import RouteTable, VirtualHost
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
@@ -34,6 +34,7 @@ def compose_ingress(draft: Draft, trust_domain: str) -> None:
     for listener in entry.listeners or ():
         behind = [link for link in links if link.port == listener.port]
         _add_listener(draft, trust_domain, entry, listener, behind)
+    trust_load_balancers(draft, entry.client_address)
 
 
 def _add_listener(

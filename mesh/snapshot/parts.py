@@ -340,6 +340,10 @@ class Listener(Part, frozen=True):
     """The request normalization of a custom listener; other listeners have it in `HttpProxy`."""
     is_dual_stack: bool = False
     """Whether a listener at `::` also accepts IPv4."""
+    proxy_protocol: Literal["", "optional", "required"] = ""
+    """Whether connections begin with the client's address, in the PROXY protocol."""
+    trusted_hops: int | None = None
+    """The number of proxies in front whose X-Forwarded-For is trusted. With None the header passes as it is."""
     reads_server_names: bool = False
     """Whether it reads them before any chain needs that, so that adding such a chain closes no connection."""
 

@@ -54,7 +54,12 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     acl.ACLBindingRule: {"bind_vars": FEATURE},
     acl.ACLRole: {"templated_policies": FEATURE},
     acl.ACLToken: {"templated_policies": FEATURE},
-    api_gateway.APIGatewayConfigEntry: {"tls": RESTRICTION, "defaults": FEATURE, "client_certificate": FEATURE},
+    api_gateway.APIGatewayConfigEntry: {
+        "tls": RESTRICTION,
+        "defaults": FEATURE,
+        "client_certificate": FEATURE,
+        "client_address": FEATURE,
+    },
     api_gateway.APIGatewayListener: {
         "default": RESTRICTION,
         "override": RESTRICTION,
@@ -84,9 +89,10 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     ),
     catalog.ServiceDefinition: {"ports": FEATURE},
     catalog.Upstream: {"destination_port": FEATURE},
+    config_entries.IngressGatewayConfigEntry: {"client_address": FEATURE},
     config_entries.IngressService: {"port": FEATURE},
     config_entries.LinkedService: {"disable_auto_host_rewrite": FEATURE, "external": FEATURE},
-    config_entries.MeshConfigEntry: {"validate_clusters": FEATURE},
+    config_entries.MeshConfigEntry: {"client_address": FEATURE, "validate_clusters": FEATURE},
     config_entries.MeshDirectionalTLSConfig: {"ecdh_curves": RESTRICTION},
     config_entries.MeshHTTPConfig: {"incoming": RESTRICTION},
     config_entries.PassiveHealthCheck: dict.fromkeys(

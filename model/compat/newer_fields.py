@@ -38,6 +38,7 @@ from model.structs.catalog import HealthCheck
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_entries import (
     GlobalRateLimitConfigEntry,
+    IngressGatewayConfigEntry,
     LinkedService,
     MeshConfigEntry,
     MeshDirectionalTLSConfig,
@@ -97,7 +98,10 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         UpstreamConfiguration: ("routers",),
     },
     LogFormat.RELEASE_0_7: {
+        APIGatewayConfigEntry: ("client_address",),
+        IngressGatewayConfigEntry: ("client_address",),
         LinkedService: ("external",),
+        MeshConfigEntry: ("client_address",),
     },
 }
 """The fields that each format has added."""

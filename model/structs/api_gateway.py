@@ -5,7 +5,7 @@ from typing import Annotated
 from model.codec.wire import OMIT, WIRE_OMIT, Name, NamespaceReference, OwnNamespace, ReadableDuration, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.namespaces import spelled
-from model.structs.config_entries import GatewayTLSConfig, IngressServiceConfig
+from model.structs.config_entries import ClientAddressConfig, GatewayTLSConfig, IngressServiceConfig
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import (
     BackendTLS,
@@ -101,6 +101,7 @@ class APIGatewayConfigEntry(Wire, frozen=True):
     tls: Annotated[GatewayTLSConfig | None, Name("TLS"), OMIT, WIRE_OMIT] = None
     defaults: Annotated[IngressServiceConfig | None, OMIT, WIRE_OMIT] = None
     client_certificate: Annotated[ResourceReference | None, OMIT, WIRE_OMIT] = None
+    client_address: Annotated[ClientAddressConfig | None, OMIT, WIRE_OMIT] = None
     status: Status = Status()
     meta: Annotated[dict[str, str] | None, OMIT] = None
     hash: Annotated[int, OMIT] = 0

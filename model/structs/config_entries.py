@@ -190,10 +190,25 @@ class TransparentProxyMeshConfig(Wire, frozen=True):
     mesh_destinations_only: bool = False
 
 
+MAX_TRUSTED_HOPS = 32
+
+
+class ClientAddressConfig(Wire, frozen=True):
+    """How an API or ingress gateway behind load balancers learns the address of a client.
+
+    With `proxy_protocol` every connection must begin with it. `trusted_hops` is the number of proxies in front that
+    append to X-Forwarded-For.
+    """
+
+    proxy_protocol: Annotated[bool, OMIT] = False
+    trusted_hops: Annotated[int, OMIT] = 0
+
+
 class MeshConfigEntry(Wire, frozen=True):
     """mesh: settings of the whole mesh."""
 
     allow_enabling_permissive_mutual_tls: Annotated[bool, OMIT, WIRE_OMIT] = False
+    client_address: Annotated[ClientAddressConfig | None, OMIT, WIRE_OMIT] = None
     http: Annotated[MeshHTTPConfig | None, OMIT] = None
     meta: Annotated[dict[str, str] | None, OMIT] = None
     peering: Annotated[PeeringMeshConfig | None, OMIT] = None
@@ -335,6 +350,7 @@ class IngressListener(Wire, frozen=True):
 class IngressGatewayConfigEntry(Wire, frozen=True):
     """ingress-gateway: the traffic that enters the mesh."""
 
+    client_address: Annotated[ClientAddressConfig | None, OMIT, WIRE_OMIT] = None
     defaults: Annotated[IngressServiceConfig | None, OMIT] = None
     kind: str = ""
     listeners: list[IngressListener] | None = None

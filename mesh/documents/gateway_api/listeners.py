@@ -6,6 +6,7 @@ import msgspec
 
 from mesh.documents.document import Document, Fields, Reference
 from mesh.documents.draft import Draft
+from mesh.documents.istio.topology import PROXY_CONFIG, read_annotation
 from mesh.entries.direct_responses import authorities_problem
 from model.go.json import decode_base64
 from model.kinds import EntryKind
@@ -86,11 +87,14 @@ def translate_gateway(document: Document, draft: Draft) -> None:
         listeners.append(listener)
     backend = tls.object("backend")
     own_certificate = backend.object("clientCertificateRef") if backend is not None else None
+    infrastructure = spec.object("infrastructure") or Fields({}, "spec.infrastructure", document)
+    annotations = infrastructure.object("annotations")
     entry = APIGatewayConfigEntry(
         kind=EntryKind.API_GATEWAY,
         name=draft.names.entry("Gateway", namespace, gateway),
         listeners=listeners,
         client_certificate=None if own_certificate is None else _read_certificate_reference(draft, own_certificate),
+        client_address=read_annotation(document, annotations.string(PROXY_CONFIG) if annotations is not None else None),
     )
     if listeners:
         draft.add(document, entry)

@@ -3,8 +3,11 @@
 from mesh.documents.definitions import ExtensionProvider
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
+from mesh.documents.istio.sidecars import add_outbound_default
+from mesh.documents.istio.topology import read_topology
 from mesh.documents.names import ISTIO_ROOT
 from model.parsers.yaml_text import YamlError, parse_yaml
+from model.structs.config_entries import MeshConfigEntry
 
 GROUP, OPERATOR = "install.istio.io", "IstioOperator"
 CONFIG_MAP, KEY = "istio", "mesh"
@@ -70,6 +73,9 @@ def _read_settings(draft: Draft, settings: Fields) -> None:
         document.note(settings.path_of("rootNamespace"), f"has no counterpart: the root namespace is {ISTIO_ROOT}")
     if (proxy := settings.object("defaultConfig")) is not None:
         proxy.ignore("discoveryAddress", "image")
+        if (topology := read_topology(proxy)) is not None:
+            draft.add(document, MeshConfigEntry(client_address=topology))
+    add_outbound_default(document, draft, settings)
     settings.ignore("enablePrometheusMerge")
     for name, provider in providers.items():
         if definitions.extension_providers.setdefault(name, provider) != provider:

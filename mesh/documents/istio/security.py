@@ -18,6 +18,7 @@ from mesh.documents.draft import Authentication, Draft, TlsMode
 from mesh.documents.istio.policy_conditions import Condition, read_conditions
 from mesh.documents.istio.policy_rules import Destination, translate_conditions
 from mesh.documents.istio.policy_scope import PolicyScope, namespace_scope, read_scope, require_services
+from mesh.documents.istio.topology import PROXY_CONFIG
 from mesh.documents.names import ISTIO_ROOT, Selection
 from mesh.documents.tokens import Issuer, Token
 from mesh.entries.defaults import PERMISSIVE
@@ -42,7 +43,10 @@ from model.structs.jwt import (
 
 GROUP = "security.istio.io"
 DRY_RUN = "istio.io/dry-run"
-ANNOTATIONS = (DRY_RUN,)
+ANNOTATIONS = (
+    DRY_RUN,
+    PROXY_CONFIG,
+)
 """The annotations that translations read."""
 MAX_POLICY_PERMISSIONS = 20_000
 """Maximum number of rules and permissions that one policy may need for a service."""

@@ -32,14 +32,10 @@ def translate_sidecar(document: Document, draft: Draft) -> None:
             owner = namespace if owner == "." and not is_default else owner
             external.append(f"{sign}{owner}/{host}")
             services += (sign + pattern for pattern in _service_patterns(draft, owner, host, excludes=bool(sign)))
-    policy = spec.object("outboundTrafficPolicy")
-    mode = _MODES.get(policy.string("mode", "REGISTRY_ONLY")) if policy is not None else ""
-    if mode is None:
-        raise spec.refuse("outboundTrafficPolicy.mode", f"must be {' or '.join(_MODES)}")
     egress = PolicyEgress(
         external_hosts=list(dict.fromkeys(external)) or None,
         hosts=list(dict.fromkeys(services)) or ([_NOTHING] if listeners else None),
-        outbound_policy=mode,
+        outbound_policy=_read_outbound_policy(spec),
     )
     pods = (ANY_POD if is_default else namespace) if draft.names.in_kubernetes else ""
     entry = WorkloadPolicyConfigEntry(
@@ -50,6 +46,27 @@ def translate_sidecar(document: Document, draft: Draft) -> None:
         egress=egress,
     )
     draft.add(document, entry)
+
+
+def add_outbound_default(document: Document, draft: Draft, settings: Fields) -> None:
+    """Add the outbound policy in the settings of the mesh, which any Sidecar overrides."""
+    if _read_outbound_policy(settings) == REGISTRY_ONLY:
+        entry = WorkloadPolicyConfigEntry(
+            kind=EntryKind.WORKLOAD_POLICY,
+            name=f"outbound.{document.reference.name}.{document.reference.kind.lower()}",
+            selector=WorkloadSelector(all_namespaces=True, kubernetes_namespace=ANY_POD * draft.names.in_kubernetes),
+            is_default=True,
+            egress=PolicyEgress(outbound_policy=REGISTRY_ONLY),
+        )
+        draft.add(document, entry)
+
+
+def _read_outbound_policy(fields: Fields) -> str:
+    policy = fields.object("outboundTrafficPolicy")
+    mode = _MODES.get(policy.string("mode", "REGISTRY_ONLY")) if policy is not None else ""
+    if mode is None:
+        raise fields.refuse("outboundTrafficPolicy.mode", f"must be {' or '.join(_MODES)}")
+    return mode
 
 
 def _read_hosts(listener: Fields) -> Iterator[tuple[str, str, str]]:

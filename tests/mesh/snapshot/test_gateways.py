@@ -317,3 +317,26 @@ async def test_chains_of_a_port_have_distinct_server_names(world: World, tmp_pat
         ("localhost", "old"),
         ("c.example", "c"),
     ], "a listener's own name comes before others' routes, and has the certificate that is valid for it"
+
+
+async def test_gateways_learn_client_addresses_from_their_entry_or_the_mesh() -> None:
+    world = World()
+    listeners = [{"Port": 80, "Protocol": "tcp", "Services": [{"Name": "web"}]}]
+    await world.write(Kind="ingress-gateway", Name="in", Listeners=listeners)
+    ingress = await world.register("n", "10.0.0.8", Service="in", Kind="ingress-gateway", Port=1)
+
+    async def settings(gateway: NodeService) -> tuple[str, int | None]:
+        (found,) = (await world.compose(gateway)).listeners
+        return found.proxy_protocol, found.trusted_hops
+
+    assert await settings(ingress) == ("", None)
+    await world.write(Kind="workload-policy", Name="p", Selector={"Gateways": ["in"]}, Authorization={"Action": "deny"})
+    assert await settings(ingress) == ("", 0)
+    await world.write(Kind="mesh", ClientAddress={"ProxyProtocol": True})
+    assert await settings(ingress) == ("required", 0)
+    await world.write(Kind="ingress-gateway", Name="in", Listeners=listeners, ClientAddress={"TrustedHops": 2})
+    assert await settings(ingress) == ("", 2)
+    proxy = {"Config": {"gateway_accept_proxy_protocol": True}}
+    for kind in ("mesh-gateway", "terminating-gateway"):
+        gateway = await world.register("n", "10.0.0.8", Service=kind, Kind=kind, Port=2, Proxy=proxy)
+        assert await settings(gateway) == ("optional", None)
