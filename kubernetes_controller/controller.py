@@ -37,6 +37,7 @@ from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
+from kubernetes_controller.other_meshes.coverage import Coverage
 from kubernetes_controller.other_meshes.defaults import keep_defaults, write_defaults
 from kubernetes_controller.other_meshes.monitor import SwitchMonitor
 from kubernetes_controller.other_meshes.switches import running_meshes
@@ -266,7 +267,7 @@ class Controller:
             backends,
             installed,
         )
-        documents = Documents(self._api)
+        documents, coverage = Documents(self._api), Coverage(replacement, lambda: entries.trigger())
         entries = ConfigEntrySync(
             documents,
             self._cluster,
@@ -281,6 +282,7 @@ class Controller:
             identities.grants,
             has_acls=bool(method),
             list_trusted=self._list_trusted,
+            remarks=coverage.describe,
             namespaces=self._namespace_map,
         )
         self._namespace_map.on_change.append(lambda name: entries.trigger())
@@ -317,6 +319,7 @@ class Controller:
             with (
                 self._namespaces.subscribe(lambda before, after: entries.trigger()),
                 self._injectors.subscribe(lambda before, after: entries.trigger()),
+                self._sources.pods.subscribe(coverage.update),
             ):
                 await asyncio.Event().wait()
         finally:

@@ -10,6 +10,7 @@ SIDECAR, AMBIENT, OFF = "sidecar", "ambient", "off"
 ISTIO_INJECTION, ISTIO_REVISION = "istio-injection", "istio.io/rev"
 ISTIO_INJECT, ISTIO_MODE = "sidecar.istio.io/inject", "istio.io/dataplane-mode"
 LINKERD_INJECT = "linkerd.io/inject"
+USUAL_SWITCH = {ISTIO: f"the label {ISTIO_INJECTION}=enabled", LINKERD: f"the annotation {LINKERD_INJECT}=enabled"}
 _PROXY_CONTAINERS = {"istio-proxy": ISTIO, "linkerd-proxy": LINKERD}
 _INJECTORS = {"istio-sidecar-injector": ISTIO, "istio-revision-tag-": ISTIO, "linkerd-proxy-injector": LINKERD}
 """How the names of their MutatingWebhookConfigurations begin."""

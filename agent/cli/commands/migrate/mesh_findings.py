@@ -8,11 +8,14 @@ import msgspec
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
 from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.documents.definitions import is_watched
+from kubernetes_controller.documents.offline import survey
 from kubernetes_controller.other_meshes import switches, takeover
 from kubernetes_controller.pods.annotations import PREFIX, Defaults
-from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, USER, Injection, read_pod_settings
+from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, USER, Injection, admit, read_pod_settings
 from kubernetes_controller.pods.offline_injection import POD_PATHS
 from kubernetes_controller.pods.transparency import forbidding_level, https_probe_ports
+from mesh.documents.document import DENIES_MORE
 
 _SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
 _ISTIO_USER, _LINKERD_USER = 1337, 2102
@@ -49,6 +52,8 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     namespaces = {about.name: about for item, about in valid if item.get("kind") == "Namespace"}
     everything = takeover.Replacement(switches.MESHES)
     meshes = {mesh for mesh in switches.MESHES for item, _ in valid if f"{mesh}.io/" in str(item["apiVersion"])}
+    if any(_is_gateway_of_istio(item) for item, _ in valid):
+        meshes.add(switches.ISTIO)
     workloads, is_ambient = [], False
     for item, about in valid:
         name = about.namespace or "default"
@@ -75,6 +80,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     meshed = {workload.namespace.name for workload in workloads}
     for item, about in valid:
         findings += _check_network(item, about, meshed)
+    findings += _check_documents([item for item, _ in valid], workloads)
     flags = [*(f"-replace={mesh}" for mesh in sorted(meshes)), *(["-proxies=both"] if is_ambient else [])]
     return Review(flags, workloads, findings)
 
@@ -144,6 +150,23 @@ def _check_workload(workload: Workload) -> Iterator[Finding]:
         yield Finding(MUST, subject, f"calls the proxy of its mesh ({match[0]})", advice)
 
 
+def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) -> Iterator[Finding]:
+    """Translate the mesh's documents as the controller would, once the workloads have their proxies."""
+    injection = Injection(image="", servers="", replaces=switches.MESHES, defaults=Defaults(inject=True))
+    pods = (admit(workload.raw, injection, workload.namespace)[0] or workload.raw for workload in workloads)
+    others = [item for item in objects if item.get("kind") != "Pod"]
+    everything = [*others, *({**pod, "apiVersion": "v1", "kind": "Pod"} for pod in pods)]
+    for problem in dict.fromkeys(survey(everything, inherited_classes=(switches.ISTIO,)).problems):
+        is_lost = problem.refused or problem.document.kind == "EnvoyFilter"  # That may restrict calls.
+        level = MUST if is_lost or problem.code == DENIES_MORE else DIFFERS
+        yield Finding(level, str(problem.document), f"{problem.field} {problem.reason}".strip())
+    for item in objects:
+        group, kind = str(item["apiVersion"]).rpartition("/")[0], str(item.get("kind"))
+        if group.endswith((".istio.io", "linkerd.io")) and not is_watched(group, kind):
+            about = msgspec.convert(_without_nulls(item.get("metadata") or {}), Metadata)
+            yield Finding(DIFFERS, _subject(item, about), "has no effect: lictor does not read this kind")
+
+
 def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator[Finding]:
     """Check NetworkPolicies, Ingresses and Gateways; `meshed` are the namespaces with proxies."""
     subject, kind, spec = _subject(item, about), item.get("kind"), item.get("spec")
@@ -163,8 +186,14 @@ def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator
         yield Finding(MUST, subject, "lictor serves no Ingress", "Use a Gateway, or another ingress controller.")
     elif kind == "Gateway" and spec.get("gatewayClassName") == "istio-waypoint":
         yield Finding(DIFFERS, subject, "is not run: lictor's proxies apply routes and policies themselves")
-    elif kind == "Gateway" and (spec.get("gatewayClassName") == "istio" or "istio.io/" in str(item["apiVersion"])):
+    elif _is_gateway_of_istio(item):
         yield Finding(DIFFERS, subject, "gets Pods and a load balancer of its own, in lictor's namespace")
+
+
+def _is_gateway_of_istio(item: _Object) -> bool:
+    spec = item.get("spec")
+    has_class = isinstance(spec, dict) and spec.get("gatewayClassName") == switches.ISTIO
+    return item.get("kind") == "Gateway" and (has_class or "istio.io/" in str(item["apiVersion"]))
 
 
 def _list(value: Any) -> list[Any]:

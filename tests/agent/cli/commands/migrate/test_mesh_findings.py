@@ -43,6 +43,8 @@ def test_an_ordinary_application_needs_only_the_flag():
         (deployment("image: a}, {name: istio-proxy"), MUST, "in its template"),
         (deployment("ports: 5"), UNKNOWN, "no valid Pod"),
         (document("NetworkPolicy", "ingress: [{ports: [{port: 80}]}]", "networking.k8s.io/v1"), MUST, "port 20000"),
+        (document("EnvoyFilter", "configPatches: []", "networking.istio.io/v1alpha3"), MUST, "counterpart"),
+        (document("Link", "targetClusterName: a", "multicluster.linkerd.io/v1alpha1"), DIFFERS, "does not read"),
         (document("Ingress", "ingressClassName: istio", "networking.k8s.io/v1"), MUST, "no Ingress"),
     ],
 )

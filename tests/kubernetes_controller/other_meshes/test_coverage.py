@@ -1,0 +1,34 @@
+"""Policies whose Pods have no proxy."""
+
+from kubernetes_controller.client.objects import Metadata, Pod, Resource
+from kubernetes_controller.other_meshes.coverage import Coverage
+from kubernetes_controller.other_meshes.takeover import Replacement
+from kubernetes_controller.pods.annotations import STATUS
+
+PLAIN = Pod(Metadata("a", "shop", labels={"app": "web"}))
+INJECTED = Pod(Metadata("b", "shop", labels={"app": "web"}, annotations={STATUS: "injected"}))
+
+
+def policy(namespace, **spec):
+    return Resource(Metadata("p", namespace), "AuthorizationPolicy", "security.istio.io/v1", spec)
+
+
+def test_a_policy_has_a_remark_until_its_last_pod_without_a_proxy_is_gone():
+    changes = []
+    coverage = Coverage(Replacement(), lambda: changes.append(1))
+    web = {"selector": {"matchLabels": {"app": "web"}}}
+    covering = [policy("shop"), policy("shop", **web), policy("istio-system"), policy("istio-system", **web)]
+    coverage.update(None, PLAIN)
+    for item in covering:
+        [remark] = coverage.describe(item)
+        assert "-replace=istio" in remark and "istio-injection=enabled" in remark
+    for item in (
+        policy("other"),
+        policy("shop", selector={"matchLabels": {"app": "db"}}),
+        policy("shop", targetRefs=[]),
+    ):
+        assert not any(coverage.describe(item))
+    assert not changes
+    coverage.update(None, INJECTED)
+    coverage.update(PLAIN, None)
+    assert changes and not any(remark for item in covering for remark in coverage.describe(item))
