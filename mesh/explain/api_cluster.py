@@ -215,6 +215,15 @@ class ApiCluster:
         response = self._fetch(f"/v1/config/{kind}/{name}", {"ns": self._named(namespace)})
         return _convert(response, lambda data: None if data is None else parse_entry(data))
 
+    def list_entries(self, kind: str) -> Sequence[Any] | Unknown:
+        try:
+            response = self._fetch(f"/v1/config/{kind}", {"ns": self._named(ANY_NAMESPACE)})
+        except ApiRefusal as error:
+            if "invalid config entry kind" not in str(error):  # Older servers have no such entries.
+                raise
+            return []
+        return _convert(response, lambda data: list(map(parse_entry, data or ())))
+
     def lacks_namespace(self, namespace: str) -> bool:
         response = self._fetch(f"/v1/namespace/{namespace}")
         return response is None or (isinstance(response, dict) and "DeletedAt" in response)

@@ -31,6 +31,9 @@ class EntriesOnly:
     def entry(self, kind: str, name: str, namespace: str = "") -> Any | Unknown:
         return self.lookup(kind, name, namespace)
 
+    def list_entries(self, kind: str) -> Sequence[Any] | Unknown:
+        return [entry for key, entry in self.entries.items() if key[0] == kind]
+
     def chain(self, service: ServiceRef, path: CallPath) -> CompiledDiscoveryChain | Unknown:
         try:
             datacenter = path.datacenter or self.datacenter

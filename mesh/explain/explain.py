@@ -10,6 +10,7 @@ from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
+from mesh.explain.external_hosts import check_egress, check_external_target, resolve_host
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, service_of, target_for
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
@@ -49,11 +50,13 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         mode = MeshGatewayConfig(mode=path.gateway_mode)
         target = msgspec.structs.replace(target_for(call.destination), peer=peer, mesh_gateway=mode)
         check_target(target, call.source, cluster, findings)
-    else:
-        branches = _list_branches(call, path, cluster, findings)
-        _Destination(call._replace(source=ServiceRef(PLAIN_CALLERS)) if path.plain else call, cluster, now, path).check(
-            branches, findings
-        )
+    elif (service := resolve_host(call, cluster, findings)) is not None:
+        if service == call.destination and not call.source_peer:
+            check_egress(call, cluster, findings)
+        resolved = call._replace(destination=service)
+        branches = _list_branches(resolved, path, cluster, findings)
+        source = ServiceRef(PLAIN_CALLERS) if path.plain else call.source
+        _Destination(resolved._replace(source=source), cluster, now, path).check(branches, findings)
         if findings.has_fault:  # Otherwise the calls may go to a peer or another datacenter.
             missing = Findings()
             _check_namespace(call.destination, "", cluster, missing)
@@ -138,6 +141,8 @@ class _Destination(NamedTuple):
                 "redirected",
                 f"{branch.which or 'Calls'} to {name} go to {describe_target(branch.targets[0], datacenter)}",
             )
+        if not branch.targets[0].peer and check_external_target(service_of(branch.targets[0]), self.cluster, findings):
+            return
         is_tcp = branch.protocol == UDP and self.way.api_gateway  # Gateways do not tunnel.
         self._replace(protocol="tcp" if is_tcp else branch.protocol, timeout=branch.timeout)._check_targets(
             branch, findings

@@ -225,6 +225,9 @@ class Cluster(Protocol):
     def entry(self, kind: str, name: str, namespace: str = "") -> Any | Unknown:
         """Return a configuration entry; None when there is none."""
 
+    def list_entries(self, kind: str) -> Sequence[Any] | Unknown:
+        """Return the entries of a kind in all namespaces, as far as they are visible."""
+
     def lacks_namespace(self, namespace: str) -> bool:
         """Return whether a namespace is known not to exist, or to be being deleted."""
 

@@ -79,6 +79,13 @@ ADVICE = {
     "failover-in-use": "Fix the first target; calls return to it automatically.",
     "failover-dead": "Fix one of the targets.",
     "tls-versions": "Allow a common version in tls.outgoing and tls.incoming of the mesh entry.",
+    "outside-egress": "Add it to the egress hosts of the caller's Sidecar, or to the Egress of its workload-policy.",
+    # Hosts outside the catalog
+    "external-host": "",
+    "host-behind-gateway": "",
+    "host-unknown": "Write a ServiceEntry for it, or check the name.",
+    "host-not-visible": "Check exportTo of its ServiceEntry, and the egress hosts of the caller's Sidecar.",
+    "host-unseen": "Try it where the caller runs: curl -v ADDRESS",
     # The called instances
     "destination-unknown": "Register the service, or check the name.",
     "destination-is-proxy": "Use the name of the service behind the proxy.",
@@ -141,7 +148,15 @@ ADVICE = {
 }
 """Every kind of finding, with its advice. Words in capitals are placeholders for the finding's names."""
 VISIBLE_ELSEWHERE_KINDS = frozenset(
-    ("peer-decides", "proxy-unseen", "service-unseen", "udp-port-unseen", "service-silent", "instances-unseen")
+    (
+        "host-unseen",
+        "peer-decides",
+        "proxy-unseen",
+        "service-unseen",
+        "udp-port-unseen",
+        "service-silent",
+        "instances-unseen",
+    )
 )
 """Kinds of findings about what can only be seen elsewhere."""
 _PLACEHOLDER = re.compile(r"\b(?:ADDRESS|DST|ID|NAMESPACE|PEER|SERVICE|SRC)\b")

@@ -104,7 +104,9 @@ class _TransparentListener:
         self._draft = draft
         self._trust_domain = trust_domain
         self._upstreams = Upstreams(draft, trust_domain)
-        self._scope = Scope(draft)
+        self._scope = Scope(draft.service, draft.policies, draft.mesh)
+        if self._scope.is_overruled:
+            draft.add_problem("the outbound policy allow-any has no effect, as the mesh has MeshDestinationsOnly")
         self._defaults = next((item for item in draft.upstreams if item.destination_name == "*"), Upstream())
 
     def add(self, explicit: Sequence[Upstream]) -> None:

@@ -98,23 +98,21 @@ class EgressChains:
 
     def compose(self, mesh_ports: Set[int]) -> list[FilterChain]:
         """Return the chains; `mesh_ports` are the numbers at which the proxy calls services of the catalog."""
-        draft, home = self._draft, home_of(self._draft)
+        draft, home = self._draft, home_of(self._draft.service)
         self._add_destinations()
         visible = [
             (service, external, port)
             for service, external in self._hosts.by_service.items()
-            if self._scope.includes_host(external.source or external.owner, external.host)
-            and not (external.destination and self._has_gateway(_destination(external)))
-            for port in external.ports or ()
-            if not port.export_to or home in port.export_to
+            for port in self._scope.visible_ports(external)
+            if not (external.destination and self._has_gateway(_destination(external)))
         ]
         visible.sort(key=lambda item: (item[1].owner != home, item[2].protocol not in L7_PROTOCOLS))
         for service, external, port in visible:
-            if is_binding(external, draft):
+            if is_binding(external, draft.service):
                 self._add_host(service, external, port)
         if not self._scope.passes_through:
             self._open_hosts(
-                [(item.host, port) for _, item, port in visible if not is_binding(item, draft)], mesh_ports
+                [(item.host, port) for _, item, port in visible if not is_binding(item, draft.service)], mesh_ports
             )
         return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
 
@@ -137,7 +135,7 @@ class EgressChains:
         services = permitted.services if permitted is not None else ()
         hosts = self._hosts.by_service.values()
         of_hosts = set(map(_destination, hosts))
-        binding = {_destination(item) for item in hosts if is_binding(item, draft)}
+        binding = {_destination(item) for item in hosts if is_binding(item, draft.service)}
         is_pod = KUBERNETES_NAMESPACE in (draft.service.meta or ())
         for service in sorted(services, key=lambda item: (item.namespace != draft.namespace, item.namespace)):
             if is_pod and service.namespace not in ("", draft.namespace) and service not in binding:

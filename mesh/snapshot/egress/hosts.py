@@ -1,8 +1,8 @@
 """The external hosts that terminating-gateway entries list, and the clusters by which a proxy calls them itself."""
 
 import ipaddress
-from collections.abc import Sequence
-from typing import Literal, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -49,11 +49,16 @@ class ExternalHosts(Dependency[Hosts], frozen=True):
         return ConfigEntryQuery(kind=EntryKind.TERMINATING_GATEWAY, datacenter=self.datacenter)
 
     def extract(self, reply: IndexedConfigEntries) -> Hosts:
-        links = [(listed_service(entry, item), item) for entry in reply.entries or () for item in entry.services or ()]
-        return Hosts(
-            {service: item.external for service, item in links if item.external is not None},
-            frozenset(service for service, item in links if item.external is None),
-        )
+        return index_hosts(reply.entries or ())
+
+
+def index_hosts(gateways: Iterable[Any]) -> Hosts:
+    """Return the hosts in some terminating-gateway entries."""
+    links = [(listed_service(entry, item), item) for entry in gateways for item in entry.services or ()]
+    return Hosts(
+        {service: item.external for service, item in links if item.external is not None},
+        frozenset(service for service, item in links if item.external is None),
+    )
 
 
 def require_hosts(draft: Draft) -> Hosts:
@@ -61,14 +66,14 @@ def require_hosts(draft: Draft) -> Hosts:
     return draft.require(ExternalHosts(draft.datacenter, namespace=ANY_NAMESPACE * draft.has_namespaces)) or Hosts()
 
 
-def home_of(draft: Draft) -> str:
+def home_of(proxy: NodeService) -> str:
     """Return the namespace that a proxy counts to for external hosts: that of its Pod, or else its own."""
-    return (draft.service.meta or {}).get(KUBERNETES_NAMESPACE) or spelled(draft.namespace)
+    return (proxy.meta or {}).get(KUBERNETES_NAMESPACE) or spelled(proxy.namespace)
 
 
-def is_binding(external: ExternalHost, draft: Draft) -> bool:
+def is_binding(external: ExternalHost, proxy: NodeService) -> bool:
     """Return whether a host's definition decides where a proxy's calls go, instead of only permitting them."""
-    return external.all_namespaces or external.owner in ("", home_of(draft))
+    return external.all_namespaces or external.owner in ("", home_of(proxy))
 
 
 def find_host(draft: Draft, target: DiscoveryTarget) -> ExternalHost | None:
@@ -112,7 +117,7 @@ def external_cluster(draft: Draft, cluster: Cluster, called: ExternalTarget, tru
         Endpoint(item.address, 0 if item.address.startswith("/") else item.port or number, item.weight or 1)
         for item in _in_subset(draft, listed, target.subset.filter)
     ]
-    if not is_binding(external, draft) or draft.service.kind != CONNECT_PROXY:
+    if not is_binding(external, draft.service) or draft.service.kind != CONNECT_PROXY:
         endpoints = [item for item in endpoints if _is_remote(draft, external, item, tls is not None)]
     discovery: Literal["static", "strict-dns", "logical-dns"] = "static"
     if not all(is_address(item.address) for item in endpoints):

@@ -4,9 +4,10 @@ from collections.abc import Iterable
 
 from mesh.entries.external_hosts import covers
 from mesh.policies import selection
-from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.hosts import home_of
 from model.namespaces import spelled
+from model.structs.catalog import NodeService
+from model.structs.config_entries import ExternalHost, ExternalPort, MeshConfigEntry
 from model.structs.workload_policy import PolicyEgress
 
 
@@ -31,23 +32,23 @@ class _Patterns:
 class Scope:
     """The `Egress` of a proxy's workload-policy, or the mesh's setting."""
 
-    def __init__(self, draft: Draft) -> None:
-        egress = selection.egress(draft.policies) or PolicyEgress()
-        self._services = _Patterns(egress.hosts or (), spelled(draft.namespace))
-        self._hosts = _Patterns(egress.external_hosts or (), home_of(draft))
-        policy, is_closed = (
-            selection.outbound_policy(draft.policies),
-            draft.mesh.transparent_proxy.mesh_destinations_only,
-        )
-        if is_closed and policy == selection.ALLOW_ANY:
-            draft.add_problem(f"the outbound policy {policy} has no effect, as the mesh has MeshDestinationsOnly")
+    def __init__(self, proxy: NodeService, policies: selection.Policies, mesh: MeshConfigEntry) -> None:
+        egress = selection.egress(policies) or PolicyEgress()
+        self._home = home_of(proxy)
+        self._services = _Patterns(egress.hosts or (), spelled(proxy.namespace))
+        self._hosts = _Patterns(egress.external_hosts or (), self._home)
+        policy, is_closed = selection.outbound_policy(policies), mesh.transparent_proxy.mesh_destinations_only
         self.passes_through = not is_closed and policy != selection.REGISTRY_ONLY
-        """Whether calls to other destinations go where they were dialed. A policy cannot open what the mesh closes."""
+        """Whether calls to other destinations go where they were dialed."""
+        self.is_overruled = is_closed and policy == selection.ALLOW_ANY
+        """Whether the policy would open what the mesh closes."""
 
     def includes_service(self, namespace: str, name: str) -> bool:
         """Return whether the proxy is configured for a service; `namespace` is in stored form."""
         return self._services.match(spelled(namespace), name)
 
-    def includes_host(self, owner: str, host: str) -> bool:
-        """Return whether the proxy is configured for an external host."""
-        return self._hosts.match(owner, host)
+    def visible_ports(self, external: ExternalHost) -> list[ExternalPort]:
+        """Return the ports of an external host that the proxy is configured for."""
+        is_included = self._hosts.match(external.source or external.owner, external.host)
+        ports = external.ports if is_included else None
+        return [port for port in ports or () if not port.export_to or self._home in port.export_to]
