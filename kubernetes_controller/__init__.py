@@ -10,6 +10,7 @@
     nodes/              one Envoy for all Pods of a node
     peering/            PeeringAcceptors and PeeringDialers
     manifests/          the installation as YAML or as a Helm chart
+    namespaces          which of lictor's namespaces a Kubernetes namespace has; namespace_keeper creates them
     ownership           owners for what is created here, so that uninstalling removes it
     controller          puts it all together
 

@@ -36,23 +36,27 @@ from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.installed_gateways import InstalledGateways
-from kubernetes_controller.namespaces import Mirroring, NamespaceMap
+from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_namespaces, mirrored_from
+from kubernetes_controller.namespaces import Mirroring, NamespaceMap, can_default_to_mirroring
 from kubernetes_controller.other_meshes.coverage import Coverage
 from kubernetes_controller.other_meshes.defaults import keep_defaults, write_defaults
 from kubernetes_controller.other_meshes.monitor import SwitchMonitor
 from kubernetes_controller.other_meshes.switches import running_meshes
 from kubernetes_controller.ownership import Ownership, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
-from kubernetes_controller.pods.access_control import Reviewer, allow_logins, is_acl_enabled
+from kubernetes_controller.pods.access_control import Reviewer, allow_logins, extend_anonymous_dns, is_acl_enabled
+from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.injection import NATIVE_SIDECARS, Injection
 from kubernetes_controller.pods.startup_monitor import StartupMonitor
+from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import can_default_to_transparent
 from kubernetes_controller.secrets import ensure_secret
+from kubernetes_controller.services.external import Options
 from kubernetes_controller.services.importer import ServiceImporter
 from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.registrations import Options
-from kubernetes_controller.services.sync import Informers, ServiceSync
+from kubernetes_controller.services.pods import Informers
+from kubernetes_controller.services.sync import ServiceSync
 from kubernetes_controller.webhook import (
     AUTHORITY,
     KEY,
@@ -116,6 +120,7 @@ class Controller:
             Informer(api, "/api/v1/services", Service),
             Informer(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice),
             Informer(api, "/api/v1/pods", Pod),
+            self._accounts,
         )
         self._namespace_map = NamespaceMap(settings.mirroring)
         self._events = EventRecorder(api)
@@ -178,7 +183,8 @@ class Controller:
                 self._tasks.keep("watching the webhooks of other meshes", self._watch_injectors)
                 await self._injectors.synced.wait()
             await self._sources.pods.synced.wait()
-            stored = await _retry(lambda: ensure_secret(self._api, namespace, NAME, self._begin_installation, KEY))
+            await self._namespaces.synced.wait()
+            stored = await _retry(self._read_secret)
             # Without native sidecars, a Pod's own init containers would be redirected to a proxy that is not running
             # yet.
             if self._settings.auto_transparency and self._injection.minor >= NATIVE_SIDECARS:
@@ -190,7 +196,6 @@ class Controller:
             tls, authority = webhook_context(stored, namespace, NAME), stored[AUTHORITY]
             host, port = self._settings.listen
             await self._webhook.start(host, port, tls)
-            await self._namespaces.synced.wait()
             await self._accounts.synced.wait()
             self._ready = True
             is_transparent = self._injection.prefers_transparent or self._injection.defaults.transparent
@@ -206,14 +211,22 @@ class Controller:
             await self._cluster.close()
             await self._api.close()
 
-    def _begin_installation(self) -> dict[str, str]:
-        """Return the initial data of our Secret.
+    async def _read_secret(self) -> dict[str, str]:
+        is_mirrored = any(map(mirrored_from, (await list_namespaces(self._cluster)).values()))
+        namespace = self._api.access.namespace
+        return await ensure_secret(self._api, namespace, NAME, lambda: self._begin_installation(is_mirrored), KEY)
+
+    def _begin_installation(self, is_mirrored: bool) -> dict[str, str]:
+        """Return the initial data of our Secret; `is_mirrored` says whether the servers have mirrored namespaces.
 
         The Secret is empty only before the first start, so upgraded installations never get values that are added here.
         """
         return {
             **generate_authority(),
             TRANSPARENT_BY_DEFAULT: str(can_default_to_transparent(self._sources.pods)).lower(),
+            MIRRORING_BY_DEFAULT: str(
+                can_default_to_mirroring(self._sources.pods, self._namespaces, is_mirrored)
+            ).lower(),
         }
 
     async def _publish_webhooks(self, authority: str) -> None:
@@ -227,6 +240,18 @@ class Controller:
         namespace = await self._api.get("/api/v1/namespaces/kube-system")
         return str(namespace["metadata"]["uid"])
 
+    async def _extend_rights(self, keeper: NamespaceKeeper) -> None:
+        """Let DNS and gateways read all namespaces, once Pods may be in them."""
+        is_in_use = asyncio.Event()
+        keeper.on_first_use.append(is_in_use.set)
+        if not keeper.is_in_use():
+            await is_in_use.wait()
+        await _retry(lambda: extend_anonymous_dns(self._cluster))
+        if self._settings.gateways:
+            method, home = self._injection.auth_method, self._api.access.namespace
+            await _retry(lambda: allow_gateways(self._cluster, method, home, has_namespaces=True))
+        await asyncio.Event().wait()
+
     async def _run_as_leader(self) -> None:
         """Do the work that only one controller may do."""
         method, reviewer = self._injection.auth_method, self._settings.reviewer
@@ -237,9 +262,13 @@ class Controller:
         await _retry(lambda: write_defaults(self._cluster, replacement.entry, replacement.meshes))
         options, defaults = self._settings.options, self._injection.defaults
         namespace, services = self._api.access.namespace, self._sources.services
-        identities = ServiceOwners(
-            self._cluster, method, self._namespaces, self._accounts, namespace, lambda: entries.trigger()
+        keeper = NamespaceKeeper(
+            self._cluster, self._namespace_map, self._namespaces, self._events, kubernetes, has_acls=bool(method)
         )
+        await _retry(keeper.refresh)
+        identities = ServiceOwners(self._cluster, method, self._namespaces, namespace, lambda: entries.trigger())
+        tokens = PodTokens(self._cluster, identities, self._sources.pods)
+        policies = AccountPolicies(self._cluster, method, self._accounts, tokens, keeper.is_in_use)
         gateways, meshed = None, MeshServices(lambda: entries.trigger())
         if self._settings.gateways:
             gateways = GatewayController(
@@ -252,9 +281,9 @@ class Controller:
                 lambda: self._injection.replacement.gateway_classes,
             )
             if method:
-                await _retry(lambda: allow_gateways(self._cluster, method, namespace))
+                await _retry(lambda: allow_gateways(self._cluster, method, namespace, keeper.is_in_use()))
         backends = gateways.backends if gateways is not None else None
-        installed = InstalledGateways(self._cluster, identities, namespace)
+        installed = InstalledGateways(self._cluster, identities, policies, namespace)
         service_sync = ServiceSync(
             self._sources,
             self._cluster,
@@ -262,7 +291,8 @@ class Controller:
             options,
             defaults,
             identities,
-            kubernetes,
+            policies,
+            keeper,
             meshed,
             backends,
             installed,
@@ -284,15 +314,19 @@ class Controller:
             list_trusted=self._list_trusted,
             remarks=coverage.describe,
             namespaces=self._namespace_map,
+            ensure_namespace=keeper.ensure,
         )
         self._namespace_map.on_change.append(lambda name: entries.trigger())
         await _retry(identities.refresh)
         tasks = Tasks(log)
+        tasks.keep("keeping namespaces up to date", keeper.run)
+        if method:
+            tasks.keep("extending rights to all namespaces", lambda: self._extend_rights(keeper))
         tasks.keep("watching documents", documents.run)
         if gateways is not None:
             tasks.keep("watching certificates of gateways", gateways.run)
         tasks.keep("keeping the catalog up to date", service_sync.run)
-        monitor = StartupMonitor(self._sources.pods, self._events, service_sync.registration_obstacle)
+        monitor = StartupMonitor(self._sources.pods, self._events, service_sync.pods.registration_obstacle)
         tasks.keep("watching Pods that wait for their proxies", monitor.run)
         switches = SwitchMonitor(
             self._sources.pods, self._namespaces, self._events, lambda: self._injection.replacement

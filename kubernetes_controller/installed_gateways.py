@@ -1,7 +1,7 @@
 """Mesh, ingress and terminating gateways that the manifests install: their registrations and their permissions.
 
-Their Pods are identified by consul-k8s annotations, which are honoured only in our own namespace. Each gateway has
-the service account of its name, like any service, and a role for what it needs beyond that.
+Their Pods are identified by consul-k8s annotations, which are honoured only in our own namespace. Each gateway is in
+`default`, and has the policy of its service account, like any Pod, and a role for what it needs beyond that.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from http_client.api.protocol import ApiError
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
 from kubernetes_controller.pods.access_control import grant_role
+from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.services.registrations import (
@@ -24,6 +25,7 @@ from kubernetes_controller.services.registrations import (
     origin_metadata,
     pod_address,
 )
+from mesh.naming import service_label, split_label
 from model.kinds import EntryKind, ServiceKind
 
 log = logging.getLogger("lictor.kubernetes")
@@ -48,9 +50,12 @@ class _Gateway(NamedTuple):
 class InstalledGateways:
     """The gateways in our own namespace."""
 
-    def __init__(self, cluster: AsyncApiClient, identities: ServiceOwners, home: str) -> None:
+    def __init__(
+        self, cluster: AsyncApiClient, identities: ServiceOwners, policies: AccountPolicies, home: str
+    ) -> None:
         self._cluster = cluster
         self._identities = identities
+        self._policies = policies
         self._home = home
         self._gateways: dict[Key, _Gateway] = {}
         """The gateways whose roles have been written, by Service."""
@@ -70,10 +75,12 @@ class InstalledGateways:
         elif key[0] == self._home:
             for pod, endpoint in _gateway_pods(key[0], slices, pod_of):
                 gateway = _Gateway(pod.metadata.annotations[KIND], pod.spec.service_account_name)
-                if reason := self._identities.claim_problem(pod, gateway.name):
-                    problems.append(Problem(pod, gateway.name, f"it cannot be the gateway {gateway.name!r}: {reason}"))
+                if reason := self._identities.claim_problem(self._home, gateway.name):
+                    problems.append(Problem(pod, f"it cannot be the gateway {gateway.name!r}: {reason}"))
                     continue
+                self._policies.set_needs(pod, frozenset([("", gateway.name)]))
                 await self._identities.write_grants()
+                await self._policies.grant(pod)
                 if self._gateways.get(key) != gateway:
                     async with self._lock:
                         await self._write_role(gateway)
@@ -81,7 +88,7 @@ class InstalledGateways:
                 try:
                     registrations |= node_registrations(pod, endpoint, compose_instance(service, pod, endpoint))
                 except LookupError as error:
-                    problems.append(Problem(pod, gateway.name, f"other clusters could not reach it: {error}"))
+                    problems.append(Problem(pod, f"other clusters could not reach it: {error}"))
         return registrations, problems
 
     async def run(self, registered: asyncio.Event) -> None:
@@ -116,7 +123,9 @@ class InstalledGateways:
         rules = _MESH_RULES
         if gateway.kind == ServiceKind.TERMINATING_GATEWAY:
             entry = await self._cluster.get(f"/v1/config/{EntryKind.TERMINATING_GATEWAY}/{gateway.name}") or {}
-            rules = terminating_rules(link["Name"] for link in entry.get("Services") or ())
+            rules = terminating_rules(
+                service_label(link["Name"], link.get("Namespace", "")) for link in entry.get("Services") or ()
+            )
         account = self._home, gateway.name
         await grant_role(self._cluster, method, account, self._role_name(gateway), self._description, rules)
 
@@ -133,11 +142,16 @@ class InstalledGateways:
 
 
 def terminating_rules(services: Iterable[str]) -> str:
-    """Return the rules of a terminating gateway, which presents the certificates of the services behind it."""
+    """Return the rules of a terminating gateway, which presents the certificates of the services with these labels."""
     write = {"policy": "write"}
-    names = sorted(set(services))
-    rules = {"service_prefix": {"": write}} if "*" in names else {"service": dict.fromkeys(names, write)}
-    return json.dumps(rules) if names else ""
+    by_namespace: dict[str, list[str]] = {}
+    for name, namespace in sorted(set(map(split_label, services))):
+        by_namespace.setdefault(namespace, []).append(name)
+    rules: dict[str, Any] = {}
+    for namespace, names in by_namespace.items():
+        block = rules.setdefault("namespace", {}).setdefault(namespace, {}) if namespace else rules
+        block |= {"service_prefix": {"": write}} if "*" in names else {"service": dict.fromkeys(names, write)}
+    return json.dumps(rules) if rules else ""
 
 
 def _gateway_pods(
@@ -166,7 +180,7 @@ def compose_instance(service: Service, pod: Pod, endpoint: Endpoint) -> dict[str
         "Service": pod.spec.service_account_name,
         "Address": address,
         "Port": port,
-        "Meta": origin_metadata(service, pod),
+        "Meta": origin_metadata(service.metadata.name, pod),
     }
     if annotations[KIND] == ServiceKind.MESH_GATEWAY:
         wan_address, wan_port = _wan_address(service, pod)

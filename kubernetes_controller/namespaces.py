@@ -1,8 +1,10 @@
 """Which namespace of lictor has the services and entries of a Kubernetes namespace. Pure."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from kubernetes_controller.client.objects import Namespace, Pod
+from kubernetes_controller.pods.annotations import STATUS
 from model.namespaces import stored
 
 MOVE = "lictor.io/move"
@@ -18,6 +20,16 @@ class Mirroring(NamedTuple):
     prefix: str = ""
     destination: str = ""
     """The namespace of everything that is not mirrored, in stored form."""
+
+
+def can_default_to_mirroring(pods: Iterable[Pod], namespaces: Iterable[Namespace], is_mirrored: bool) -> bool:
+    """Return whether a new installation may mirror namespaces: Pods left by an earlier one must keep their names.
+
+    `is_mirrored` says whether the servers have mirrored namespaces. Those of a move do not count.
+    """
+    if any(MOVE in namespace.metadata.labels for namespace in namespaces):
+        return False
+    return is_mirrored or not any(pod.metadata.annotations.get(STATUS) == "injected" for pod in pods)
 
 
 class NamespaceMap:

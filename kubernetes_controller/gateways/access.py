@@ -10,12 +10,12 @@ service_prefix "{SERVICE_PREFIX}" {{ policy = "write" }}
 service_prefix "" {{ policy = "read" }}
 node_prefix "" {{ policy = "read" }}
 mesh = "read"
-namespace_prefix "" {{
-  service_prefix "" {{ policy = "read" }}
-}}
 """
+_ALL_NAMESPACES = 'namespace_prefix "" { service_prefix "" { policy = "read" } }\n'
+"""Must not be written before namespaces are enabled: it would be an obstacle to that."""
 
 
-async def allow_gateways(cluster: AsyncApiClient, method: str, namespace: str) -> None:
+async def allow_gateways(cluster: AsyncApiClient, method: str, namespace: str, has_namespaces: bool) -> None:
     """Write the policy, the role and the binding rule. Raises ApiError."""
-    await grant_role(cluster, method, (namespace, ACCOUNT), ACCOUNT, "Gateways of the Gateway API", _RULES)
+    rules = _RULES + (_ALL_NAMESPACES if has_namespaces else "")
+    await grant_role(cluster, method, (namespace, ACCOUNT), ACCOUNT, "Gateways of the Gateway API", rules)

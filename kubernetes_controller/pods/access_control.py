@@ -1,9 +1,10 @@
 """Sets up the auth method with which Pods log in, by having the servers verify their service accounts.
 
-`identities` decides which services they may act as. The controller writes the method whenever it becomes the leader, so
-upgrades take effect and deleted objects are restored.
+`account_policies` decides which services they may act as. The controller writes the method whenever it becomes the
+leader, so upgrades take effect and deleted objects are restored.
 """
 
+import json
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -12,6 +13,7 @@ from http_client.api.protocol import ApiError
 from model.errors import ACLDisabled
 
 _DNS_POLICY = "lictor-dns"
+_DNS_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 _ANONYMOUS_TOKEN = "00000000-0000-0000-0000-000000000002"
 _FORMER_DESCRIPTION = "Service accounts of Kubernetes, kept by lictor's controller"
 """The auth method description written by older controllers, which did not distinguish Kubernetes clusters."""
@@ -53,7 +55,12 @@ async def allow_logins(cluster: AsyncApiClient, name: str, kubernetes: str, revi
         "Name": name,
         "Type": "kubernetes",
         "Description": f"Service accounts of the Kubernetes cluster {kubernetes}, kept by lictor's controller",
-        "Config": {"Host": reviewer.url, "CACert": reviewer.authority, "ServiceAccountJWT": reviewer.token},
+        "Config": {
+            "Host": reviewer.url,
+            "CACert": reviewer.authority,
+            "ServiceAccountJWT": reviewer.token,
+            "AccountIdentities": True,
+        },
     }
     existing = await cluster.get(f"/v1/acl/auth-method/{name}")
     if existing is None:
@@ -70,6 +77,23 @@ async def allow_logins(cluster: AsyncApiClient, name: str, kubernetes: str, revi
         if all(rule.get(key) == value for key, value in _FORMER_RULE.items()):
             await cluster.call("DELETE", f"/v1/acl/binding-rule/{rule['ID']}")
     await _allow_anonymous_dns(cluster)
+
+
+def discovery_rules(has_namespaces: bool) -> dict[str, Any]:
+    """Return the rules for reading all nodes and services, in JSON form.
+
+    A block for namespaces must not be written before they are enabled: it would be an obstacle to that.
+    """
+    rules = {kind: {"": {"policy": "read"}} for kind in ("node_prefix", "service_prefix")}
+    return {**rules, "namespace_prefix": {"": rules}} if has_namespaces else rules
+
+
+async def extend_anonymous_dns(cluster: AsyncApiClient) -> None:
+    """Let DNS answer for all namespaces, unless an operator has changed its policy. Raises ApiError."""
+    policy = await cluster.get(f"/v1/acl/policy/name/{_DNS_POLICY}")
+    if policy is not None and policy["Rules"] == _DNS_RULES:
+        body = {"Name": _DNS_POLICY, "Description": policy["Description"], "Rules": json.dumps(discovery_rules(True))}
+        await cluster.put(f"/v1/acl/policy/{policy['ID']}", body)
 
 
 async def grant_role(
@@ -109,10 +133,9 @@ def _is_former(method: dict[str, Any], reviewer: Reviewer) -> bool:
 
 async def _allow_anonymous_dns(cluster: AsyncApiClient) -> None:
     """Allow anonymous DNS queries for nodes and services: they carry no token."""
-    rules = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
     policy = await cluster.get(f"/v1/acl/policy/name/{_DNS_POLICY}")
     if policy is None:
-        body = {"Name": _DNS_POLICY, "Description": "What DNS may tell anybody", "Rules": rules}
+        body = {"Name": _DNS_POLICY, "Description": "What DNS may tell anybody", "Rules": _DNS_RULES}
         policy = await cluster.put("/v1/acl/policy", body)
     anonymous: dict[str, Any] = await cluster.get(f"/v1/acl/token/{_ANONYMOUS_TOKEN}")
     policies = anonymous.get("Policies") or []

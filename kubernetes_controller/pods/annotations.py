@@ -15,6 +15,7 @@ from kubernetes_controller.client.objects import Pod
 from mesh.services.metadata import metadata_problem
 from mesh.services.ports import MAX_PORTS, is_port_name
 from model.go.booleans import BOOLEANS
+from model.namespaces import is_valid_name
 
 PREFIX = "consul.hashicorp.com/"
 INJECT = f"{PREFIX}connect-inject"
@@ -48,7 +49,14 @@ _UNSUPPORTED_ANNOTATIONS = (
     "use-proxy-health-check",
 )
 
-_TARGET_FIELDS = ("DestinationType", "DestinationName", "DestinationPeer", "Datacenter", "DestinationPort")
+_TARGET_FIELDS = (
+    "DestinationType",
+    "DestinationName",
+    "DestinationNamespace",
+    "DestinationPeer",
+    "Datacenter",
+    "DestinationPort",
+)
 """The fields that identify an upstream."""
 
 _SIDECAR_ONLY = (
@@ -295,7 +303,7 @@ class _Parser:
         return tuple(upstreams)
 
     def _parse_upstream(self, text: str) -> dict[str, Any]:
-        """Parse `name:port[:datacenter]`, `prepared_query:name:port`, or `name.svc[.place.peer|dc]:port`."""
+        """Parse `name[.namespace]:port[:dc]`, `prepared_query:name:port`, `name.svc[.place.ns|peer|dc]:port`."""
         first, _, remaining = text.partition(":")
         if first == "prepared_query":
             name, _, port = remaining.rpartition(":")
@@ -308,8 +316,8 @@ class _Parser:
         upstream: dict[str, Any] = {"DestinationType": "service", "DestinationName": _parse_service(name.strip())}
         if labels[:1] == ["svc"]:
             upstream |= _parse_location(labels[1:])
-        elif any(label != "default" for label in labels):
-            raise _InvalidValue("only the default namespace and partition exist")
+        elif labels:
+            upstream |= _parse_location([labels[0], "ns", *(word for label in labels[1:] for word in (label, "ap"))])
         return self._with_bind_port(upstream | _parse_options(options), port)
 
     def _with_bind_port(self, upstream: dict[str, Any], text: str) -> dict[str, Any]:
@@ -326,10 +334,12 @@ def _parse_location(labels: list[str]) -> dict[str, str]:
     for value, kind in zip(labels[::2], labels[1::2], strict=False):
         if kind in names:
             location[names[kind]] = value
-        elif kind not in ("ns", "ap") or value != "default":
-            raise _InvalidValue(f"{value}.{kind} is not a location: use NAME.peer or NAME.dc")
+        elif kind == "ns" and is_valid_name(value):
+            location["DestinationNamespace"] = value
+        elif (value, kind) != ("default", "ap"):
+            raise _InvalidValue(f"{value}.{kind} is not a location: use NAME.ns, NAME.peer or NAME.dc")
     if len(labels) % 2:
-        raise _InvalidValue(f"{labels[-1]!r} needs a suffix: peer or dc")
+        raise _InvalidValue(f"{labels[-1]!r} needs a suffix: ns, peer or dc")
     return location
 
 

@@ -1,19 +1,18 @@
-"""Which namespace owns which service.
+"""Which Kubernetes namespace owns each service of the namespace that several of them share.
 
-The service account `web` of one namespace is the service `web`, and no other account is. A name belongs to the
-namespace that used it first, for as long as that exists: creating service accounts in another one does not confer that
-identity. Ownership is stored as the servers' binding rules, by which they authorize logins; so it applies to the
-servers and the controller alike, and operators manage it with `lictor acl binding-rule`.
+A name belongs to the namespace that used it first, for as long as that exists. Ownership is stored as a binding rule
+for the account of that name; so it applies to the controllers of all clusters, and operators manage it with `lictor acl
+binding-rule`. Mirrored namespaces need none of this.
 """
 
 import asyncio
 import re
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from http_client.api.client import AsyncApiClient
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Namespace, Pod, ServiceAccount
+from kubernetes_controller.client.objects import Namespace, Pod
 from kubernetes_controller.pods.access_control import account_selector
 from mesh.documents.names import ISTIO_ROOT
 
@@ -60,7 +59,6 @@ class ServiceOwners:
         cluster: AsyncApiClient,
         method: str,
         namespaces: Informer[Namespace],
-        accounts: Informer[ServiceAccount],
         home: str,
         on_claim: Callable[[], None] = lambda: None,
     ) -> None:
@@ -75,7 +73,6 @@ class ServiceOwners:
         self._cluster = cluster
         self.method = method
         self._namespaces = namespaces
-        self._accounts = accounts
         self._home = home
         self._owners = self._reserved_names()
         """Owning namespaces by service, including those of other clusters: equal names mean the same namespace."""
@@ -83,6 +80,8 @@ class ServiceOwners:
         self._granted: set[Grant] = set()
         """The grants in our auth method's rules."""
         self._unwritten: set[Grant] = set()
+        self._claimed: set[tuple[str, str]] = set()
+        """The namespaces and services of both."""
         self._known: frozenset[Grant] = frozenset()
         """The grants in the rules of all auth methods at the last refresh."""
         self._lock = asyncio.Lock()
@@ -91,37 +90,31 @@ class ServiceOwners:
         """Return the names that only the controller's own namespace may use."""
         return {"consul": {self._home}, "*": {self._home, ISTIO_ROOT}} if self.method else {}
 
-    def claim_problem(self, pod: Pod, service: str, others: Container[str] = ()) -> str:
-        """Claim a service for a Pod: return why it may not act as that service, or "".
+    def claim_problem(self, namespace: str, service: str, is_shared: bool = True) -> str:
+        """Claim a service for a Kubernetes namespace: return why its Pods may not act as that service, or "".
 
-        An unclaimed name belongs to the Pod's namespace from now on. `others` are services that the Pod's annotations
-        name. It may act as those if its namespace has their accounts: a user who can create Pods could equally create a
-        Pod with such an account.
+        An unclaimed name in the shared namespace belongs to it from now on.
         """
-        grant = Grant(pod.metadata.namespace, pod.spec.service_account_name, service)
-        if not self.method or self.is_granted(pod, service):
+        name = service.lower()
+        if not self.method:
             return ""
-        if service != grant.account and service in others:
-            if self._accounts.get((grant.namespace, service)) is None:
-                return f"its namespace has no service account {service!r}"
-        elif service != grant.account:
-            return (
-                f"its service account is {grant.account!r}, and only the service account of the same name may be that "
-                "service"
-            )
-        if service.endswith(_PROXY):
+        if name.endswith(_PROXY):
             return f"names that end in {_PROXY} are reserved for proxies"
-        owners = self._owners.setdefault(service.lower(), set())
-        if owners and grant.namespace not in owners:
+        if not is_shared or (namespace, name) in self._claimed:
+            return ""
+        if not (name[0].isalnum() and name[-1].isalnum()):
+            return "a name must begin and end with a letter or a digit"
+        owners = self._owners.setdefault(name, set())
+        if owners and namespace not in owners:
             return f"that is a service of the namespace {min(owners)!r}"
-        if grant not in self._unwritten:
-            self._on_claim()
-        owners.add(grant.namespace)
-        self._unwritten.add(grant)
+        owners.add(namespace)
+        self._claimed.add((namespace, name))
+        self._unwritten.add(Grant(namespace, name.replace("_", "-"), name))
+        self._on_claim()
         return ""
 
     def is_granted(self, pod: Pod, service: str) -> bool:
-        """Return whether the servers already let a Pod's account act as a service."""
+        """Return whether a binding rule lets a Pod's account act as a service."""
         return Grant(pod.metadata.namespace, pod.spec.service_account_name, service) in self._granted
 
     def grants(self) -> frozenset[Grant] | None:
@@ -136,8 +129,15 @@ class ServiceOwners:
             return ""
         return self._home if self._home in owners else min(owners)
 
+    def owner(self, service: str) -> str:
+        """Return the namespace that owns a service; "" if none or several do."""
+        owners = self._owners.get(service.lower(), set())
+        return min(owners) if len(owners) == 1 else ""
+
     async def write_grants(self) -> None:
         """Write new grants to the servers. Raises ApiError."""
+        if not self._unwritten:
+            return
         async with self._lock:
             for grant in list(self._unwritten):
                 await self._cluster.put("/v1/acl/binding-rule", binding_rule(self.method, grant))
@@ -183,6 +183,7 @@ class ServiceOwners:
             owners.setdefault(grant.service.lower(), set()).add(grant.namespace)
         before = self.grants()
         self._owners, self._granted, self._known = owners, granted, frozenset(known)
+        self._claimed = {(grant.namespace, grant.service) for grant in granted | self._unwritten}
         if self.grants() != before:
             self._on_claim()
         return bool(revoked)

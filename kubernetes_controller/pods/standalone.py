@@ -1,24 +1,11 @@
-"""Pods in the mesh that no Service selects, such as those of most Jobs: they get a synthetic Service. Pure."""
+"""Which Pods are in the mesh, and which Services select them. Pure."""
 
 from collections.abc import Iterator
 
 from kubernetes_controller.client import objects
-from kubernetes_controller.client.informer import Key
-from kubernetes_controller.pods.annotations import PREFIX, STATUS, PodSettings
+from kubernetes_controller.pods.annotations import STATUS
 
 _Words = tuple[str, ...]
-_KEY_MARK = "/"
-"""Prefix of synthetic Service names; no Kubernetes object can have such a name."""
-
-
-def key_of(pod: Key) -> Key:
-    """Return the key of a Pod's synthetic Service."""
-    return pod[0], f"{_KEY_MARK}{pod[1]}"
-
-
-def pod_of(key: Key) -> Key | None:
-    """Return the key of the Pod that a synthetic Service stands for; None for a real Service."""
-    return (key[0], key[1][1:]) if key[1].startswith(_KEY_MARK) else None
 
 
 def is_in_mesh(pod: objects.Pod) -> bool:
@@ -61,22 +48,3 @@ class Selectors:
 def _split(selector: dict[str, str]) -> tuple[_Words, _Words]:
     keys = tuple(sorted(selector))
     return keys, tuple(selector[key] for key in keys)
-
-
-def synthetic_service(pod: objects.Pod, settings: PodSettings) -> tuple[objects.Service, objects.EndpointSlice]:
-    """Return a synthetic Service for a Pod, named by its annotations, or else after its service account."""
-    namespace = pod.metadata.namespace
-    service = objects.Service(
-        metadata=objects.Metadata(
-            name=settings.service or pod.spec.service_account_name,
-            namespace=namespace,
-            annotations={f"{PREFIX}service-sync": "false"},
-        ),
-        spec=objects.ServiceSpec(cluster_ip="None"),
-    )
-    endpoint = objects.Endpoint(
-        addresses=[pod.status.pod_ip] if pod.status.pod_ip else [],
-        conditions=objects.Conditions(ready=pod.status.phase == "Running"),
-        target_ref=objects.Reference("Pod", namespace, pod.metadata.name),
-    )
-    return service, objects.EndpointSlice(metadata=objects.Metadata(namespace=namespace), endpoints=[endpoint])

@@ -44,7 +44,7 @@ class SimulatedCluster:
         self._services = Informer(fake, "", Service)
         self._documents = Documents(fake)
         self._documents._definitions.synced.set()
-        self._owners = ServiceOwners(fake, "kubernetes", fake, fake, "lictor")
+        self._owners = ServiceOwners(fake, "kubernetes", fake, "lictor")
         self._sync = ConfigEntrySync(
             self._documents,
             fake,

@@ -7,7 +7,8 @@ from typing import Any, cast
 from http_client.api.client import AsyncApiClient
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Metadata, Namespace, Pod, PodSpec, ServiceAccount
+from kubernetes_controller.client.objects import Metadata, Namespace
+from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.identities import ServiceOwners
 
 
@@ -50,27 +51,20 @@ class ApiServer:
             raise KubernetesError(404, "NotFound", "there is none")
 
 
-def free() -> ServiceOwners:
-    """Service owners without access control."""
-    return made(cast(Any, None), method="")
-
-
 def made(
     servers: Servers,
     *namespaces: str,
     method: str = "kubernetes",
-    accounts: tuple[str, ...] = (),
     unheard: tuple[str, ...] = (),
 ) -> ServiceOwners:
-    """What a controller knows of the servers; `accounts` are those of the namespace `shop`."""
+    """What a controller knows of the servers."""
     watched = Informer(cast(KubernetesApi, ApiServer(*unheard)), "", Namespace)
-    known = Informer(cast(KubernetesApi, None), "", ServiceAccount)
-    for name in accounts:
-        known._store(("shop", name), ServiceAccount(Metadata(name, "shop")))
     for name in namespaces:
         watched._store(("", name), Namespace(Metadata(name)))
-    return ServiceOwners(cast(AsyncApiClient, servers), method, watched, known, "lictor")
+    return ServiceOwners(cast(AsyncApiClient, servers), method, watched, "lictor")
 
 
-def pod(namespace: str, account: str = "web") -> Pod:
-    return Pod(Metadata("web-1", namespace), PodSpec("n1", account))
+def no_policies() -> AccountPolicies:
+    """The policies of accounts without access control."""
+    nothing = cast(Any, None)
+    return AccountPolicies(nothing, "", nothing, nothing, lambda: False)

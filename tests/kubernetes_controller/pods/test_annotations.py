@@ -30,9 +30,12 @@ def test_an_unannotated_pod_is_reached_at_its_first_port() -> None:
         ("db:5000", {"DestinationName": "db", "LocalBindPort": 5000}),
         ("db:admin", {"DestinationName": "db", "LocalBindPort": 9000}),
         ("db:5000:east", {"DestinationName": "db", "LocalBindPort": 5000, "Datacenter": "east"}),
-        ("db.default:5000", {"DestinationName": "db", "LocalBindPort": 5000}),
+        ("db.prod:5000", {"DestinationName": "db", "DestinationNamespace": "prod", "LocalBindPort": 5000}),
         ("db.svc:5000", {"DestinationName": "db", "LocalBindPort": 5000}),
-        ("db.svc.default.ns.east.dc:5000", {"DestinationName": "db", "LocalBindPort": 5000, "Datacenter": "east"}),
+        (
+            "db.svc.default.ns.east.dc:5000",
+            {"DestinationName": "db", "DestinationNamespace": "default", "LocalBindPort": 5000, "Datacenter": "east"},
+        ),
         ("db.svc.far.peer:5000", {"DestinationName": "db", "LocalBindPort": 5000, "DestinationPeer": "far"}),
         ("db:5000?destination_port=sql", {"DestinationName": "db", "LocalBindPort": 5000, "DestinationPort": "sql"}),
         (
@@ -63,7 +66,7 @@ def test_upstreams_have_several_forms(text: str, upstream: dict[str, Any]) -> No
         ("db", "'' is not a port"),
         ("db:99999", "'99999' is not a port"),
         ("db:nobody", "'nobody' is not a port"),
-        ("db.other:5000", "only the default namespace"),
+        ("db.prod.other:5000", "other.ap is not a location"),
         ("db.svc.far:5000", "needs a suffix"),
         ("db.svc.far.planet:5000", "far.planet is not a location"),
         ("prepared_query:5000", "prepared_query:NAME:PORT"),

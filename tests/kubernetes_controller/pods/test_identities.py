@@ -9,28 +9,28 @@ from model.structs.acl import ACLBindingRule
 from server.acl.login.binding import compute_bindings
 from server.acl.login.identity import Identity, KubernetesFields
 from server.acl.login.identity import ServiceAccount as Fields
-from tests.kubernetes_controller.pods.fakes import Servers, made, pod
+from tests.kubernetes_controller.pods.fakes import Servers, made
 
 
 def test_a_service_belongs_to_the_namespace_that_had_it_first() -> None:
     async def run() -> None:
         servers = Servers()
         identities = made(servers, "shop", "evil")
-        assert identities.claim_problem(pod("shop"), "web") == ""
-        assert identities.claim_problem(pod("evil"), "web") == "that is a service of the namespace 'shop'"
-        assert "its service account is 'evil'" in identities.claim_problem(pod("shop", "evil"), "web")
+        assert identities.claim_problem("shop", "web") == ""
+        assert identities.claim_problem("evil", "web") == "that is a service of the namespace 'shop'"
+        assert identities.claim_problem("evil", "Web") and not identities.claim_problem("evil", "web", False)
         await identities.write_grants()
         # The next leader learns this from the servers, even while none of these Pods is running.
         identities = made(servers, "shop", "evil")
         await identities.refresh()
-        assert identities.claim_problem(pod("evil"), "web")
+        assert identities.claim_problem("evil", "web")
         assert [identities.owner_of("web", one) for one in ("evil", "shop", "lictor")] == ["shop", "", ""]
         servers.tokens = {"kept by somebody": "web", "other": "api"}
         await made(servers, "evil", unheard=("shop",)).refresh()
         assert servers.rules and len(servers.tokens) == 2
         identities = made(servers, "evil")
         await identities.refresh()
-        assert not servers.rules and not identities.claim_problem(pod("evil"), "web")
+        assert not servers.rules and not identities.claim_problem("evil", "web")
         assert servers.tokens == {"other": "api"}
 
     asyncio.run(run())
@@ -57,8 +57,8 @@ def test_operators_may_give_a_service_to_several_namespaces() -> None:
         }
         identities = made(Servers(binding_rule("kubernetes", Grant("shop", "web", "web")), by_hand), "shop", "staging")
         await identities.refresh()
-        assert not identities.claim_problem(pod("shop"), "web") and not identities.claim_problem(pod("staging"), "web")
-        assert identities.claim_problem(pod("evil"), "web")
+        assert not identities.claim_problem("shop", "web") and not identities.claim_problem("staging", "web")
+        assert identities.claim_problem("evil", "web")
 
     asyncio.run(run())
 
@@ -71,31 +71,12 @@ def test_a_grant_applies_to_one_account() -> None:
     assert parse_grant({**binding_rule("x", Grant("a", "b", "c")), "BindType": "role"}) is None
 
 
-def test_a_pod_may_be_several_services_whose_accounts_are_in_its_namespace() -> None:
-    async def run() -> None:
-        servers = Servers()
-        identities = made(servers, "shop", accounts=("admin",))
-        names = {"admin": 9000, "other": 9001}
-        assert not identities.claim_problem(pod("shop"), "web", names) and not identities.claim_problem(
-            pod("shop"), "admin", names
-        )
-        assert "no service account 'other'" in identities.claim_problem(pod("shop"), "other", names)
-        assert "its service account is" in identities.claim_problem(pod("shop"), "admin")
-        await identities.write_grants()
-        selector = 'serviceaccount.namespace == "shop" and serviceaccount.name == "web"'
-        assert {rule["BindName"]: rule["Selector"] for rule in servers.rules.values()} == {
-            "web": selector,
-            "admin": selector,
-        }
-
-    asyncio.run(run())
-
-
 def test_reserved_service_names_cannot_be_claimed() -> None:
     names = made(Servers(), "shop", "evil")
-    assert names.claim_problem(pod("shop"), "web") == ""
-    assert "reserved for proxies" in names.claim_problem(pod("evil", "web-sidecar-proxy"), "web-sidecar-proxy")
-    assert "namespace 'lictor'" in names.claim_problem(pod("evil", "consul"), "consul")
+    assert names.claim_problem("shop", "web") == ""
+    assert "reserved for proxies" in names.claim_problem("evil", "web-sidecar-proxy")
+    assert "namespace 'lictor'" in names.claim_problem("evil", "consul")
+    assert "must begin and end" in names.claim_problem("evil", "_a"), "its rule would be refused forever"
     said_of = ("Web", "web-sidecar-proxy", "consul", "*", "free")
     assert [names.owner_of(one, "evil") for one in said_of] == ["shop", "shop", "lictor", "lictor", ""]
 
@@ -104,7 +85,7 @@ def test_the_first_of_two_clusters_to_assign_a_name_wins() -> None:
     async def run() -> None:
         servers = Servers()
         names = made(servers, "shop")
-        assert names.claim_problem(pod("shop"), "web") == ""
+        assert names.claim_problem("shop", "web") == ""
         await names.write_grants()
         assert not await names.refresh()
         servers.rules["web"]["CreateIndex"] = 9
@@ -114,7 +95,7 @@ def test_the_first_of_two_clusters_to_assign_a_name_wins() -> None:
             "CreateIndex": 8,
         }
         assert await names.refresh()
-        assert servers.rules.keys() == {"there"} and "namespace 'other'" in names.claim_problem(pod("shop"), "web")
+        assert servers.rules.keys() == {"there"} and "namespace 'other'" in names.claim_problem("shop", "web")
 
     asyncio.run(run())
 

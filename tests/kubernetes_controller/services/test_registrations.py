@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
@@ -21,19 +21,17 @@ from kubernetes_controller.client.objects import (
     ServiceSpec,
 )
 from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
-from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.services.external import ExternalService, Options
+from kubernetes_controller.services.memberships import STATEFUL_POD, Selection, assign_roles, choose_memberships
 from kubernetes_controller.services.registrations import (
-    STATEFUL_POD,
-    Options,
-    Problem,
     Registrations,
-    compose_registrations,
+    label_problem,
     node_registrations,
     pod_address,
+    pod_registrations,
 )
 from mesh.proxy_code import UNPRIVILEGED
-from tests.kubernetes_controller.pods.fakes import free
-from tests.kubernetes_controller.pods.fakes import made as identities
+from mesh.services.metadata import metadata_problem
 
 SLICE: dict[str, Any] = {
     "metadata": {"name": "web-1", "namespace": "shop"},
@@ -51,14 +49,13 @@ SLICE: dict[str, Any] = {
 
 def made(
     options: Options = Options(),
-    names: ServiceOwners | None = None,
     ready: bool = True,
     kind: str = "",
     ports: Sequence[dict[str, Any]] = (),
     labels: dict[str, str] | None = None,
     cluster_ip: str = "10.96.1.1",
     **annotations: str,
-) -> tuple[Registrations, list[Problem]]:
+) -> Registrations:
     """The registrations for a Service `web` with one Pod.
 
     Annotations are the Pod's, or the Service's if `kind` is given; `ports` are additional ports of the Service.
@@ -94,22 +91,21 @@ def made(
         },
         Service,
     )
-    part = msgspec.convert(SLICE, EndpointSlice)
-    part = msgspec.structs.replace(
-        part,
-        endpoints=[
-            msgspec.structs.replace(one, conditions=msgspec.structs.replace(one.conditions, ready=ready))
-            for one in part.endpoints or ()
-        ],
-    )
-    return compose_registrations(
-        service, [part], {("shop", "web-1"): pod}.get, parse_annotations, options, names or free()
-    )
+    if not kind:
+        return register(pod, Selection(service, ready, "eu-1a"))
+    external = ExternalService(service, options)
+    endpoints = external.slice_registrations(msgspec.convert(SLICE, EndpointSlice), lambda key: pod, "")
+    return endpoints | external.external_registrations("") if external.is_wanted else {}
+
+
+def register(pod: Pod, *selections: Selection) -> Registrations:
+    settings = parse_annotations(pod)
+    members = assign_roles(pod, choose_memberships(pod, settings, selections, lambda name: False, lambda name: False))
+    return {key: body for member in members for key, body in pod_registrations(pod, settings, member).items()}
 
 
 def test_a_pod_is_a_service_and_its_proxy_as_consul_k8s_has_them() -> None:
-    found, problems = made(service_tags="v1", service_meta_version="1", connect_service_upstreams="db:5000")
-    assert not problems
+    found = made(service_tags="v1", service_meta_version="1", connect_service_upstreams="db:5000")
     itself, proxy = found["n1-virtual", "web-1-web"], found["n1-virtual", "web-1-web-sidecar-proxy"]
     assert itself["Service"] == {
         "ID": "web-1-web",
@@ -124,6 +120,7 @@ def test_a_pod_is_a_service_and_its_proxy_as_consul_k8s_has_them() -> None:
             "k8s-workload": "web-1",
             "k8s-service-name": "web",
             "k8s-namespace": "shop",
+            "k8s-service-account": "web",
             "managed-by": "consul-k8s-endpoints-controller",
             "synthetic-node": "true",
             "version": "1",
@@ -148,13 +145,12 @@ def test_a_pod_that_names_no_port_has_that_of_its_service() -> None:
         Metadata("web-1", "shop", annotations={STATUS: "injected"}), PodSpec("n1", "web"), PodStatus("", "10.0.0.1")
     )
     service = Service(Metadata("web", "shop"), ServiceSpec(ports=[ServicePort("http", 80, 8080)]))
-    part = msgspec.convert(SLICE, EndpointSlice)
-    found, _ = compose_registrations(service, [part], lambda key: pod, parse_annotations, Options(), free())
+    found = register(pod, Selection(service))
     assert {one["Service"]["Port"] for one in found.values()} == {20000, 8080}
 
 
 def test_a_pod_that_is_not_ready_is_critical() -> None:
-    found, _ = made(ready=False)
+    found = made(ready=False)
     assert {one["Check"]["Status"] for one in found.values()} == {"critical"}
 
 
@@ -166,36 +162,42 @@ def test_a_terminating_pod_keeps_its_kubernetes_readiness() -> None:
         assert {one["Check"]["Status"] for one in found.values()} == {status}
 
 
-def taken() -> ServiceOwners:
-    """`api` is a service of the namespace `other`."""
-    found = identities(cast(Any, None))
-    assert not found.claim_problem(Pod(Metadata("api-1", "other"), PodSpec("n1", "api")), "api")
-    return found
+def test_each_service_of_a_pod_has_its_own_address_and_one_proxy_is_the_main_one() -> None:
+    labels = {"app.kubernetes.io/version": "v2", "k8s-main-service": "true", "k8s-service-account": "admin"}
+    pod = Pod(Metadata("p", "shop", labels=labels), PodSpec("n1", "default"))
+    specs = {name: ServiceSpec(cluster_ip=name, ports=[ServicePort("", 80, 8080)]) for name in ("a", "b")}
+    found = register(pod, *(Selection(Service(Metadata(name), spec)) for name, spec in specs.items()))
+    services = [body["Service"] for body in found.values()]
+    assert [item["TaggedAddresses"]["virtual"]["Address"] for item in services] == ["a", "a", "b", "b"]
+    assert [item["ID"] for item in services if "k8s-main-service" in item["Meta"]] == ["p-a-sidecar-proxy"]
+    meta = {(item["Meta"]["app_kubernetes_io__version"], item["Meta"]["k8s-service-account"]) for item in services}
+    assert meta == {("v2", "default")}
 
 
-def test_an_annotation_cannot_claim_a_service_identity() -> None:
-    found, problems = made(names=taken(), connect_service="api")
-    assert not found and "its service account is 'web'" in problems[0].text
-    found, problems = made(names=free(), connect_service="api")
-    assert ("n1-virtual", "web-1-api") in found and not problems
+def test_a_pod_whose_labels_do_not_fit_is_refused() -> None:
+    def problem(labels: dict[str, str]) -> str:
+        pod = Pod(Metadata("p", "shop", labels=labels))
+        return label_problem(pod, parse_annotations(pod))
+
+    labels = {f"l{number}": "" for number in range(55)}
+    assert not problem(labels) and not any(
+        metadata_problem(body["Service"]["Meta"]) for body in made(labels=labels).values()
+    )
+    assert "1 more labels" in problem({**labels, "app": "web"})
+    assert "a.b and a_b differ" in problem({"a.b": "1", "a_b": "2"})
 
 
 def test_a_pod_is_the_service_of_each_kubernetes_service_that_it_names() -> None:
     notes = {"connect_service": "api,web", "connect_service_port": "9000,http", "connect_service_upstreams": "db:5000"}
-    found, problems = made(**notes)
-    assert not problems and ("n1-virtual", "web-1-web") in found
+    found = made(**notes)
+    assert ("n1-virtual", "web-1-web") in found
     proxy = found["n1-virtual", "web-1-web-sidecar-proxy"]["Service"]
     assert (proxy["Port"], proxy["Proxy"]["LocalServicePort"], proxy["Proxy"]["Upstreams"]) == (20001, 8080, [])
 
 
-def test_another_namespaces_service_cannot_be_displaced_in_dns() -> None:
-    found, problems = made(Options(sync=True), taken(), kind="ClusterIP", service_name="api")
-    assert not found and "a service of the namespace 'other'" in problems[0].text
-
-
 @pytest.mark.parametrize("annotations", [{}, {"transparent_proxy_status": "enabled"}])
 def test_transparent_callers_get_the_service_address_for_any_kind_of_proxy(annotations: dict[str, str]) -> None:
-    found, _ = made(**annotations)
+    found = made(**annotations)
     for one in ("web-1-web", "web-1-web-sidecar-proxy"):
         service = found["n1-virtual", one]["Service"]
         assert service["TaggedAddresses"] == {"virtual": {"Address": "10.96.1.1", "Port": 80}}
@@ -207,7 +209,7 @@ def test_transparent_callers_get_the_service_address_for_any_kind_of_proxy(annot
 )
 def test_pods_with_names_of_their_own_are_called_by_them(labels: dict[str, str], cluster_ip: str, direct: bool) -> None:
     def is_direct(**annotations: str) -> bool:
-        found, _ = made(labels=labels, cluster_ip=cluster_ip, **annotations)
+        found = made(labels=labels, cluster_ip=cluster_ip, **annotations)
         proxy = found["n1-virtual", "web-1-web-sidecar-proxy"]["Service"]["Proxy"]
         return bool(proxy.get("TransparentProxy", {}).get("DialedDirectly", False))
 
@@ -217,10 +219,10 @@ def test_pods_with_names_of_their_own_are_called_by_them(labels: dict[str, str],
 
 def named(ports: Sequence[dict[str, Any]], **annotations: str) -> list[tuple[str, int]]:
     """The names and numbers of the Pod's ports in the catalog, the default one first."""
-    found, problems = made(ports=ports, **annotations)
+    found = made(ports=ports, **annotations)
     itself, proxy = found["n1-virtual", "web-1-web"]["Service"], found["n1-virtual", "web-1-web-sidecar-proxy"]
     told = itself.get("Ports", [])
-    assert not problems and proxy["Service"]["Proxy"].get("LocalServicePorts", []) == told
+    assert proxy["Service"]["Proxy"].get("LocalServicePorts", []) == told
     assert [one["Default"] for one in told] == [True, *[False] * (len(told) - 1)][: len(told)]
     return [(one["Name"], one["Port"]) for one in told]
 
@@ -234,7 +236,7 @@ def test_a_pod_has_the_ports_of_its_service() -> None:
         {"name": "dns", "port": 53, "protocol": "UDP"},
         {"name": "later", "port": 82, "targetPort": "only-in-other-versions"},
     ]
-    assert named(others) == []
+    assert named(others) == [("http", 8080), ("again", 8080)]
     assert named([metrics], connect_service_port="http") == [], "an annotation says which ones there are"
     assert named([metrics], connect_service_port="9090,http,7000") == [
         ("metrics", 9090),
@@ -245,7 +247,7 @@ def test_a_pod_has_the_ports_of_its_service() -> None:
 
 def test_callers_reach_ports_by_their_numbers_at_the_service() -> None:
     metrics = {"name": "metrics", "port": 90, "targetPort": 9090}
-    found, _ = made(ports=[metrics], transparent_proxy_status="enabled")
+    found = made(ports=[metrics], transparent_proxy_status="enabled")
     assert found["n1-virtual", "web-1-web"]["Service"]["TaggedAddresses"] == {
         "virtual": {"Address": "10.96.1.1", "Port": 80},
         "virtual:metrics": {"Address": "10.96.1.1", "Port": 90},
@@ -253,7 +255,7 @@ def test_callers_reach_ports_by_their_numbers_at_the_service() -> None:
 
 
 def places(options: Options, kind: str, **notes: str) -> list[tuple[str, str, int]]:
-    found, _ = made(options, kind=kind, **notes)
+    found = made(options, kind=kind, **notes)
     assert all(node == "k8s-sync" for node, _ in found)
     return [(one["Service"]["Service"], one["Service"]["Address"], one["Service"]["Port"]) for one in found.values()]
 
@@ -269,24 +271,9 @@ def test_non_mesh_services_are_registered_at_their_reachable_address() -> None:
     assert places(on, "ClusterIP", service_name="front", service_port="99999999") == [("front", "10.0.0.5", 8080)]
 
 
-def test_a_slice_cannot_set_the_address_of_another_namespaces_pod() -> None:
-    service = msgspec.convert({"metadata": {"name": "web", "namespace": "evil"}}, Service)
-    asked: list[tuple[str, str]] = []
-
-    def pod_of(key: tuple[str, str]) -> Pod | None:
-        asked.append(key)
-        about = Metadata(key[1], key[0], annotations={STATUS: "injected"})
-        return Pod(about, PodSpec("n1", "web"), PodStatus("Running", "10.0.0.1"))
-
-    part = msgspec.convert({**SLICE, "metadata": {"name": "web-1", "namespace": "evil"}}, EndpointSlice)
-    assert (
-        compose_registrations(service, [part], pod_of, parse_annotations, Options(), free()) == ({}, []) and not asked
-    )
-
-
 def test_a_synced_service_takes_no_name_to_which_gateways_lead() -> None:
-    found, (problem,) = made(kind="LoadBalancer", service_sync="true", service_name="web.shop.80")
-    assert not found and "is not the name of a service" in problem.text
+    service = Service(Metadata("web", "shop", annotations={f"{PREFIX}service-name": "web.shop.80"}))
+    assert "is not the name of a service" in ExternalService(service, Options(sync=True)).name_problem()
 
 
 def test_a_pod_stays_at_one_address_whichever_family_changed_last() -> None:
@@ -297,5 +284,5 @@ def test_a_pod_stays_at_one_address_whichever_family_changed_last() -> None:
 
 @pytest.mark.parametrize(("key", "is_marked"), [("Envoy_Local_Cluster_JSON", True), ("bind_port", False)])
 def test_raw_configuration_in_an_annotation_is_marked_as_unprivileged(key: str, is_marked: bool) -> None:
-    registrations, _ = made(proxy_config_map=f'{{"{key}": "1"}}')
+    registrations = made(proxy_config_map=f'{{"{key}": "1"}}')
     assert key in str(registrations) and (UNPRIVILEGED in str(registrations)) is is_marked

@@ -3,45 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
-from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
-from kubernetes_controller.client.api import KubernetesApi
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import (
-    Conditions,
-    Endpoint,
-    EndpointSlice,
-    Metadata,
-    Pod,
-    PodSpec,
-    PodStatus,
-    Reference,
-    Service,
-    ServiceSpec,
-)
-from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.pods.annotations import STATUS, Defaults
+from kubernetes_controller.client.objects import SERVICE_NAME
+from kubernetes_controller.namespaces import Mirroring
 from kubernetes_controller.services import sync
-from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.registrations import Options
-from kubernetes_controller.services.sync import Informers, ServiceSync
-from tests.kubernetes_controller.pods.fakes import ApiServer, free, made
+from kubernetes_controller.services.catalog import NOTE_PREFIX
+from tests.kubernetes_controller.services.cluster import Cluster
 from tests.support.waiting import until_async
-
-NAMES = "kubernetes.io/service-name"
-
-
-def meshed() -> MeshServices:
-    return MeshServices(lambda: None)
 
 
 class Catalog:
-    """What the cluster has, by node and ID."""
+    """Fake servers without namespaces, which have the checks of registrations by node and ID, and tokens."""
 
     def __init__(self) -> None:
         self.away = False
@@ -49,17 +25,20 @@ class Catalog:
         self.answering.set()
         self.refused = ""
         self.rows: dict[tuple[str, str], dict[str, Any]] = {}
+        self.services: dict[str, dict[str, Any]] = {}
         self.tokens: dict[str, str] = {}
         """Each token's login metadata, by ID, in order of creation."""
-        self.identities: dict[str, str] = {}
-        """The service of each token that is not for `web`, by token ID."""
+        self.rights: dict[str, dict[str, Any]] = {}
+        """The rights of each token that is not for `web`, by token ID."""
 
-    async def put(self, path: str, body: dict[str, Any]) -> None:
+    async def put(self, path: str, body: dict[str, Any]) -> Any:
         """Register or deregister."""
         if self.away:
             raise ApiError("nobody answers")
+        if path.startswith("/v1/namespace"):
+            raise ApiError("older agents are running", 400)
         if "/acl/" in path:
-            return
+            return {"ID": "1", "ModifyIndex": 1}
         if path.endswith("/deregister"):
             found = {key for key in self.rows if key[0] == body["Node"] and body.get("ServiceID", key[1]) == key[1]}
             for key in found:
@@ -68,6 +47,8 @@ class Catalog:
             raise ApiError("there is something wrong with it", 500)
         else:
             self.rows[body["Node"], body["Service"]["ID"]] = body["Check"]
+            self.services[body["Service"]["ID"]] = body["Service"]
+        return None
 
     async def get(self, path: str, **query: str) -> Any:
         """Nodes, the services of one, its checks, or tokens."""
@@ -75,17 +56,15 @@ class Catalog:
             return {"Services": [service for node, service in self.rows if path.endswith(node)]}
         if path == "/v1/acl/tokens":
             return [
-                {
-                    "AccessorID": name,
-                    "Description": f"token created via login: {about}",
-                    "CreateIndex": index,
-                    "ServiceIdentities": [{"ServiceName": self.identities.get(name, "web")}],
-                }
+                {"AccessorID": name, "Description": f"token created via login: {about}", "CreateIndex": index}
+                | self.rights.get(name, {"ServiceIdentities": [{"ServiceName": "web"}]})
                 for index, (name, about) in enumerate(self.tokens.items())
             ]
         if path == "/v1/catalog/nodes":
             synthetic = query["node-meta"].startswith("synthetic-node")
             return [{"Node": node} for node in {node for node, _ in self.rows if (node != "k8s-sync") == synthetic}]
+        if "/health/" not in path:
+            return None
         found = [check for (node, _), check in self.rows.items() if path.endswith(node)]
         self.reading.set()
         await self.answering.wait()
@@ -101,235 +80,167 @@ class Catalog:
         """Those whose proxy is there."""
         return {name.removesuffix("-web-sidecar-proxy") for _, name in self.rows if name.endswith("-proxy")}
 
+    @property
+    def instances(self) -> dict[str, str]:
+        """The status of each, by ID."""
+        return {name: check["Status"] for (_, name), check in self.rows.items() if not name.endswith("-proxy")}
 
-class Cluster:
-    """A Service whose Pods change."""
 
-    def __init__(self) -> None:
-        api = cast(KubernetesApi, ApiServer("unheard"))
-        self.sources = Informers(Informer(api, "", Service), Informer(api, "", EndpointSlice), Informer(api, "", Pod))
-        for one in (self.sources.services, self.sources.slices, self.sources.pods):
-            one.synced.set()
-        self.sources.services._store(("shop", "web"), Service(Metadata("web", "shop")))
-        self._version = 0
-
-    def run(self, *names: str, ready: bool = True) -> None:
-        """Have these Pods and no others."""
-        self._version += 1
-        about = Metadata("web-1", "shop", resource_version=str(self._version), labels={NAMES: "web"})
-        for name in names:
-            pod = Metadata(name, "shop", uid=name, annotations={STATUS: "injected"})
-            self.sources.pods._store(pod.key, Pod(pod, PodSpec(name, "web"), PodStatus("Running", "10.0.0.1")))
-        state = Conditions(ready)
-        endpoints = [Endpoint(["10.1.0.1"], state, target_ref=Reference("Pod", "shop", name)) for name in names]
-        self.sources.slices._store(about.key, EndpointSlice(about, endpoints))
+def run_pods(cluster: Cluster, *names: str, is_ready: bool = True) -> None:
+    """Have these Pods of the Service `web`, each on its own node, and no others."""
+    cluster.add_service("shop/web", app="web")
+    for pod in cluster.informers.pods:
+        if pod.metadata.name not in names:
+            cluster.delete(cluster.informers.pods, f"shop/{pod.metadata.name}")
+    for name in names:
+        cluster.add_pod(f"shop/{name}", node=name, is_ready=is_ready, app="web")
 
 
 @pytest.mark.parametrize("trouble", ["refused", "away"])
-def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pods_that_are_gone_leave_the_catalog_whatever_happens(
+    trouble: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sync, "COMPARE_INTERVAL", 0.05)
-
-    async def run() -> None:
-        catalog, cluster = Catalog(), Cluster()
-        # Foreign registrations stay: consul-k8s' gateways, or the Pods of another cluster, even on a node of the same
-        # name.
-        others = {("b-virtual", "gateway"): "", ("k8s-sync", "db-1"): f"{sync.NOTE_PREFIX} there 0123"}
-        for (node, name), notes in others.items():
-            catalog.rows[node, name] = {"Type": "kubernetes-readiness", "ServiceID": name, "Notes": notes}
-        # An earlier controller left this, and its Pod is gone.
-        left = {"Type": "kubernetes-readiness", "ServiceID": "x-web", "Notes": "lictor 0123456789abcdef"}
-        catalog.rows["x-virtual", "x-web"] = left
-        work = ServiceSync(
-            cluster.sources,
-            cast(AsyncApiClient, catalog),
-            cast(EventRecorder, None),
-            Options(),
-            Defaults(),
-            free(),
-            "here",
-            meshed(),
-        )
-        cluster.run("a", "b")
-        task = asyncio.ensure_future(work.run())
+    cluster = Cluster(catalog := Catalog())
+    # Foreign registrations stay: consul-k8s' gateways, or the Pods of another cluster, even on a node of the same name.
+    others = {("b-virtual", "gateway"): "", ("k8s-sync", "db-1"): f"{NOTE_PREFIX} there 0123"}
+    for (node, name), notes in others.items():
+        catalog.rows[node, name] = {"Type": "kubernetes-readiness", "ServiceID": name, "Notes": notes}
+    # An earlier controller left this, and its Pod is gone.
+    left = {"Type": "kubernetes-readiness", "ServiceID": "x-web", "Notes": "lictor 0123456789abcdef"}
+    catalog.rows["x-virtual", "x-web"] = left
+    run_pods(cluster, "a", "b")
+    async with cluster.controller():
         await until_async(lambda: catalog.pods == {"a", "b"})
         del catalog.rows["a-virtual", "a-web-sidecar-proxy"]  # Removed externally.
         await until_async(lambda: catalog.pods == {"a", "b"})
         if trouble == "refused":
             catalog.refused = "c-web-sidecar"
-            cluster.run("b", "c", "d")
+            run_pods(cluster, "b", "c", "d")
             await until_async(lambda: catalog.pods == {"b", "d"})
         else:
             catalog.away = True
-            cluster.run("b", "c")
-            await until_async(lambda: bool(cast(WorkQueue[Any], work._queue)._backoffs))
+            run_pods(cluster, "b", "c")
+            await until_async(lambda: cluster.sync.pods.queue.error(("shop", "c")))
             catalog.away = False
             await until_async(lambda: catalog.pods == {"b", "c"})
-        cluster.run()
+        run_pods(cluster)
         await until_async(lambda: catalog.rows.keys() == others.keys())
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(run())
 
 
-def test_changes_during_a_catalog_read_are_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        ServiceSync, "_compare", lambda self: asyncio.Event().wait()
-    )  # The comparison would repair it after a minute.
-
-    async def run() -> None:
-        catalog, cluster = Catalog(), Cluster()
-        api = cast(AsyncApiClient, catalog)
-        work = ServiceSync(
-            cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), free(), "here", meshed()
-        )
-
-        def status() -> str:
-            return str(catalog.rows["a-virtual", "a-web"]["Status"])
-
-        cluster.run("a")
-        task = asyncio.ensure_future(work.run())
+async def test_changes_during_a_catalog_read_are_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sync.ServiceSync, "_compare", lambda self: asyncio.Event().wait())  # It would repair that.
+    cluster = Cluster(catalog := Catalog())
+    run_pods(cluster, "a")
+    async with cluster.controller():
         await until_async(lambda: catalog.pods == {"a"})
         catalog.answering.clear()
         catalog.reading.clear()
-        reading = asyncio.ensure_future(work._read_catalog())
+        reading = asyncio.ensure_future(cluster.sync._catalog.read())
         await catalog.reading.wait()
-        cluster.run("a", ready=False)
-        await until_async(lambda: status() == "critical")
+        run_pods(cluster, "a", is_ready=False)
+        await until_async(lambda: catalog.instances == {"a-web": "critical"})
         catalog.answering.set()
         await reading
-        cluster.run("a")
-        await until_async(lambda: status() == "passing")
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(run())
+        run_pods(cluster, "a")
+        await until_async(lambda: catalog.instances == {"a-web": "passing"})
 
 
-def test_tokens_that_no_proxy_uses_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sync, "COMPARE_INTERVAL", 0.05)
-
-    async def run() -> None:
-        catalog, cluster = Catalog(), Cluster()
-        cluster.run("a", "b")
-        logins = {"first": "a", "gone": "c", "beside": "a1", "again": "a", "other": "b", "once more": "a"}
-        catalog.tokens = {
-            name: f'{{"pod":"shop/{pod[0]}","pod-uid":"{pod[0]}","proxy":"{pod[1:] or 0}"}}'
-            for name, pod in logins.items()
-        }
-        catalog.tokens["somebody's"] = '{"pod":"web-1"}'
-        catalog.tokens["unheard"] = '{"pod":"shop/unheard","pod-uid":"new"}'
-        # A login can claim to be for any Pod.
-        catalog.tokens["evil"] = catalog.tokens["once more"]
-        catalog.identities["evil"] = "evil"
-        api, names = cast(AsyncApiClient, catalog), made(cast(Any, catalog), "shop", method="pods")
-        work = ServiceSync(
-            cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), names, "here", meshed()
-        )
-        task = asyncio.ensure_future(work.run())
-        await until_async(
-            lambda: catalog.tokens.keys() == {"beside", "other", "once more", "somebody's", "evil", "unheard"}
-        )
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(run())
+async def test_tokens_that_no_proxy_uses_are_deleted() -> None:
+    cluster = Cluster(catalog := Catalog(), "pods")
+    run_pods(cluster, "a", "b")
+    logins = {"first": "a", "gone": "c", "beside": "a1", "again": "a", "other": "b", "once more": "a"}
+    catalog.tokens = {
+        name: f'{{"pod":"shop/{pod[0]}","pod-uid":"shop-{pod[0]}","proxy":"{pod[1:] or 0}"}}'
+        for name, pod in logins.items()
+    }
+    catalog.tokens["somebody's"] = '{"pod":"web-1"}'
+    catalog.tokens["unheard"] = '{"pod":"shop/unheard","pod-uid":"new"}'
+    # A login can claim to be for any Pod.
+    catalog.tokens |= dict.fromkeys(("evil", "own policy", "evil policy"), catalog.tokens["once more"])
+    catalog.rights = {
+        "evil": {"ServiceIdentities": [{"ServiceName": "evil"}]},
+        **{name: {"Policies": [{"ID": name, "Name": "pods-account-1"}]} for name in ("own policy", "evil policy")},
+    }
+    async with cluster.controller():
+        kept = {"beside", "other", "once more", "somebody's", "unheard", *catalog.rights}
+        await until_async(lambda: catalog.tokens.keys() == kept)
 
 
-class Told:
-    """An event recorder that only collects events."""
-
-    def __init__(self) -> None:
-        self.said: list[tuple[str, str, str]] = []
-
-    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
-        """An event."""
-        self.said.append((about.namespace, about.name, text))
-
-
-def test_a_canary_pod_gets_no_warning_while_only_its_own_slice_lists_it() -> None:
-    """Of the Services that select a Pod, one has it in its slice before the other."""
-
-    async def run() -> None:
-        catalog, cluster, told = Catalog(), Cluster(), Told()
-        identities = made(cast(Any, catalog), "shop")
-        api, events = cast(AsyncApiClient, catalog), cast(EventRecorder, told)
-        work = ServiceSync(cluster.sources, api, events, Options(), Defaults(), identities, "here", meshed())
-        labels = {"app": "greeter", "version": "v1"}
-        for name, selector in (("greeter", {"app": "greeter"}), ("greeter-v1", labels)):
-            cluster.sources.services._store(
-                ("shop", name), Service(Metadata(name, "shop"), ServiceSpec(selector=selector))
-            )
-        for account in ("greeter", "stranger"):
-            about = Metadata(f"{account}-0", "shop", uid=account, annotations={STATUS: "injected"}, labels=labels)
-            cluster.sources.pods._store(about.key, Pod(about, PodSpec("n", account), PodStatus("Running", "10.0.0.1")))
-        endpoints = [
-            Endpoint(["10.1.0.1"], target_ref=Reference("Pod", "shop", name)) for name in ("greeter-0", "stranger-0")
-        ]
-        about = Metadata("greeter-v1-1", "shop", labels={NAMES: "greeter-v1"})
-        cluster.sources.slices._store(about.key, EndpointSlice(about, endpoints))
-        task = asyncio.ensure_future(work.run())
-        await until_async(lambda: bool(told.said))
-        assert [name for _, name, _ in told.said] == ["stranger-0"]
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(run())
+async def test_a_pod_is_warned_when_another_namespaces_pod_has_its_place() -> None:
+    cluster = Cluster(catalog := Catalog())
+    run_pods(cluster, "web-0")
+    cluster.add_service("staging/web", app="web")
+    cluster.add_pod("staging/web-0", phase="Pending", node="web-0", app="web")
+    async with cluster.controller():
+        await until_async(lambda: cluster.events)
+        text = "it cannot be the service 'web': the Pod shop/web-0 on its node has the same ID"
+        assert cluster.events == [("staging/web-0", text)]
+        cluster.delete(cluster.informers.pods, "shop/web-0")
+        await until_async(lambda: catalog.pods and catalog.services["web-0-web"]["Meta"]["k8s-namespace"] == "staging")
 
 
-def test_a_pod_is_warned_when_another_namespaces_pod_has_its_place() -> None:
-    async def run() -> None:
-        catalog, cluster, told = Catalog(), Cluster(), Told()
-        said = told.said
-        api, events = cast(AsyncApiClient, catalog), cast(EventRecorder, told)
-        work = ServiceSync(cluster.sources, api, events, Options(), Defaults(), free(), "here", meshed())
-        cluster.run("web-0")
-        task = asyncio.ensure_future(work.run())
-        await until_async(lambda: catalog.pods == {"web-0"})
-        about = Metadata("web", "staging", resource_version="1", labels={NAMES: "web"})
-        pod = Metadata("web-0", "staging", uid="other", annotations={STATUS: "injected"})
-        cluster.sources.services._store(about.key, Service(about))
-        cluster.sources.pods._store(pod.key, Pod(pod, PodSpec("web-0", "web"), PodStatus("Running", "10.0.0.1")))
-        endpoint = Endpoint(["10.1.0.2"], Conditions(True), target_ref=Reference("Pod", "staging", "web-0"))
-        cluster.sources.slices._store(about.key, EndpointSlice(about, [endpoint]))
-        await until_async(lambda: bool(said))
-        text = "a Pod of the namespace 'shop' on its node is also called 'web-0-web'"
-        assert said[0] == ("staging", "web-0", text)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(run())
-
-
-def test_a_pod_without_a_service_is_in_the_mesh_under_its_accounts_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sync, "COMPARE_INTERVAL", 0.05)
-
-    async def run() -> None:
-        catalog, cluster = Catalog(), Cluster()
-        api = cast(AsyncApiClient, catalog)
-        work = ServiceSync(
-            cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), free(), "here", meshed()
-        )
-
-        def change(phase: str, name: str = "migrate-x") -> None:
-            about = Metadata(name, "shop", name, phase, annotations={STATUS: "injected"}, labels={"job": "migrate"})
-            status = PodStatus(phase, "10.0.0.1", "10.1.0.9")
-            cluster.sources.pods._store(about.key, Pod(about, PodSpec("n", "migrate"), status))
-
-        change("Pending", "early")
-        task = asyncio.ensure_future(work.run())
-        there = {("n-virtual", f"early-migrate{proxy}") for proxy in ("", "-sidecar-proxy")}
-        await until_async(lambda: catalog.rows.keys() == there)
-        change("Succeeded", "early")
+async def test_a_pod_without_a_service_is_in_the_mesh_under_its_accounts_name() -> None:
+    cluster = Cluster(catalog := Catalog(), "pods")
+    cluster.add_pod("shop/job", phase="Pending")
+    async with cluster.controller():
+        await until_async(lambda: catalog.instances == {"job-default": "critical"})
+        cluster.add_pod("shop/job", phase="Succeeded")
         await until_async(lambda: not catalog.rows)
-        change("Running")
-        await until_async(lambda: [row["Status"] for row in catalog.rows.values()] == ["passing"] * 2)
-        cluster.sources.services._store(("shop", "migrate"), Service(Metadata("migrate", "shop")))
-        about = Metadata("migrate-1", "shop", labels={NAMES: "migrate"})
-        endpoint = Endpoint(["10.1.0.9"], target_ref=Reference("Pod", "shop", "migrate-x"))
-        cluster.sources.slices._store(about.key, EndpointSlice(about, [endpoint]))
-        await until_async(lambda: set(work._owners.values()) == {("shop", "migrate")} and len(catalog.rows) == 2)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        cluster.add_pod("team/job")
+        await until_async(lambda: catalog.instances == {"job-default-team": "passing"})
+        cluster.add_service("shop/web", app="web")
+        cluster.add_pod("shop/migrate", "web")
+        await until_async(lambda: "migrate-web" in catalog.instances)
+        assert catalog.instances["migrate-web"] == "critical", "the Service does not select it"
+        assert not cluster.events
 
-    asyncio.run(run())
+
+async def test_a_foreign_name_stops_a_new_pod_but_not_a_running_one() -> None:
+    cluster = Cluster(catalog := Catalog(), "pods")
+    run_pods(cluster, "a")
+    cluster.add_service("team/web", app="web")
+    cluster.add_service("team/api", app="web")
+    cluster.add_pod("team/new", phase="Pending", app="web")
+    cluster.add_pod("team/old", app="web")
+    async with cluster.controller():
+        await until_async(lambda: catalog.instances.keys() == {"a-web", "old-api"} and len(cluster.events) >= 2)
+        text = "it cannot be the service 'web': that is a service of the namespace 'shop'"
+        assert set(cluster.events) == {("team/new", text), ("team/old", text)}
+        assert [cluster.sync.pods.registration_obstacle(pod) for pod in cluster.informers.pods] == ["", text, ""]
+
+
+async def test_hand_written_endpoints_lead_only_to_pods_of_their_namespace() -> None:
+    cluster = Cluster(catalog := Catalog())
+    cluster.add_pod("shop/a")
+    (pod,) = cluster.informers.pods
+    endpoints = [
+        {"addresses": [pod.status.pod_ip]},
+        {"addresses": ["10.9.9.9"], "targetRef": {"kind": "Pod", "namespace": "shop", "name": "a"}},
+    ]
+    for path, listed in (("shop/manual", endpoints[:1]), ("evil/stolen", endpoints)):
+        cluster.add_service(path, "10.96.0.1")
+        labels = {SERVICE_NAME: path.split("/")[1]}
+        cluster.store(cluster.informers.slices, path, {"labels": labels}, endpoints=listed, ports=[{"port": 9000}])
+    async with cluster.controller():
+        await until_async(lambda: catalog.instances == {"a-manual": "passing"})
+        assert catalog.services["a-manual"]["Port"] == 9000
+
+
+async def test_a_synced_service_cannot_take_another_namespaces_name() -> None:
+    cluster = Cluster(catalog := Catalog(), "pods", sync=True)
+    run_pods(cluster, "a")
+    async with cluster.controller():
+        await until_async(lambda: catalog.pods)
+        cluster.store(cluster.informers.services, "evil/web", spec={"externalIPs": ["10.9.9.9"]})
+        await until_async(lambda: cluster.events)
+        assert "a service of the namespace 'shop'" in cluster.events[0][1] and catalog.instances.keys() == {"a-web"}
+
+
+async def test_a_pod_says_why_its_namespace_cannot_be_created() -> None:
+    cluster = Cluster(catalog := Catalog(), mirroring=Mirroring(True))
+    run_pods(cluster, "a")
+    async with cluster.controller():
+        await until_async(lambda: cluster.events)
+        assert "cannot be created: older agents are running" in cluster.events[0][1] and not catalog.rows
+        assert "-mirror-namespaces=false" in cluster.events[0][1]

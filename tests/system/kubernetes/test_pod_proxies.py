@@ -18,10 +18,10 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kubernetes_controller.client.objects import EndpointSlice, Pod, Service
+from kubernetes_controller.client.objects import Pod
 from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
-from kubernetes_controller.services.registrations import Options, compose_registrations
-from tests.kubernetes_controller.pods.fakes import free
+from kubernetes_controller.services.memberships import without_service
+from kubernetes_controller.services.registrations import pod_registrations
 from tests.support.kubernetes.app import APP, ask
 from tests.support.netns import Host, Network
 from tests.support.process import Agent
@@ -82,13 +82,9 @@ def register(cluster: Cluster, host: Host, name: str, account: str, **notes: str
     spec = {"nodeName": "n1", "serviceAccountName": account, "containers": [container]}
     status = {"hostIP": host.address, "podIP": host.address}
     pod = msgspec.convert({"metadata": about, "spec": spec, "status": status}, Pod)
-    service = msgspec.convert({"metadata": {"name": name, "namespace": "default"}}, Service)
-    target = {"kind": "Pod", "namespace": "default", "name": host.name}
-    endpoints = [{"addresses": [host.address], "targetRef": target}]
-    part = msgspec.convert({"metadata": {"name": name}, "endpoints": endpoints}, EndpointSlice)
-    found, problems = compose_registrations(service, [part], lambda key: pod, parse_annotations, Options(), free())
-    assert len(found) == 2 and not problems
-    for body in found.values():
+    settings = parse_annotations(pod)
+    membership = without_service(pod, settings, name)._replace(is_ready=True, is_main=True)
+    for body in pod_registrations(pod, settings, membership).values():
         put(cluster.server, "/v1/catalog/register", body)
 
 

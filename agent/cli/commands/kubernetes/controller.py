@@ -127,7 +127,7 @@ def controller(flags: Flags) -> int:
     from kubernetes_controller.manifests.values import mirroring_problem
     from kubernetes_controller.namespaces import Mirroring
     from kubernetes_controller.pods.access_control import load_reviewer
-    from kubernetes_controller.services.registrations import Options
+    from kubernetes_controller.services.external import Options
 
     limit_arguments(flags)
     prefix, destination = flags["mirror-prefix"], flags["destination-namespace"]

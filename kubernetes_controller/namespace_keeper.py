@@ -1,0 +1,223 @@
+"""Creates lictor's namespaces when they are first needed, removes them, and follows the label that moves one."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from typing import Any
+
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError, join_path
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Namespace
+from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.namespaces import MOVE, STEPS, NamespaceMap
+from mesh.services.labels import KUBERNETES_NAMESPACE
+from model.kinds import SHARED_KINDS, EntryKind
+from model.namespaces import DEFAULT_NAMESPACE, stored
+
+log = logging.getLogger("lictor.kubernetes")
+
+CREATOR = "k8s-cluster"
+"""The key in a namespace's metadata for the Kubernetes cluster whose controller created it."""
+REFRESH_INTERVAL = 60.0
+RETRY_INTERVAL = 2.0
+"""Seconds for which a refusal is repeated without asking the servers again."""
+_CONTENTS = (
+    *(f"/v1/config/{kind}" for kind in EntryKind if kind not in (*SHARED_KINDS, EntryKind.BOUND_API_GATEWAY)),
+    "/v1/catalog/services",
+    "/v1/session/list",
+)
+_ACL_CONTENTS = ("/v1/acl/tokens", "/v1/acl/roles", "/v1/acl/auth-methods", "/v1/acl/policies")
+_BUILTIN_POLICY = "namespace-management"
+
+Row = dict[str, Any]
+
+
+async def list_namespaces(cluster: AsyncApiClient) -> dict[str, Row]:
+    """Return lictor's namespaces by stored name; none if they are not enabled. Raises ApiError."""
+    try:
+        await cluster.get("/v1/config/mesh/mesh", ns=DEFAULT_NAMESPACE)
+    except ApiError as error:
+        if error.status != 400:  # The parameter is refused until they are enabled.
+            raise
+        return {}
+    rows = await cluster.get("/v1/namespaces") or ()
+    return {stored(row["Name"]): row for row in rows if not row.get("DeletedAt")}
+
+
+def mirrored_from(row: Row) -> str:
+    """Return the Kubernetes namespace that a namespace is for, or ""."""
+    return str((row.get("Meta") or {}).get(KUBERNETES_NAMESPACE, ""))
+
+
+class NamespaceKeeper:
+    """Keeps the namespaces that a `NamespaceMap` leads to, and the map's steps."""
+
+    def __init__(
+        self,
+        cluster: AsyncApiClient,
+        namespace_map: NamespaceMap,
+        namespaces: Informer[Namespace],
+        events: EventRecorder,
+        kubernetes: str,
+        has_acls: bool,
+    ) -> None:
+        """`kubernetes` identifies this Kubernetes cluster."""
+        self._cluster = cluster
+        self.map = namespace_map
+        self._namespaces = namespaces
+        self._events = events
+        self.kubernetes = kubernetes
+        self._has_acls = has_acls
+        self._rows: dict[str, Row] = {}
+        self._refusals: dict[str, tuple[float, str]] = {}
+        self._lock = asyncio.Lock()
+        self._queue = WorkQueue[str]("moving the namespace", self._follow_label)
+        self._is_in_use = False
+        self.on_first_use: list[Callable[[], None]] = []
+        """Called when `is_in_use` becomes true."""
+
+    def is_enabled(self) -> bool:
+        """Return whether the servers have namespaces."""
+        return bool(self._rows)
+
+    def is_in_use(self) -> bool:
+        """Return whether Pods may be outside `default`, so that proxies must be able to read all namespaces."""
+        return self._is_in_use
+
+    def _update_use(self) -> None:
+        mirroring = self.map.mirroring
+        if self._rows and not self._is_in_use and (mirroring.is_enabled or mirroring.destination or self.map.steps):
+            self._is_in_use = True
+            for callback in self.on_first_use:
+                callback()
+
+    async def refresh(self) -> None:
+        """Read the namespaces, and resume the moves into existing ones. Raises ApiError."""
+        async with self._lock:
+            self._rows = await list_namespaces(self._cluster)
+        for namespace in self._namespaces:
+            name, step = namespace.metadata.name, namespace.metadata.labels.get(MOVE, "")
+            if step and name not in self.map.steps and mirrored_from(self._rows.get(self.map.mirror(name), {})) == name:
+                self.map.set_step(name, step if step in STEPS else STEPS[0])
+        self._update_use()
+
+    async def ensure(self, namespace: str) -> str:
+        """Create the namespaces that a Kubernetes namespace needs; returns why the servers refuse, or "".
+
+        Raises ApiError when they cannot be reached.
+        """
+        for target in self.map.targets(namespace):
+            if reason := await self._create(target, "" if self.map.is_shared(target) else namespace):
+                return reason
+        return ""
+
+    async def _create(self, target: str, source: str) -> str:
+        if not target or target in self._rows:
+            return ""
+        async with self._lock:
+            refused_at, reason = self._refusals.pop(target, (0.0, ""))
+            if reason and time.monotonic() < refused_at + RETRY_INTERVAL:
+                self._refusals[target] = refused_at, reason
+                return reason
+            try:
+                if target not in self._rows:
+                    self._rows[target] = await self._read_or_write(target, source)
+            except ApiError as error:
+                if not error.status:
+                    raise
+                reason = f"lictor's namespace {target!r} cannot be created: {error}"
+                if self.map.mirroring.is_enabled and not self._rows:
+                    reason += "; to keep all services in default, install with -mirror-namespaces=false"
+                self._refusals[target] = time.monotonic(), reason
+                return reason
+        self._update_use()
+        return ""
+
+    async def _read_or_write(self, target: str, source: str) -> Row:
+        path = join_path("/v1/namespace", target)
+        row: Row | None = await self._cluster.get(path)
+        if row is None or row.get("DeletedAt"):  # A write would replace an existing definition.
+            meta = {"external-source": "kubernetes", CREATOR: self.kubernetes}
+            meta |= {KUBERNETES_NAMESPACE: source} if source else {}
+            row = await self._cluster.put(path, {"Description": "Created by lictor's controller", "Meta": meta})
+            log.info("created a namespace: name=%s", target)
+        assert row is not None
+        return row
+
+    async def run(self) -> None:
+        """Follow the labels and remove unused namespaces, until cancelled."""
+        with self._namespaces.subscribe(self._namespace_changed):
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._queue.run())
+                while True:
+                    await asyncio.sleep(REFRESH_INTERVAL)
+                    try:
+                        await self.refresh()
+                        await self.remove_unused()
+                    except ApiError as error:
+                        log.warning("cannot compare the namespaces with Kubernetes': error=%s", error)
+
+    def _namespace_changed(self, before: Namespace | None, after: Namespace | None) -> None:
+        namespace = after or before
+        assert namespace is not None
+        if MOVE in namespace.metadata.labels or namespace.metadata.name in self.map.steps:
+            self._queue.add(namespace.metadata.name)
+
+    async def _follow_label(self, name: str) -> None:
+        namespace = self._namespaces.get(("", name))
+        step = namespace.metadata.labels.get(MOVE, "") if namespace is not None else ""
+        if namespace is not None and step and (reason := await self._move_obstacle(name, step)):
+            await self._events.warn("Namespace", "v1", namespace.metadata, "NotMoved", f"{MOVE}={step}: {reason}")
+            self._queue.add_after(name, REFRESH_INTERVAL)
+            return
+        if step != self.map.steps.get(name, ""):
+            log.info("moving a namespace: name=%s step=%s", name, step or "none")
+        self.map.set_step(name, step)
+        self._update_use()
+
+    async def _move_obstacle(self, name: str, step: str) -> str:
+        """Return why a label cannot take effect, or "". Users who control only one namespace may be able to set it."""
+        target = self.map.mirror(name)
+        if step not in STEPS:
+            return f"the step must be {', '.join(STEPS[:-1])} or {STEPS[-1]}"
+        if self.map.is_shared(target):
+            return "its services are in the namespace of that name already"
+        if self.map.mirroring.is_enabled:
+            return ""
+        if reason := await self._create(target, name):
+            return reason
+        if mirrored_from(self._rows.get(target, {})) != name:
+            return (
+                f"lictor's namespace {target!r} belongs to others; to share it, run "
+                f"`lictor namespace update -name={target} -meta={KUBERNETES_NAMESPACE}={name}`"
+            )
+        return ""
+
+    async def remove_unused(self) -> None:
+        """Delete the empty namespaces that were created for Kubernetes namespaces that are gone. Raises ApiError."""
+        for target, row in list(self._rows.items()):
+            source = mirrored_from(row)
+            is_ours = source and row["Meta"].get(CREATOR) == self.kubernetes
+            if is_ours and await self._namespaces.is_gone(("", source)) and await self._is_empty(target, row):
+                async with self._lock:
+                    if self._namespaces.get(("", source)) is None:
+                        del self._rows[target]
+                        self._rows.setdefault("", {})
+                        await self._cluster.call("DELETE", join_path("/v1/namespace", target))
+                        log.info("removed a namespace that Kubernetes no longer has: name=%s", target)
+
+    async def _is_empty(self, target: str, row: Row) -> bool:
+        """Return whether deleting a namespace would lose nothing, in any datacenter."""
+        if any((row.get("Quotas") or {}).values()) or any((row.get("ACLs") or {}).values()):
+            return False
+        for datacenter in await self._cluster.get("/v1/catalog/datacenters"):
+            if await self._cluster.get("/v1/kv/", keys=True, separator="/", ns=target, dc=datacenter):
+                return False
+            for path in (*_CONTENTS, *(_ACL_CONTENTS if self._has_acls else ())):
+                items = await self._cluster.get(path, ns=target, dc=datacenter) or ()
+                if any(not path.endswith("/policies") or item["Name"] != _BUILTIN_POLICY for item in items):
+                    return False
+        return True

@@ -1,0 +1,198 @@
+"""Which services a Pod is an instance of, and how it joins and leaves them while it runs. Pure."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from kubernetes_controller.client.objects import Pod, Service, ServicePort
+from kubernetes_controller.pods.annotations import PodSettings
+from mesh.services.ports import MAX_PORTS
+
+WARM_UP = 2.0
+"""Seconds in which the proxy of a running Pod prepares for another service, before that gets calls."""
+OVERLAP = 3.0
+"""Seconds for which a Pod keeps getting the calls of a service that it has left: its successors need `WARM_UP`."""
+DRAIN = 5.0
+"""Seconds for which it still answers them after that."""
+STATEFUL_POD = "statefulset.kubernetes.io/pod-name"
+"""The label of Pods that belong to a StatefulSet."""
+
+
+class Selection(NamedTuple):
+    """A Service that leads to a Pod. One without a selector has `targets`: the Pod's ports by their names."""
+
+    service: Service
+    is_ready: bool = False
+    zone: str = ""
+    targets: Mapping[str, int] | None = None
+
+
+class Port(NamedTuple):
+    """A port of a Pod, with its number at the Service's address; that is 0 if the Service does not lead to it."""
+
+    name: str
+    number: int
+    service_port: int = 0
+
+
+class Membership(NamedTuple):
+    """A Pod as an instance of one service. The first of its `ports` is the default one."""
+
+    name: str
+    ports: tuple[Port, ...] = ()
+    kubernetes_service: str = ""
+    cluster_ip: str = ""
+    is_ready: bool = False
+    zone: str = ""
+    is_main: bool = False
+    is_direct: bool = False
+    """Whether calls to the Pod's own address are calls to this service."""
+    namespace: str = ""
+    """lictor's namespace, in stored form."""
+    has_addresses: bool = True
+    """False for the copy in the other namespace of a move, to which Kubernetes' addresses do not lead."""
+
+
+def choose_memberships(
+    pod: Pod,
+    settings: PodSettings,
+    selections: Sequence[Selection],
+    has_service: Callable[[str], bool],
+    is_granted: Callable[[str], bool],
+    keeps_default_port: bool = False,
+) -> list[Membership]:
+    """Return a Pod's memberships, the main one first; none if it has neither a Service nor a name in an annotation.
+
+    `has_service` returns whether its namespace has a Service, and `is_granted` whether a binding rule makes its account
+    a service. With `keeps_default_port`, such a service's default port is the Pod's first, whatever the Service says.
+    """
+    account = pod.spec.service_account_name
+
+    def rank(selection: Selection) -> tuple[object, ...]:
+        metadata = selection.service.metadata
+        name = metadata.name
+        is_additional = name in settings.additional_services
+        preferences = name != settings.service, is_additional, name != account, not is_granted(name)
+        return *preferences, metadata.creation_timestamp, name
+
+    memberships: list[Membership] = []
+    for selection in sorted(selections, key=rank):
+        service, name = selection.service, selection.service.metadata.name
+        is_first = not memberships and name not in settings.additional_services
+        if not memberships and settings.service not in ("", name):
+            if is_first and not has_service(settings.service):
+                name = settings.service  # The annotation renames the Service.
+            else:
+                memberships.append(
+                    without_service(pod, settings, settings.service)._replace(is_ready=selection.is_ready)
+                )
+                is_first = False
+        is_own = is_first and keeps_default_port and (name in (settings.service, account) or is_granted(name))
+        ports = _ports(pod, settings, selection, is_first, is_own)
+        is_ready = selection.is_ready and bool(ports or not service.spec.ports)
+        memberships.append(
+            Membership(name, ports, service.metadata.name, service.spec.cluster_ip, is_ready, selection.zone)
+        )
+    if settings.service and not memberships:
+        return [without_service(pod, settings, settings.service)]
+    return memberships
+
+
+def without_service(pod: Pod, settings: PodSettings, name: str) -> Membership:
+    """Return the membership of a Pod in a service that no Service stands for."""
+    ports = _name_ports(pod, [Port("", number) for number in settings.ports or (settings.port,)])
+    return Membership(name, ports, is_ready=pod.status.phase == "Running")
+
+
+def assign_roles(pod: Pod, memberships: Sequence[Membership]) -> list[Membership]:
+    """Mark the first membership as the main one, and at most one as direct: an address leads to only one service."""
+    main, *others = memberships
+    headless = [item for item in memberships if item.cluster_ip == "None"]
+    direct = main if headless or STATEFUL_POD in pod.metadata.labels or not main.kubernetes_service else None
+    if headless:
+        widest = max(headless, key=lambda item: len(item.ports))
+        if not {port.number for port in widest.ports} <= {port.number for port in main.ports}:
+            direct = widest
+    return [item._replace(is_main=item is main, is_direct=item is direct) for item in (main, *others)]
+
+
+def _ports(pod: Pod, settings: PodSettings, selection: Selection, is_main: bool, is_own: bool) -> tuple[Port, ...]:
+    """Return the Pod's ports for one Service; annotations can leave some out, and add some to the main service."""
+    spec, name = selection.service.spec, selection.service.metadata.name
+    declared = [item for item in spec.ports if item.protocol == "TCP"] or spec.ports[:1]
+    ports = [Port(item.name, number, item.port) for item in declared if (number := _target(item, pod, selection))]
+    listed = settings.ports
+    if settings.additional_services:
+        listed = (settings.additional_services.get(name, settings.port),)
+    if listed:
+        ports = [port for port in ports if port.number in listed]
+    if is_main or name in settings.additional_services or not spec.ports:
+        extra = listed or ((settings.port,) if is_own or not spec.ports else ())
+        ports += [Port("", number) for number in extra if all(port.number != number for port in ports)]
+    order = listed or (settings.port,)
+    ports.sort(key=lambda port: order.index(port.number) if port.number in order else len(order))
+    return _name_ports(pod, ports)
+
+
+def _target(port: ServicePort, pod: Pod, selection: Selection) -> int:
+    """Return the Pod's port to which a Service port leads; 0 if there is none."""
+    if selection.targets is not None:
+        return selection.targets.get(port.name, 0)
+    return pod.resolve_port(str(port.target_port)) if port.target_port else port.port
+
+
+def _name_ports(pod: Pod, ports: Sequence[Port]) -> tuple[Port, ...]:
+    """Give the ports that the Service does not name the names that their containers have, or else their numbers."""
+    taken = {port.name for port in ports} | {""}
+    named = []
+    for port in ports:
+        name = port.name
+        if not name:
+            declared = (item for container in pod.spec.containers for item in container.ports)
+            candidates = (*(item.name for item in declared if item.container_port == port.number), str(port.number))
+            name = next((candidate for candidate in candidates if candidate not in taken), "")
+            taken.add(name)
+        if name and port.number:
+            named.append(port._replace(name=name))
+    return tuple(named[:MAX_PORTS])
+
+
+class Handover:
+    """Staggers changes to a running Pod's memberships: its proxy and its callers do not learn them at once."""
+
+    __slots__ = ("_changed_at", "current")
+
+    def __init__(self) -> None:
+        self.current: list[Membership] = []
+        """What was last returned."""
+        self._changed_at: dict[tuple[str, str, str], float] = {}
+        """When a membership began, ended or lost its addresses, for as long as that matters."""
+
+    def advance(self, wanted: Sequence[Membership], now: float) -> float | None:
+        """Update `current` for the memberships that the Pod should have; returns the seconds until it changes again."""
+        before = {(item.namespace, item.name): item for item in self.current}
+        is_serving = any(item.is_ready for item in self.current)
+        previous, self._changed_at = self._changed_at, {}
+        waits: list[float] = []
+
+        def is_recent(change: str, key: tuple[str, str], seconds: float, has_begun: bool = True) -> bool:
+            since = previous.get((change, *key), now if has_begun else None)
+            if since is None or since + seconds <= now:
+                return False
+            self._changed_at[change, *key] = since
+            waits.append(since + seconds - now)
+            return True
+
+        self.current = []
+        for item in wanted:
+            key = item.namespace, item.name
+            old = before.pop(key, None)
+            if is_recent("joined", key, WARM_UP, old is None and is_serving):
+                item = item._replace(is_ready=False)
+            if old is not None and old.has_addresses > item.has_addresses and is_recent("moved", key, OVERLAP):
+                item = item._replace(has_addresses=True)
+            self.current.append(item)
+        for key, old in before.items() if wanted else ():
+            if is_recent("left", key, OVERLAP + DRAIN, old.is_ready):
+                is_ready = old.is_ready and is_recent("left", key, OVERLAP)
+                self.current.append(old._replace(is_ready=is_ready, is_main=False, is_direct=False))
+        return min(waits, default=None)

@@ -1,0 +1,335 @@
+"""Keeps the registrations of the Pods in the mesh, and their accounts' rights, up to date."""
+
+import asyncio
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.objects import Endpoint, EndpointPort, EndpointSlice, Pod, Service, ServiceAccount
+from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.namespace_keeper import NamespaceKeeper
+from kubernetes_controller.pods import standalone
+from kubernetes_controller.pods.account_policies import AccountPolicies
+from kubernetes_controller.pods.annotations import IGNORE, Defaults, PodSettings, parse_annotations
+from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.pods.startup_monitor import waiting_container
+from kubernetes_controller.pods.transparency import describe_exception
+from kubernetes_controller.services.catalog import CatalogWriter, Source
+from kubernetes_controller.services.memberships import (
+    Handover,
+    Membership,
+    Selection,
+    assign_roles,
+    choose_memberships,
+    without_service,
+)
+from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.registrations import Registrations, instance_id, label_problem, pod_registrations
+from model.namespaces import spelled
+
+POD = "Pod"
+
+
+class Informers(msgspec.Struct):
+    """The informers that the sync depends on."""
+
+    services: Informer[Service]
+    slices: Informer[EndpointSlice]
+    pods: Informer[Pod]
+    accounts: Informer[ServiceAccount]
+
+
+class _Listing(NamedTuple):
+    """An endpoint of a Service, with the ports of its slice."""
+
+    service: str
+    endpoint: Endpoint
+    ports: list[EndpointPort] | None
+
+
+class _Refused(Exception):
+    """The servers refuse something that a Pod needs."""
+
+
+class PodSync:
+    """Registers each Pod under all its Services. The `…_changed` methods are handlers for the informers."""
+
+    def __init__(
+        self,
+        informers: Informers,
+        catalog: CatalogWriter,
+        events: EventRecorder,
+        defaults: Defaults,
+        identities: ServiceOwners,
+        policies: AccountPolicies,
+        keeper: NamespaceKeeper,
+        mesh_services: MeshServices,
+    ) -> None:
+        self._informers = informers
+        self._catalog = catalog
+        self._events = events
+        self._defaults = defaults
+        self._identities = identities
+        self._policies = policies
+        self._keeper = keeper
+        self._map = keeper.map
+        self._mesh_services = mesh_services
+        self.queue = WorkQueue[Key]("registering the Pod", self._register)
+        self._handovers: dict[Key, tuple[str, Handover]] = {}
+        """With the UID of the Pod."""
+        self.problems: dict[Key, str] = {}
+        """The Pods that were refused a service, which may be allowed once others have changed."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget what the handlers were told, before the informers replay it."""
+        self._selectors = standalone.Selectors()
+        self._listings: dict[Key, dict[str, _Listing]] = {}
+        """By namespace and name of a Pod, or its address if the endpoint names none; then by slice."""
+        self._pods: dict[str, dict[str, Pod]] = {}
+        """The Pods in the mesh, by namespace and name."""
+        self._by_address: dict[Key, str] = {}
+
+    # Changes
+
+    def requeue(self, namespace: str = "") -> None:
+        """Register the Pods of a namespace again, or all."""
+        for pods in [self._pods.get(namespace, {})] if namespace else self._pods.values():
+            for pod in pods.values():
+                self.queue.add(pod.metadata.key)
+
+    def service_changed(self, before: Service | None, after: Service | None) -> None:
+        self._selectors.update(before, after)
+        versions = [service for service in (before, after) if service is not None]
+        namespace, name = versions[0].metadata.key
+        if before and after and (before.spec, before.metadata.labels) == (after.spec, after.metadata.labels):
+            return
+        if len(versions) == 1 and namespace in self._map.steps:
+            self.requeue(namespace)  # Upstreams may mean it.
+        selectors = [service.spec.selector.items() for service in versions]
+        for pod in self._pods.get(namespace, {}).values():
+            labels = pod.metadata.labels.items()
+            is_selected = any(selector <= labels for selector in selectors)
+            if is_selected or name == pod.spec.service_account_name or name in pod.metadata.annotations.values():
+                self.queue.add(pod.metadata.key)
+
+    def slice_changed(self, before: EndpointSlice | None, after: EndpointSlice | None) -> None:
+        endpoint_slice = after or before
+        assert endpoint_slice is not None
+        namespace, name = endpoint_slice.metadata.key
+        old, new = dict(_listings(before)), dict(_listings(after))
+        for target in old.keys() | new.keys():
+            listings = self._listings.setdefault((namespace, target), {})
+            has_changed = listings.pop(name, None) != new.get(target)
+            if target in new:
+                listings[name] = new[target]
+            elif not listings:
+                del self._listings[namespace, target]
+            if has_changed and (pod := self._by_address.get((namespace, target), target)) in self._pods.get(
+                namespace, ()
+            ):
+                self.queue.add((namespace, pod))
+
+    def pod_changed(self, before: Pod | None, after: Pod | None) -> None:
+        pod = after or before
+        assert pod is not None
+        namespace, name = key = pod.metadata.key
+        if (old := self._pods.get(namespace, {}).pop(name, None)) is not None:
+            if self._by_address.get((namespace, old.status.pod_ip)) == name:
+                del self._by_address[namespace, old.status.pod_ip]
+            if not self._pods[namespace]:
+                del self._pods[namespace]
+            self.queue.add(key)
+        if after is not None and standalone.is_in_mesh(after) and _is_placed(after):
+            self._pods.setdefault(namespace, {})[name] = after
+            self._by_address[namespace, after.status.pod_ip] = name
+            self.queue.add(key)
+
+    def account_changed(self, before: ServiceAccount | None, after: ServiceAccount | None) -> None:
+        if after is not None and (before is None or before.metadata.uid != after.metadata.uid):
+            for pod in self._pods.get(after.metadata.namespace, {}).values():
+                if pod.spec.service_account_name == after.metadata.name:
+                    self.queue.add(pod.metadata.key)
+
+    def listing_services(self, pod: Key) -> list[Key]:
+        """Return the Services whose slices name a Pod."""
+        return [(pod[0], listing.service) for listing in self._listings.get(pod, {}).values()]
+
+    # Registering
+
+    async def _register(self, key: Key) -> None:
+        source, pod = Source(POD, *key), self._pods.get(key[0], {}).get(key[1])
+        uid, handover = self._handovers.pop(key, ("", Handover()))
+        before = handover.current
+        self.problems.pop(key, None)
+        if pod is None:
+            self._report_services(key, before, [], {})
+            self._policies.release(key)
+            await self._catalog.write(source, {})
+            return
+        if uid != pod.metadata.uid:
+            handover = Handover()
+        self._handovers[key] = pod.metadata.uid, handover
+        settings = parse_annotations(pod, self._defaults)
+        wanted, problems = self._memberships(pod, settings)
+        if (wait := handover.advance(wanted, asyncio.get_running_loop().time())) is not None:
+            self.queue.add_after(key, wait)
+        settings = msgspec.structs.replace(settings, upstreams=tuple(self._place_upstreams(key[0], settings)))
+        by_membership = {item: pod_registrations(pod, settings, item) for item in handover.current}
+        desired = {name: body for bodies in by_membership.values() for name, body in bodies.items()}
+        self._catalog.reserve(source, desired)
+        self._policies.set_needs(pod, frozenset((item.namespace, item.name) for item in handover.current))
+        if problems:
+            self.problems[key] = problems[0]
+        try:
+            if desired:
+                if reason := await self._keeper.ensure(key[0]):
+                    problems.append(reason)
+                    raise _Refused(reason)
+                await self._identities.write_grants()
+                await self._policies.grant(pod)
+            await self._catalog.write(source, desired)
+            self._report_services(key, before, wanted, by_membership)
+        finally:
+            await self._report(pod, settings, problems)
+
+    def _memberships(self, pod: Pod, settings: PodSettings) -> tuple[list[Membership], list[str]]:
+        """Return what a Pod is registered as, and why it is not registered as more. Claims the names."""
+        namespace = pod.metadata.namespace
+        selections = list(self._selections(pod))
+        if chosen := settings.kubernetes_service:
+            selections = [item for item in selections if item.service.metadata.name == chosen]
+            if not selections:
+                return [], [
+                    f"it is not selected by the Service {chosen!r}, which its annotation kubernetes-service names"
+                ]
+        if problem := label_problem(pod, settings):
+            return [], [problem]
+        candidates = choose_memberships(
+            pod,
+            settings,
+            selections,
+            lambda name: self._informers.services.get((namespace, name)) is not None,
+            lambda name: self._identities.is_granted(pod, name),
+            keeps_default_port=not self._map.mirroring.is_enabled,
+        )
+        allowed, problems = [], []
+        for item in candidates:
+            if reason := self._claim_problem(pod, item.name):
+                problems.append(f"it cannot be the service {item.name!r}: {reason}")
+                # Its rollout must stop, but a Pod that serves calls must not lose them because of another Service.
+                if item is candidates[0] and (pod.status.phase != "Running" or waiting_container(pod)):
+                    return [], problems
+            elif item.ports or item is candidates[0] or not (settings.ports or settings.additional_services):
+                allowed.append(item)
+            else:
+                problems.append(f"it cannot be the service {item.name!r}: connect-service-port leaves out its ports")
+        if not allowed:
+            account = pod.spec.service_account_name.replace(".", "-")
+            for name in (account[:128], f"{account[:64]}-{namespace}"):
+                if not (reason := self._claim_problem(pod, name)):
+                    break
+            else:
+                return [], [*problems, f"it cannot be the service {name!r}: {reason}"]
+            allowed.append(without_service(pod, settings, name))
+            if self._informers.services.get((namespace, name)) is not None:
+                # It calls as that service, but must not get calls: the Service does not select it.
+                allowed[0] = allowed[0]._replace(is_ready=False)
+        target, *others = self._map.targets(namespace)
+        members = [item._replace(namespace=target) for item in assign_roles(pod, allowed)]
+        copies = [
+            item._replace(namespace=other, is_main=False, has_addresses=False) for other in others for item in members
+        ]
+        return members + copies, problems
+
+    def _selections(self, pod: Pod) -> Iterator[Selection]:
+        """Yield the Services that select a Pod or still list it; it is ready for one only once that lists it."""
+        namespace = pod.metadata.namespace
+        by_service: dict[str, list[_Listing]] = {name: [] for name in self._selectors.selecting(pod)}
+        for target in (pod.metadata.name, pod.status.pod_ip):
+            for listing in self._listings.get((namespace, target), {}).values():
+                by_service.setdefault(listing.service, []).append(listing)
+        for name, listings in by_service.items():
+            service = self._informers.services.get((namespace, name))
+            if service is None or service.metadata.labels.get(IGNORE) == "true" or service.spec.type == "ExternalName":
+                continue
+            targets = {port.name or "": port.port or 0 for item in listings for port in item.ports or ()}
+            is_ready = any(item.endpoint.ready for item in listings)
+            zone = max((item.endpoint.zone or "" for item in listings), default="")
+            yield Selection(service, is_ready, zone, None if service.spec.selector or not targets else targets)
+
+    def _claim_problem(self, pod: Pod, name: str) -> str:
+        namespace = pod.metadata.namespace
+        for target in self._map.targets(namespace):
+            if reason := self._identities.claim_problem(namespace, name, self._map.is_shared(target)):
+                return reason
+            registration = instance_id(pod, name, target)
+            if owner := self._catalog.other_owner(Source(POD, *pod.metadata.key), registration):
+                return f"the {owner.kind} {owner.namespace}/{owner.name} on its node has the same ID"
+        return ""
+
+    def _place_upstreams(self, namespace: str, settings: PodSettings) -> Iterator[dict[str, object]]:
+        """Yield a Pod's upstreams. One without a namespace keeps its destination when either side is moved."""
+        for upstream in settings.upstreams:
+            is_elsewhere = upstream.keys() & {"DestinationNamespace", "DestinationPeer", "Datacenter"}
+            if self._map.steps and upstream["DestinationType"] == "service" and not is_elsewhere:
+                owner = self._identities.owner(name := upstream["DestinationName"])
+                if owner != namespace and self._informers.services.get((namespace, name)) is not None:
+                    owner = namespace if self._map.is_mirrored(namespace) else owner
+                if namespace in self._map.steps or not self._map.is_mirrored(namespace):
+                    target = self._map.target(owner) if owner else self._map.mirroring.destination
+                    upstream = {**upstream, "DestinationNamespace": spelled(target)}
+            elif namespace in self._map.steps and "Datacenter" in upstream:
+                upstream = {"DestinationNamespace": spelled(self._map.mirroring.destination), **upstream}
+            yield upstream
+
+    def _report_services(
+        self, key: Key, before: list[Membership], wanted: list[Membership], written: dict[Membership, Registrations]
+    ) -> None:
+        """Tell `mesh_services` what the Pod is for each Service, including those that it has left."""
+        by_service: dict[str, Registrations] = {item.kubernetes_service: {} for item in (*before, *wanted)}
+        for item, registrations in reversed(written.items()):
+            if item.has_addresses:
+                by_service[item.kubernetes_service] = registrations
+        for name, registrations in by_service.items():
+            if name:
+                self._mesh_services.update((key[0], name), registrations, key[1])
+
+    # Reporting
+
+    async def _report(self, pod: Pod, settings: PodSettings, problems: list[str]) -> None:
+        for text in problems:
+            await self._events.warn(POD, "v1", pod.metadata, "NotRegistered", text)
+        for text in settings.problems:
+            await self._events.warn(POD, "v1", pod.metadata, "IgnoredAnnotation", text)
+        if text := describe_exception(pod.metadata.annotations):
+            await self._events.warn(POD, "v1", pod.metadata, "NotTransparent", text)
+
+    def registration_obstacle(self, pod: Pod) -> str:
+        """Return why a Pod is not in the catalog; "" if it is, as far as is known here."""
+        key = pod.metadata.key
+        if error := self.queue.error(key):
+            return f"it cannot be registered: {error}"
+        if self._catalog.has_source(Source(POD, *key)):
+            return ""
+        return self.problems.get(key) or ("" if _is_placed(pod) else "Kubernetes has not reported its address yet")
+
+
+def _is_placed(pod: Pod) -> bool:
+    return bool(pod.spec.node_name and pod.status.host_ip and pod.status.pod_ip)
+
+
+def _listings(endpoint_slice: EndpointSlice | None) -> Iterator[tuple[str, _Listing]]:
+    """Yield a slice's endpoints by the names of their Pods, or else by their addresses."""
+    if endpoint_slice is None:
+        return
+    namespace, service = endpoint_slice.service
+    for endpoint in endpoint_slice.endpoints or ():
+        target, listing = endpoint.target_ref, _Listing(service, endpoint, endpoint_slice.ports)
+        if target is None:
+            yield from ((address, listing) for address in endpoint.addresses[:1])
+        elif target.kind == POD and target.namespace in ("", namespace):  # Slices can be written by hand.
+            yield target.name, listing
