@@ -29,7 +29,7 @@ NOT_SERVED = (
     "the proxy's configuration has code that was written without mesh:write; "
     "an Envoy with the keys of others does not serve it"
 )
-_CODE_EXTENSIONS = ("builtin/lua", "builtin/wasm", "builtin/property-override")
+_CODE_EXTENSIONS = ("builtin/lua", "builtin/wasm", "builtin/property-override", "lictor/plugin")
 _READING_VARIABLE = re.compile("%(ENVIRONMENT|FILE_CONTENT|SECRET)")
 """The variables of Envoy's formats that read more than the traffic."""
 
@@ -85,8 +85,20 @@ def _in_configs(configs: Iterable[Mapping[str, Any] | None]) -> Iterator[Code]:
 def _in_extensions(extensions: Iterable[EnvoyExtension] | None) -> Iterator[Code]:
     for extension in extensions or ():
         name, arguments = extension.name.casefold(), _encode(extension.arguments)
-        if name in _CODE_EXTENSIONS or _READING_VARIABLE.search(arguments):
+        if name in _CODE_EXTENSIONS or _READING_VARIABLE.search(arguments) or _writes_files(extension):
             yield Code(name, arguments)
+
+
+def _writes_files(extension: EnvoyExtension) -> bool:
+    if extension.name != "lictor/telemetry":
+        return False
+    from mesh.extensions.telemetry import Telemetry  # The command line does not need it.
+    from model.go.weak_decode import WeakError, decode_ignoring_unknown
+
+    try:
+        return decode_ignoring_unknown(Telemetry, extension.arguments).writes_files
+    except WeakError:
+        return False  # No proxy applies it.
 
 
 def _in_logs(logs: AccessLogsConfig) -> Iterator[Code]:

@@ -161,6 +161,9 @@ class Translator:
         snapshot, is_shared = source.snapshot, self._hosted is not None
         if is_shared:  # Each of its proxies would have the same ports.
             snapshot = msgspec.structs.replace(snapshot, name_servers=())
+        if is_shared or snapshot.kind in KEY_HOLDING_KINDS:
+            telemetry = msgspec.structs.replace(snapshot.telemetry, hides_environment=True)
+            snapshot = msgspec.structs.replace(snapshot, telemetry=telemetry)
         if snapshot.has_unprivileged_code and (is_shared or snapshot.kind in KEY_HOLDING_KINDS):
             problem(NOT_SERVED)  # Not served without the code either: it may be what protects the service.
         elif source.network is not None and parse_release(self._envoy_version) < NETWORK_NAMESPACES:

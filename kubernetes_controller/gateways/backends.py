@@ -20,6 +20,7 @@ from kubernetes_controller.services.registrations import (
 )
 from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.names import NOT_FOUND, Place, Unresolved
+from mesh.services.labels import WORKLOAD
 from model.kinds import ServiceKind
 
 GATEWAY_ANNOTATION = "lictor.io/gateway"
@@ -131,7 +132,7 @@ class Backends:
         ports = {port_label(port.port, port.protocol): port for port in service.spec.ports}
         result: Registrations = {}
         for label in self._required_ports.get(key, frozenset()) & ports.keys():
-            result |= _port_registrations(service, ports[label], slices)
+            result |= _port_registrations(service, ports[label], slices, pod_of)
         return result
 
     def _gateway_pods(
@@ -162,7 +163,9 @@ class Backends:
         return result
 
 
-def _port_registrations(service: Service, port: ServicePort, slices: Iterable[EndpointSlice]) -> Registrations:
+def _port_registrations(
+    service: Service, port: ServicePort, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
+) -> Registrations:
     """Return the registrations of a Service's port."""
     result: Registrations = {}
     name = port_service_name(service.metadata.key, port_label(port.port, port.protocol))
@@ -171,19 +174,22 @@ def _port_registrations(service: Service, port: ServicePort, slices: Iterable[En
             (slice_port.port for slice_port in endpoint_slice.ports or () if (slice_port.name or "") == port.name), None
         )
         for endpoint in endpoint_slice.endpoints or () if number else ():
-            result |= _port_registration(service, name, endpoint, number or 0)
+            target = endpoint.target_ref
+            pod = pod_of((service.metadata.namespace, target.name)) if target and target.kind == "Pod" else None
+            result |= _port_registration(service, name, endpoint, number or 0, pod)
     return result
 
 
-def _port_registration(service: Service, name: str, endpoint: Endpoint, port: int) -> Registrations:
+def _port_registration(service: Service, name: str, endpoint: Endpoint, port: int, pod: Pod | None) -> Registrations:
     if not endpoint.addresses:
         return {}
     address = endpoint.addresses[0]
+    meta = {"k8s-service-name": service.metadata.name, "k8s-namespace": service.metadata.namespace}
     instance = {
         "ID": f"{name}-{address}",
         "Service": name,
         "Address": address,
         "Port": port,
-        "Meta": {"k8s-service-name": service.metadata.name, "k8s-namespace": service.metadata.namespace},
+        "Meta": meta if pod is None else {**meta, WORKLOAD: pod.workload},
     }
     return external_registration(instance, service.metadata.namespace, endpoint.ready)

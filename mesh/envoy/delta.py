@@ -319,6 +319,8 @@ class DeltaStream:
         resources = tuple(
             resources_by_name[name] for name in sorted(names) if name in resources_by_name and name not in removed
         )
+        if kind == FILTER:
+            resources = tuple(resource for resource in resources if not resource.comes_alone) or resources[:1]
         # Envoy does not start until it gets a response, even an empty one: a gateway may have no listeners yet.
         is_empty = (
             kind in _WILDCARD_KINDS

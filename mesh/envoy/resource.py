@@ -36,6 +36,8 @@ class Resource(NamedTuple):
     """
     problems: tuple[str, ...] = ()
     """The features that it lacks because its Envoy is too old."""
+    comes_alone: bool = False
+    """Whether it has a response to itself: if Envoy rejects it, it may not apply the others in that response."""
 
     def __repr__(self) -> str:  # It may hold a key.
         return f"Resource({self.name!r}, {self.version!r}, {len(self.encoded)} bytes)"

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from envoy.config.cluster.v3 import cluster_pb2
+from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.route.v3 import route_components_pb2, route_pb2
 from envoy.extensions.access_loggers.stats.v3 import stats_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import HttpFilter
@@ -139,7 +140,7 @@ def _rename_resource(owner: str, kind: str, resource: Resource, network: Network
             message.name = name
     elif kind == LISTENER:
         name = resource.name
-    return encode_resource(name, message)._replace(comes_last=resource.comes_last)
+    return encode_resource(name, message)._replace(comes_last=resource.comes_last, comes_alone=resource.comes_alone)
 
 
 _rename_cached = functools.lru_cache(CACHE_SIZE)(_rename_resource)
@@ -172,7 +173,7 @@ def _prefix_names(message: Message, owner: str) -> None:
         message.CopyFrom(pack(inner))
         return
     has_reference = message.DESCRIPTOR.full_name in _NAMED_MESSAGES
-    if isinstance(message, HttpFilter):  # A filter finds its separate configuration by name.
+    if isinstance(message, HttpFilter | Filter):  # A filter finds its separate configuration by name.
         has_reference = message.HasField("config_discovery")
     for field, value in message.ListFields():
         kind = field.message_type

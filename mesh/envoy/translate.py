@@ -15,12 +15,13 @@ from mesh.envoy.downgrade import downgrade
 from mesh.envoy.extensions import istio_metrics
 from mesh.envoy.extensions.apply import (
     Assignment,
-    add_metrics,
+    apply_combined,
     apply_extensions,
     endpoint_extensions,
     extension_clusters,
     select_by_version,
 )
+from mesh.envoy.extensions.plugins import plugin_resources
 from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
 from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.http.jwt import jwt_authentication, key_clusters
@@ -33,7 +34,7 @@ from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.versions import Release, describe_requirement, parse_release
-from mesh.extensions.rules import ISTIO_METRICS
+from mesh.extensions.rules import COMBINED, ISTIO_METRICS
 from mesh.snapshot.parts import (
     Cluster,
     Endpoint,
@@ -71,7 +72,9 @@ def translate_snapshot(
     """
     charge(50 * (len(snapshot.clusters) + len(snapshot.listeners) + len(snapshot.routes)))
     charge(sum(len(server.names) for server in snapshot.name_servers))
-    extensions = select_by_version(snapshot.extensions, envoy_version)
+    selected = select_by_version(snapshot.extensions, envoy_version)
+    extensions = tuple(item for item in selected if item.name not in COMBINED)
+    combined = tuple(item for item in selected if item.name in COMBINED)
     release = parse_release(envoy_version)
     result: dict[str, list[Resource]] = {kind: [] for kind in ORDER}
 
@@ -89,21 +92,23 @@ def translate_snapshot(
     def make_cluster(cluster: Cluster) -> Resource:
         if trusts_system_roots(cluster) and not has_system_roots:
             raise ValueError("the agent's host has no bundle of certificate authorities")
-        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, envoy_version, in_kubernetes)
+        location = istio_metrics.locate_cluster(cluster, telemetry.workload) if telemetry.workload else None
+        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, envoy_version, location)
 
     def make_listener(listener: Listener) -> Resource:
-        return _translate_listener(listener_with_groups(listener, envoy_version), telemetry, extensions, release)
+        return _translate_listener(
+            listener_with_groups(listener, envoy_version), telemetry, extensions, combined, release
+        )
 
     telemetry = snapshot.telemetry
     if telemetry.workload is not None and release < istio_metrics.RELEASE:
         problem(describe_requirement(f"the extension {ISTIO_METRICS}", istio_metrics.RELEASE))
         telemetry = msgspec.structs.replace(telemetry, workload=None)
-    in_kubernetes = bool(telemetry.workload.host) if telemetry.workload is not None else None
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     authorizations += [item for item in map(custom_authorization, snapshot.listeners) if item and item.providers]
     providers = {item for authorization in authorizations for item in authorization.providers}
     issuers = sorted(providers.union(*(table.providers for table in snapshot.routes)), key=lambda item: item.name)
-    clusters = (*snapshot.clusters, *extension_clusters(extensions), *key_clusters(issuers))
+    clusters = (*snapshot.clusters, *extension_clusters(selected), *key_clusters(issuers))
     if admin is not None:
         clusters = tuple(guard_cluster(cluster, admin, problem) for cluster in clusters)
     # Keys are not cached.
@@ -131,6 +136,7 @@ def translate_snapshot(
         config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations), everywhere)
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
+    result[FILTER] += plugin_resources(combined, release)
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}
     return update_endpoints(by_name, snapshot, problem, envoy_version, admin)
 
@@ -175,12 +181,12 @@ def update_endpoints(
 
 @functools.lru_cache(CACHE_SIZE)
 def _translate_cluster(
-    cluster: Cluster, extensions: tuple[Extension, ...], envoy_version: str, in_kubernetes: bool | None
+    cluster: Cluster, extensions: tuple[Extension, ...], envoy_version: str, location: str | None
 ) -> Resource:
-    """Translate a cluster. `in_kubernetes` is None unless the proxy has Istio's metrics."""
+    """Translate a cluster. `location` is that in Istio's metrics; None if the proxy has none."""
     message = custom_cluster(cluster) if cluster.custom else cluster_message(cluster)
-    if in_kubernetes is not None:
-        istio_metrics.label_cluster(message, cluster, in_kubernetes)
+    if location is not None:
+        istio_metrics.label_cluster(message, cluster, location)
     apply_extensions(message, cluster, extensions)
     extend_cluster(message, cluster, envoy_version)
     return _encode(cluster.name, message, parse_release(envoy_version))._replace(
@@ -211,13 +217,16 @@ def _translate_extended_endpoints(
 
 @functools.lru_cache(CACHE_SIZE)
 def _translate_listener(
-    listener: Listener, telemetry: Telemetry, extensions: tuple[Extension, ...], release: Release
+    listener: Listener,
+    telemetry: Telemetry,
+    extensions: tuple[Extension, ...],
+    combined: tuple[Extension, ...],
+    release: Release,
 ) -> Resource:
     message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
     message.name = listener.name
     apply_extensions(message, listener, extensions)
-    if telemetry.workload is not None:
-        add_metrics(message, listener, telemetry.workload, extensions)
+    apply_combined(message, listener, telemetry, combined, release)
     return _encode(listener.name, message, release)
 
 

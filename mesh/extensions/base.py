@@ -1,8 +1,10 @@
 """The base of all extensions."""
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
-from model.codec.wire import ReadableDuration, Wire
+import msgspec
+
+from model.codec.wire import ReadableDuration, Wire, wire_name
 
 DIRECTIONS = ("inbound", "outbound")
 
@@ -29,3 +31,16 @@ class Arguments(Wire, frozen=True):
     def problems(self) -> list[str]:
         """Return what is wrong with the arguments, in the order of the fields."""
         return []
+
+    def to_arguments(self) -> dict[str, Any]:
+        """Return the arguments as an entry has them, without those at their defaults."""
+        return dict(_to_json(self))
+
+
+def _to_json(value: Any) -> Any:
+    if isinstance(value, Wire):
+        fields = ((field, getattr(value, field.name)) for field in msgspec.structs.fields(value))
+        return {wire_name(field.name): _to_json(item) for field, item in fields if item != field.default}
+    if isinstance(value, dict):
+        return {key: _to_json(item) for key, item in value.items()}
+    return [_to_json(item) for item in value] if isinstance(value, list) else value

@@ -10,6 +10,8 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lambda, Lua, PropertyOverride, Wasm
 from mesh.extensions.istio_metrics import IstioMetrics
+from mesh.extensions.plugins import Plugin
+from mesh.extensions.telemetry import Telemetry
 from model.errors import RpcError
 from model.go.weak_decode import WeakError, decode_ignoring_unknown, format_errors
 from model.structs.catalog import EnvoyExtension
@@ -17,7 +19,9 @@ from model.structs.catalog import EnvoyExtension
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 EXT_AUTHZ = "builtin/ext-authz"
 STICKY = "lictor/sticky"
-ISTIO_METRICS = "lictor/istio-metrics"
+ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
+COMBINED = (ISTIO_METRICS, PLUGIN, TELEMETRY)
+"""The extensions that change only listeners, where all of one name are applied together."""
 KINDS: dict[str, type[Arguments]] = {
     "builtin/aws/lambda": Lambda,
     EXT_AUTHZ: ExtAuthz,
@@ -35,10 +39,12 @@ KINDS: dict[str, type[Arguments]] = {
     "lictor/load-balancer": own.Balancer,
     "lictor/mirror": own.Mirror,
     PLAIN_CALLERS: own.PlainCallers,
+    PLUGIN: Plugin,
     "lictor/rate-limit": own.RateLimit,
     "lictor/retry-budget": own.RetryBudget,
     "lictor/slow-start": own.SlowStart,
     STICKY: own.Sticky,
+    TELEMETRY: Telemetry,
     TRACING: own.Tracing,
 }
 CALL_EXTENSIONS = frozenset(name for name, kind in KINDS.items() if kind.upstream and kind is not Lambda)

@@ -150,8 +150,9 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
 
 def workload_labels(service: NodeService) -> WorkloadLabels:
     """Return the labels of an instance or its proxy. The instances of one workload share the result."""
-    name = service.proxy.destination_service_name or service.service
-    return _workload_labels(name, service.namespace, *map((service.meta or {}).get, _WORKLOAD_KEYS))
+    meta = service.meta or {}
+    name = meta.get("k8s-service-name") or service.proxy.destination_service_name or service.service
+    return _workload_labels(name, service.namespace, *map(meta.get, _WORKLOAD_KEYS))
 
 
 @functools.lru_cache(16_384)

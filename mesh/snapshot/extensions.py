@@ -4,8 +4,10 @@ The other extensions of called services are part of clusters and routes; see `me
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
+
+import msgspec
 
 from mesh import naming
 from mesh.extensions.access_logging import AccessLogging
@@ -13,7 +15,17 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Wasm
 from mesh.extensions.own import Jwt, PlainCallers
-from mesh.extensions.rules import CALL_EXTENSIONS, KINDS, TRACING, decode_arguments, version_matches
+from mesh.extensions.plugins import Plugin
+from mesh.extensions.rules import (
+    CALL_EXTENSIONS,
+    COMBINED,
+    KINDS,
+    PLUGIN,
+    TELEMETRY,
+    TRACING,
+    decode_arguments,
+    version_matches,
+)
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
 from mesh.snapshot.draft import Draft
@@ -31,12 +43,39 @@ def add_extensions(draft: Draft, trust_domain: str) -> None:
     for policy in reversed(draft.policies):  # The most specific comes last, to change what the others have set.
         if draft.service.kind in KEY_HOLDING_KINDS and is_marked(policy.meta) and code_of_entry(policy):
             draft.add_problem(f"the workload-policy {policy.name} has code that was written without mesh:write")
+            for extension in _without_code(policy.envoy_extensions or ()):
+                _add_extension(draft, extension, None, trust_domain)
             continue
         for extension in policy.envoy_extensions or ():
             _add_extension(draft, extension, None, trust_domain)
     for upstream in draft.upstreams:
         for extension in _upstream_extensions(upstream):
             _add_extension(draft, extension, upstream, trust_domain)
+
+
+def _without_code(extensions: Iterable[EnvoyExtension]) -> Iterator[EnvoyExtension]:
+    """Yield the replacements of plugins that may not run: unless they fail open, these refuse calls."""
+    for extension in extensions:
+        if extension.name == PLUGIN:
+            plugin = decode_ignoring_unknown(Plugin, extension.arguments)
+            yield msgspec.structs.replace(extension, arguments=plugin.without_code().to_arguments())
+
+
+def _local_ports(draft: Draft) -> dict[str, int]:
+    """Return the ports of the service by the names of the clusters and route tables that lead to them."""
+    ports = {
+        name: item.endpoints[0].port
+        for name, item in draft.clusters.items()
+        if item.discovery == "static" and item.endpoints
+    }
+    return ports | {
+        name: ports[share.cluster]
+        for name, table in draft.routes.items()
+        for host in table.hosts
+        for route in host.routes
+        for share in route.clusters
+        if share.cluster in ports
+    }
 
 
 def _upstream_extensions(upstream: Upstream) -> Iterator[EnvoyExtension]:
@@ -57,10 +96,16 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     try:
         if not version_matches(extension.consul_version, draft.registration.consul_version):
             return
-        target = _called_service(decode_arguments(extension))
+        decoded = decode_arguments(extension)
     except (WeakError, ValueError) as error:
         draft.add_problem(f"extension {extension.name}: {error}")
         return
+    if extension.name in COMBINED and (problems := decoded.problems()):  # Envoy would reject the listeners.
+        draft.add_problem(f"extension {extension.name}: {problems[0]}")
+        if kind is not Plugin:
+            return
+        extension = EnvoyExtension(name=PLUGIN)  # It refuses calls.
+    target = _called_service(decoded)
     if kind in (Jwt, PlainCallers):  # They are part of the inbound side itself.
         return
     namespace = upstream.destination_namespace if upstream is not None else draft.namespace
@@ -72,8 +117,11 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     if target_service and not cluster:
         draft.add_problem(f'extension {extension.name}: "{target_service}" is not among the upstreams of the proxy')
     settings = dict(extension.arguments or {})
-    if extension.name == TRACING:
-        settings.setdefault("ServiceName", draft.service.proxy.destination_service_name or draft.service.service)
+    if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
+        settings["LocalPorts"] = _local_ports(draft)
+    if extension.name in (TRACING, TELEMETRY):
+        main = draft.registration.pod.main if draft.registration.pod is not None else draft.service
+        settings.setdefault("ServiceName", main.proxy.destination_service_name or main.service)
     arguments = json.dumps(settings, sort_keys=True)
     label = naming.service_label(upstream.destination_name, namespace) if upstream is not None else ""
     context = namespace if draft.has_namespaces else None

@@ -400,6 +400,8 @@ class Telemetry(Part, frozen=True):
     tracing: str = ""
     workload: WorkloadLabels | None = None
     """The proxy's own, if an extension reports it."""
+    hides_environment: bool = False
+    """Whether spans must not show the proxy's environment, as it serves others too."""
 
 
 class Extension(Part, frozen=True):

@@ -134,7 +134,9 @@ _SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
     (routing.ServiceResolverRedirect, "sameness_group"): (),
 }
 """Fields that Consul keeps, but acts on only if they are empty or have one of these values."""
-_RESTRICTING_VALUES = frozenset(("lictor/cors", "lictor/jwt", "lictor/plain-callers", "lictor/rate-limit"))
+_RESTRICTING_VALUES = frozenset(
+    ("lictor/cors", "lictor/jwt", "lictor/plain-callers", "lictor/plugin", "lictor/rate-limit")
+)
 
 
 class UnsupportedSetting(NamedTuple):

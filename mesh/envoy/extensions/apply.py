@@ -22,7 +22,7 @@ from google.protobuf import json_format, wrappers_pb2
 from mesh import naming
 from mesh.envoy.clusters import assignment_message
 from mesh.envoy.custom import CustomError
-from mesh.envoy.extensions import ext_authz, istio_metrics, otel_access_log, tracing
+from mesh.envoy.extensions import ext_authz, istio_metrics, otel_access_log, plugins, telemetry, tracing
 from mesh.envoy.extensions.external_services import retry_policy
 from mesh.envoy.extensions.filters import ROUTER, TCP_PROXY, add_http_filter, add_network_filter, position_before
 from mesh.envoy.extensions.overrides import apply_patch
@@ -33,15 +33,15 @@ from mesh.envoy.extensions.own import (
     set_cors_policy,
 )
 from mesh.envoy.messages import Message, duration, named_config, pack
+from mesh.envoy.versions import Release
 from mesh.extensions import own
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
-from mesh.extensions.istio_metrics import IstioMetrics
-from mesh.extensions.rules import ISTIO_METRICS, KINDS, TRACING, version_matches
+from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, TRACING, version_matches
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
-from mesh.snapshot.parts import Cluster, Endpoint, Extension, FilterChain, HttpProxy, Listener, TcpProxy, WorkloadLabels
+from mesh.snapshot.parts import Cluster, Endpoint, Extension, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry
 from mesh.snapshot.requests import RouteTable
 from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
@@ -95,11 +95,17 @@ def apply_extensions(message: Message, part: Part, extensions: Sequence[Extensio
             log.warning("%s: %s", part.name, reason)
 
 
-def add_metrics(message: Message, part: Listener, workload: WorkloadLabels, extensions: Sequence[Extension]) -> None:
-    """Apply all extensions lictor/istio-metrics of a proxy together."""
-    own = tuple(extension for extension in extensions if extension.name == ISTIO_METRICS)
-    if own and (direction := _reporting_direction(part)):
-        istio_metrics.add_metrics(message, direction, workload, own)
+def apply_combined(
+    message: Message, part: Listener, settings: Telemetry, extensions: Sequence[Extension], release: Release
+) -> None:
+    """Apply the extensions in `COMBINED` to a listener. Raises ValueError if it must not be used."""
+    if not extensions or not (direction := _reporting_direction(part)):
+        return
+    plugins.add_plugins(message, direction, extensions, release)
+    telemetry.add_telemetry(message, direction, extensions, not settings.hides_environment)
+    metrics = tuple(extension for extension in extensions if extension.name == ISTIO_METRICS)
+    if metrics and settings.workload is not None:
+        istio_metrics.add_metrics(message, direction, settings.workload, metrics)
 
 
 def _reporting_direction(listener: Listener) -> str:
@@ -133,11 +139,16 @@ def _destination(chain: FilterChain) -> str:
 
 def endpoint_extensions(extensions: Sequence[Extension]) -> tuple[Extension, ...]:
     """Return the extensions that may change endpoints."""
-    return tuple(extension for extension in extensions if f'"{ASSIGNMENT}"' in extension.arguments)
+    return tuple(
+        extension
+        for extension in extensions
+        if f'"{ASSIGNMENT}"' in extension.arguments and extension.name not in COMBINED
+    )
 
 
 def extension_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
     """Yield the clusters that extensions need besides those of the proxy."""
+    yield from dict.fromkeys((*plugins.plugin_clusters(extensions), *telemetry.collector_clusters(extensions)))
     for extension in extensions:
         if extension.name == "builtin/ext-authz":
             arguments = decode_ignoring_unknown(ExtAuthz, json.loads(extension.arguments))
@@ -345,7 +356,6 @@ _EFFECTS: dict[type[Arguments], Effect] = {
     AccessLogging: _apply_access_logging,
     own.Fault: _inbound_effect(add_fault),
     own.RateLimit: _inbound_effect(add_rate_limit),
-    IstioMetrics: lambda *_: None,  # See `add_metrics`.
     own.Tracing: _apply_tracing,
     own.Cors: _apply_cors,
 }

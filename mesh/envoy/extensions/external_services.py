@@ -1,12 +1,14 @@
 """Services that Envoys call for an extension: an authorization service, a collector, a store of plugins."""
 
+import hashlib
+import re
 from collections.abc import Iterable
 from typing import Any
 
 from mesh.envoy.messages import Message, duration
 from mesh.extensions.authorization import GrpcService, HeaderPair, Target
 from mesh.extensions.base import RetryPolicy
-from mesh.snapshot.parts import AppProtocol, Cluster, Endpoint
+from mesh.snapshot.parts import AppProtocol, ClientTls, Cluster, Endpoint
 from model.go.durations import SECOND
 
 
@@ -15,6 +17,14 @@ def local_cluster(name: str, target: Target, protocol: AppProtocol) -> Cluster:
     host, _, port = target.uri.rpartition(":")
     host = "127.0.0.1" if host == "localhost" else host.strip("[]")
     return Cluster(name, discovery="static", endpoints=(Endpoint(host, int(port)),), protocol=protocol)
+
+
+def remote_cluster(host: str, port: int, protocol: AppProtocol, has_tls: bool = False) -> Cluster:
+    """Return the cluster of a service that is found in DNS, and called outside the mesh."""
+    name = "_".join(("extension", "tls" if has_tls else protocol, re.sub("[.:]", "_", host), str(port)))
+    digest = hashlib.sha256(host.encode()).hexdigest()[:8]
+    tls = ClientTls(host, mesh=False, system_roots=True) if has_tls else None
+    return Cluster(f"{name}_{digest}", "", "strict-dns", (Endpoint(host, port),), protocol=protocol, tls=tls)
 
 
 def choose_cluster(target: Target, cluster: str, local: str) -> str:

@@ -70,13 +70,20 @@ def _workload_labels(workload: WorkloadLabels) -> dict[str, str]:
 _WORKLOAD_LABELS = tuple(_workload_labels(WorkloadLabels()))
 
 
-def label_cluster(message: Message, cluster: Cluster, in_kubernetes: bool) -> None:
-    """Record the service of a cluster. `in_kubernetes`: whether the proxy is that of a Pod."""
-    metadata = message.metadata.filter_metadata[_METADATA]
-    if cluster.service:
-        namespace = spelled(cluster.namespace)
-        host = naming.kubernetes_host(cluster.service, namespace) if in_kubernetes else cluster.service
-        metadata.update({"service": host, "service_name": cluster.service, "service_namespace": namespace})
+def locate_cluster(cluster: Cluster, own: WorkloadLabels) -> str:
+    """Return the Kubernetes namespace of a cluster's service, as far as a proxy knows it; "" outside Kubernetes."""
+    if not own.host or "." in cluster.service:
+        return ""
+    return own.namespace if cluster.name.startswith(naming.LOCAL_CLUSTER) else spelled(cluster.namespace)
+
+
+def label_cluster(message: Message, cluster: Cluster, kubernetes_namespace: str) -> None:
+    """Record the service of a cluster."""
+    metadata, name = message.metadata.filter_metadata[_METADATA], cluster.service
+    if name:
+        host = naming.kubernetes_host(name, kubernetes_namespace) if kubernetes_namespace else name
+        namespace = kubernetes_namespace or spelled(cluster.namespace)
+        metadata.update({"service": host, "service_name": name, "service_namespace": namespace})
     elif cluster.discovery == "original-destination":
         metadata.update({"service": "PassthroughCluster", "service_name": "PassthroughCluster"})
 
@@ -166,17 +173,15 @@ def _own_labels(side: str, workload: WorkloadLabels) -> dict[str, str]:
 
 
 def _inbound_labels(workload: WorkloadLabels, has_tls: bool) -> dict[str, str]:
-    service = f"%CLUSTER_METADATA({_METADATA}:service_name)%"
-    namespace = escape_format(workload.namespace)
     return {
         "reporter": "destination",
         "connection_security_policy": "mutual_tls" if has_tls else "none",
         **{f"source_{name}": _UNKNOWN for name in _WORKLOAD_LABELS},
         **{f"source_{name}": f"%FILTER_STATE(lictor.{name}:PLAIN)%" for name in _CALLER},
         **_own_labels("destination", workload),
-        "destination_service": naming.kubernetes_host(service, namespace) if workload.host else service,
-        "destination_service_name": service,
-        "destination_service_namespace": namespace,
+        "destination_service": f"%CLUSTER_METADATA({_METADATA}:service)%",
+        "destination_service_name": f"%CLUSTER_METADATA({_METADATA}:service_name)%",
+        "destination_service_namespace": escape_format(workload.namespace),
     }
 
 

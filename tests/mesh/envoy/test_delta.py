@@ -469,3 +469,15 @@ def test_no_request_fails_while_everything_changes(seed: int) -> None:
     assert not stream.is_waiting
     for kind in (CLUSTER, LISTENER, ROUTES):
         assert envoy.has[kind] == {name: one.version for name, one in wanted[kind].items()}, SHORT[kind]
+
+
+def test_a_plugin_has_a_response_to_itself(stream: DeltaStream) -> None:
+    wanted = target(clusters=["web"], endpoints=["web"], listeners=["in"], filters=["jwt"], routes=["r"])
+    plugins = {name: resource(name)._replace(comes_alone=True) for name in "ab"}
+    stream.set_target({**wanted, FILTER: {**wanted[FILTER], **plugins}})
+    stream.receive(Request(FILTER, ("a", "b", "jwt")))
+    responses = stream.responses()
+    for name in ("jwt", "a", "b"):
+        assert said(responses) == [f"TypedExtensionConfig {name}=1"]
+        responses = acknowledge(stream, responses)
+    assert responses == []

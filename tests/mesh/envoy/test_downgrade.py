@@ -28,6 +28,8 @@ RULES = requests.Authorization(
 )
 TO_APP = (requests.WeightedCluster("local_app"),)
 AUTHORIZER = {"Target": {"URI": "127.0.0.1:9000"}, "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "x-id"}]}}
+COLLECTORS = [{"Type": kind, "Host": "logs", "Port": 1} for kind in ("envoy-http", "opentelemetry")]
+LOGS = {"Filter": "response.code > 499", "Providers": [{"Type": "file"}, *COLLECTORS]}
 
 
 def table(name: str, authorization: requests.Authorization | None = None, **route: Any) -> requests.RouteTable:
@@ -61,6 +63,11 @@ SNAPSHOT = parts.Snapshot(
     extensions=(
         parts.Extension("lictor/tracing", json.dumps({"OpenTelemetry": "127.0.0.1:4318", "ServiceName": "web"})),
         parts.Extension("builtin/ext-authz", json.dumps({"Config": {"HttpService": AUTHORIZER}}), required=True),
+        parts.Extension("lictor/istio-metrics"),
+        parts.Extension(
+            "lictor/plugin", json.dumps({"URL": "http://store/a", "SHA256": "0" * 64, "OnFailure": "open"})
+        ),
+        parts.Extension("lictor/telemetry", json.dumps({"AccessLogs": [LOGS]})),
     ),
 )
 """Has everything that is newer than the oldest supported release."""
@@ -68,7 +75,8 @@ SNAPSHOT = parts.Snapshot(
 
 def translate(minor: int) -> tuple[Resources, list[str]]:
     problems: list[str] = []
-    return translate_snapshot(SNAPSHOT, problems.append, f"1.{minor}.0"), problems
+    with_metrics = msgspec.structs.replace(SNAPSHOT, telemetry=parts.Telemetry(workload=parts.WorkloadLabels("web")))
+    return translate_snapshot(with_metrics, problems.append, f"1.{minor}.0"), problems
 
 
 def message(resources: Resources, kind: str, name: str) -> Message:
@@ -92,6 +100,7 @@ def test_the_snapshot_has_every_field_of_later_releases() -> None:
         ("UDP between sidecars", 28),
         ("tracing with OpenTelemetry", 28),
         ("a subset's own hash policy", 35),
+        ("the extension lictor/istio-metrics", 40),
     ],
 )
 def test_a_missing_feature_is_reported_with_its_release(feature: str, minor: int) -> None:

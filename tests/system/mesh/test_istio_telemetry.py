@@ -1,7 +1,9 @@
-"""Istio's metrics from real Envoys of a real agent."""
+"""Istio's metrics, access logs, traces and plugins in real Envoys of a real agent."""
 
+import hashlib
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
@@ -9,6 +11,7 @@ import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from tests.mesh.envoy.apps import Handler, HttpServer
 from tests.support.mesh import Mesh, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.waiting import until
@@ -35,6 +38,16 @@ class World:
                 proxy["Upstreams"] = upstreams
             mesh.service(name, proxy=proxy, Meta={**POD, "k8s-workload": f"{name}-v2", "app": name})
         until(lambda: ask(self.web)[0] == 200 and ask(self.db)[0] == 200, logs=lambda: mesh.log("web"))
+
+    def extend(self, name: str, *arguments: dict[str, Any]) -> None:
+        """Give `web` extensions of one name, in place of earlier ones."""
+        extensions = [{"Name": name, "Arguments": item} for item in arguments]
+        policy = {"Kind": "workload-policy", "Name": "web", "Selector": {"Services": ["web"]}}
+        self.agent.json("PUT", "/v1/config", {**policy, "EnvoyExtensions": extensions})
+
+    def settles(self, status: int) -> None:
+        """Wait until calls to `web` get a status."""
+        until(lambda: ask(self.web)[0] == status, logs=lambda: self.mesh.log("web"))
 
     def series(self, service: str, name: str, **wanted: str) -> list[tuple[dict[str, str], float]]:
         """Return the labels and values of a proxy's series that have some labels."""
@@ -74,7 +87,91 @@ def test_both_sides_count_calls_with_istios_labels(world: World) -> None:
         "connection_security_policy": "mutual_tls",
     }
     for service, labels in (("shop", source), ("web", destination)):
-        until(lambda: [row[1] for row in world.series(service, "istio_requests_total", **common, **labels)] == [3], 9)  # noqa: B023
+        until(lambda: [row[1] for row in world.series(service, "istio_requests_total", **common, **labels)] == [3])  # noqa: B023
     until(lambda: world.series("web", "istio_request_duration_milliseconds_bucket", le="+Inf", **common))
     until(lambda: world.series("db", "istio_tcp_sent_bytes_total", source_canonical_service="shop"))
     assert world.series("shop", "istio_tcp_connections_opened_total", destination_workload="db-v2")
+
+
+def teapot_module() -> bytes:
+    """Return a WebAssembly plugin that responds with 418."""
+
+    def sized(data: bytes) -> bytes:
+        return bytes([len(data)]) + data
+
+    def section(kind: int, *items: bytes) -> bytes:
+        return bytes([kind]) + sized(bytes([len(items)]) + b"".join(items))
+
+    signatures = ((8, 1), (0, 0), (1, 1), (2, 0), (3, 1))  # The numbers of parameters and results, all i32.
+    names = (b"proxy_abi_version_0_2_1", b"malloc", b"proxy_on_context_create", b"proxy_on_request_headers")
+    respond = b"\x41\xa2\x03" + b"\x41\x00" * 6 + b"\x41\x7f" + b"\x10\x00\x1a" + b"\x41\x01"
+    return b"".join(
+        (
+            b"\x00asm\x01\x00\x00\x00",
+            section(1, *(b"\x60" + sized(b"\x7f" * given) + sized(b"\x7f" * results) for given, results in signatures)),
+            section(2, sized(b"env") + sized(b"proxy_send_local_response") + b"\x00\x00"),
+            section(3, b"\x01", b"\x02", b"\x03", b"\x04"),
+            section(5, b"\x00\x01"),
+            section(
+                7, sized(b"memory") + b"\x02\x00", *(sized(name) + bytes([0, n]) for n, name in enumerate(names, 1))
+            ),
+            section(10, *(sized(b"\x00" + code + b"\x0b") for code in (b"", b"\x41\x08", b"", respond))),
+        )
+    )
+
+
+@pytest.fixture
+def server() -> Iterator[tuple[int, list[bytes]]]:
+    """The port of a server that has the module, and the bodies that were posted to it."""
+    posted: list[bytes] = []
+
+    class Store(Handler):
+        def do_GET(self) -> None:
+            while self.command == "POST" and (line := self.rfile.readline()) not in (b"", b"0\r\n"):  # In chunks.
+                posted.append(line)
+            self.close_connection = True
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(teapot_module())))
+            self.end_headers()
+            self.wfile.write(teapot_module())
+
+        do_POST = do_GET
+
+    store = HttpServer(Store)
+    yield store.port, posted
+    store.stop()
+
+
+def test_logs_are_filtered_and_spans_have_tags(world: World, server: tuple[int, list[bytes]]) -> None:
+    port, posted = server
+    log = {"Providers": [{"Type": "file", "Path": "/dev/stderr"}]}
+    tracing = {"Provider": {"Type": "zipkin", "Host": "127.0.0.1", "Port": port}}
+    narrowed = {
+        "AccessLogs": [{"Filter": "response.code >= 500"}],
+        "Tracing": [{"Percent": 100, "Tags": {"team": {"Value": "blue"}}}],
+    }
+    world.extend("lictor/telemetry", {"AccessLogs": [log], "Tracing": [tracing]}, narrowed)
+    until(lambda: ask(world.web, "/fine") and ask(world.web, "/broken") and "GET /broken" in world.mesh.log("web"))
+    until(lambda: ask(world.web) and b'"team":"blue"' in b"".join(posted))
+    assert "GET /fine" not in world.mesh.log("web")
+
+
+def test_a_plugin_runs_or_its_calls_are_refused(world: World, server: tuple[int, list[bytes]], tmp_path: Path) -> None:
+    file = tmp_path / "teapot.wasm"
+    missing, checksum = {"URL": f"file://{file}"}, hashlib.sha256(teapot_module()).hexdigest()
+    world.extend("lictor/plugin", missing)
+    world.settles(500)
+    world.extend("lictor/plugin", {**missing, "OnFailure": "open"})
+    world.settles(200)
+    remote = {"URL": f"http://127.0.0.1:{server[0]}/teapot.wasm", "SHA256": checksum, "Phase": "authn"}
+    world.extend("lictor/plugin", {**missing, "OnFailure": "open", "Name": "another"}, remote)
+    world.settles(418)
+    world.extend("lictor/plugin", {**remote, "SHA256": "0" * 64})
+    world.settles(503)
+    file.write_bytes(teapot_module())
+    world.extend("lictor/plugin", missing)
+    world.settles(418)
+    world.extend("lictor/plugin", {"Protocol": "tcp"})
+    until(lambda: ask(world.web)[0] == 503)
+    world.extend("lictor/plugin")
+    world.settles(200)

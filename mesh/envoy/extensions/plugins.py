@@ -1,0 +1,146 @@
+"""The extension lictor/plugin.
+
+A plugin's configuration is a resource of its own. Envoy rejects one whose code it cannot load; as a part of a listener,
+that would keep the earlier listener in use, without the plugin. This way the filter refuses calls until it has loaded.
+"""
+
+import functools
+import hashlib
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any
+from urllib.parse import urlsplit
+
+from envoy.extensions.filters.http.lua.v3 import lua_pb2
+from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
+from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
+from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as network_wasm_pb2
+from envoy.extensions.wasm.v3 import wasm_pb2
+from google.protobuf import wrappers_pb2
+
+from mesh.envoy.extensions.external_services import remote_cluster, retry_policy
+from mesh.envoy.extensions.filters import FindPosition, change_chain_proxies, insert_filter, speaks_http
+from mesh.envoy.messages import ADS, Message, duration, encode_resource, extension_config, named_config, pack
+from mesh.envoy.resource import Resource
+from mesh.envoy.versions import Release, describe_requirement
+from mesh.extensions.base import BackOff, RetryPolicy
+from mesh.extensions.plugins import PHASES, Plugin
+from mesh.extensions.rules import PLUGIN
+from mesh.snapshot.parts import Cluster, Extension
+from model.go.durations import SECOND
+from model.go.weak_decode import decode_ignoring_unknown
+
+_NETWORK_DISCOVERY: Release = (1, 27)
+_RELOAD: Release = (1, 33)
+_RETRIES = RetryPolicy(5, BackOff(SECOND // 4, 2 * SECOND))
+"""Few: the earlier listener, which lacks the plugin, is in use until the last one has failed."""
+_REFUSE = 'function envoy_on_request(request) request:respond({[":status"] = "503"}, "a plugin is missing") end'
+_LATER_FILTERS = {"authn": (".jwt_authn", ".rbac"), "authz": (".rbac",)}
+"""The ends of the names of the filters that follow a phase."""
+
+
+@functools.lru_cache(1024)
+def _decode(arguments: str) -> tuple[str, Plugin]:
+    """Return a plugin and the name of its filter. A changed plugin is another one, so the old code never remains."""
+    name = f"lictor.plugin.{hashlib.sha256(arguments.encode()).hexdigest()[:16]}"
+    return name, decode_ignoring_unknown(Plugin, json.loads(arguments))
+
+
+def _plugins(extensions: Sequence[Extension]) -> list[tuple[str, Plugin]]:
+    """Return the plugins that have an effect, by name and in the order of their filters."""
+    plugins = dict(_decode(item.arguments) for item in extensions if item.name == PLUGIN)
+    effective = ((name, item) for name, item in plugins.items() if item.url or item.lua or item.on_failure != "open")
+    return sorted(effective, key=lambda pair: (PHASES.index(pair[1].phase), -pair[1].priority))
+
+
+def plugin_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
+    """Yield the clusters from which modules are downloaded."""
+    return (_store(plugin) for _, plugin in _plugins(extensions) if plugin.is_remote)
+
+
+def _store(plugin: Plugin) -> Cluster:
+    url = urlsplit(plugin.url)
+    has_tls = url.scheme == "https"
+    return remote_cluster(url.hostname or "", url.port or (443 if has_tls else 80), "http", has_tls)
+
+
+def plugin_resources(extensions: Sequence[Extension], release: Release) -> Iterator[Resource]:
+    """Yield the configurations of the plugins' filters."""
+    for name, plugin in _plugins(extensions):
+        if plugin.url or plugin.lua:
+            yield encode_resource(name, extension_config(name, _config(plugin, release)))._replace(comes_alone=True)
+
+
+def _config(plugin: Plugin, release: Release) -> Message:
+    if plugin.lua:
+        return lua_pb2.Lua(default_source_code={"inline_string": plugin.lua})
+    code: dict[str, Any] = {"local": {"filename": plugin.url.removeprefix("file://")}}
+    if plugin.is_remote:
+        uri = {"uri": plugin.url, "cluster": _store(plugin).name, "timeout": duration(30)}
+        code = {"remote": {"http_uri": uri, "sha256": plugin.sha256, "retry_policy": retry_policy(_RETRIES)}}
+    variables = {"key_values": plugin.environment or {}, "host_env_keys": plugin.host_environment or ()}
+    config = wasm_pb2.PluginConfig(
+        name=plugin.name,
+        root_id=plugin.root_id,
+        vm_config={"runtime": "envoy.wasm.runtime.v8", "code": code, "environment_variables": variables},
+        configuration=pack(wrappers_pb2.StringValue(value=plugin.configuration)),
+    )
+    if plugin.on_failure == "open" and release < _RELOAD:
+        config.fail_open = True
+    elif plugin.on_failure != "close" and release >= _RELOAD:
+        config.failure_policy = wasm_pb2.FAIL_OPEN if plugin.on_failure == "open" else wasm_pb2.FAIL_RELOAD
+    return (http_wasm_pb2 if plugin.protocol == "http" else network_wasm_pb2).Wasm(config=config)
+
+
+def _filter(name: str, plugin: Plugin, release: Release) -> dict[str, Any]:
+    is_http = plugin.protocol == "http"
+    if not (plugin.url or plugin.lua):
+        refusing = lua_pb2.Lua(default_source_code={"inline_string": _REFUSE})
+        return named_config(name, refusing if is_http else rbac_pb2.RBAC(stat_prefix="plugin", rules={}))
+    if not is_http and release < _NETWORK_DISCOVERY:
+        raise ValueError(describe_requirement("a plugin for connections", _NETWORK_DISCOVERY))
+    source: dict[str, Any] = {"config_source": ADS, "type_urls": [pack(_config(plugin, release)).type_url]}
+    if plugin.on_failure == "open":
+        source["default_config"] = nothing = pack(lua_pb2.Lua() if is_http else rbac_pb2.RBAC(stat_prefix="plugin"))
+        source["type_urls"].append(nothing.type_url)
+    return {"name": name, "config_discovery": source}
+
+
+def add_plugins(listener: Message, direction: str, extensions: Sequence[Extension], release: Release) -> None:
+    """Insert the filters of all plugins. Raises ValueError if the Envoy is too old for one."""
+    plugins = [(plugin, _filter(name, plugin, release)) for name, plugin in _plugins(extensions)]
+    pending: list[tuple[Message, dict[str, Any], FindPosition]] = []
+
+    def add_filters(chain: Message, proxy: Message) -> None:
+        for plugin, filter_ in plugins:
+            if not _matches(plugin, direction, _port(listener, chain, proxy, plugin, direction)):
+                continue
+            if plugin.protocol == "tcp":
+                pending.append((chain, filter_, _position(plugin.phase)))
+            elif speaks_http(proxy):
+                insert_filter(proxy.http_filters, filter_, _position(plugin.phase))
+
+    if plugins:
+        change_chain_proxies(listener, add_filters)
+    for chain, filter_, position in pending:
+        insert_filter(chain.filters, filter_, position)
+
+
+def _position(phase: str) -> FindPosition:
+    later = _LATER_FILTERS.get(phase, ())
+    return lambda names: next((index for index, name in enumerate(names) if name.endswith(later)), len(names) - 1)
+
+
+def _port(listener: Message, chain: Message, proxy: Message, plugin: Plugin, direction: str) -> int:
+    """Return the port that the calls of a chain go to; 0 if that is unknown."""
+    if direction == "inbound":
+        return (plugin.local_ports or {}).get(proxy.rds.route_config_name if speaks_http(proxy) else proxy.cluster, 0)
+    is_redirected = any(item.name.endswith(".original_dst") for item in listener.listener_filters)
+    own_port = 0 if is_redirected else listener.address.socket_address.port_value
+    return int(chain.filter_chain_match.destination_port.value or own_port)
+
+
+def _matches(plugin: Plugin, direction: str, port: int) -> bool:
+    return not plugin.match or any(
+        item.listener in ("", direction) and (not port or not item.ports or port in item.ports) for item in plugin.match
+    )
