@@ -7,7 +7,7 @@ into other namespaces: arguments have them in stored form, chains and targets sp
 Source: recorded chains and error texts of Consul 1.16.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -32,8 +32,10 @@ from model.structs.discovery_chain import (
     DiscoveryRoute,
     DiscoverySplit,
     DiscoveryTarget,
+    DiscoveryTCPRoute,
 )
 from model.structs.routing import (
+    CallerSelector,
     HTTPHeaderModifiers,
     LoadBalancer,
     PrioritizeByLocality,
@@ -154,6 +156,19 @@ def dialed_routes(node: DiscoveryGraphNode) -> dict[int, list[DiscoveryRoute]]:
     return routes
 
 
+def for_caller(node: DiscoveryGraphNode, is_caller: Callable[[CallerSelector | None], bool]) -> DiscoveryGraphNode:
+    """Return a router with the routes for one caller."""
+    if not node.caller_routes:
+        return node
+    return _with_routes(node, [route for route in node.caller_routes if is_caller(match_of(route.definition).callers)])
+
+
+def _with_routes(node: DiscoveryGraphNode, routes: list[DiscoveryRoute]) -> DiscoveryGraphNode:
+    dialed = [route for route in routes if match_of(route.definition).dialed_port]
+    others = [route for route in routes if not match_of(route.definition).dialed_port]
+    return msgspec.structs.replace(node, routes=others, dialed_routes=dialed or None)
+
+
 def match_of(route: ServiceRoute | None) -> ServiceRouteMatch:
     """Return the conditions of a route."""
     return (route and route.match) or ServiceRouteMatch()
@@ -219,11 +234,14 @@ class _Compiler:
         protocol = overrides.protocol or (protocol_of(lookup, service.name, port, service.namespace) if port else "")
         self.uses_routing = not protocol or protocol in L7_PROTOCOLS
         """Whether routers and splitters apply: not for a caller or a port with plain TCP."""
+        self.relays_bytes = False
+        """Whether the destinations of TCP routes are being compiled, which may have any protocol."""
 
     def compile(self) -> CompiledDiscoveryChain:
         start = self.start_node()
         self.check_protocol()
-        self.drop_unreachable(start)
+        tcp_routes = self.tcp_routes()
+        self.drop_unreachable(start, *(split.next_node for route in tcp_routes for split in route.splits or ()))
         first = self.nodes[start]
         target = self.targets[first.resolver.target] if first.resolver is not None else None
         defaults = self.entry(EntryKind.SERVICE_DEFAULTS, self.service)
@@ -253,6 +271,7 @@ class _Compiler:
             start_node=start,
             nodes={key: self.nodes[key] for key in sorted(self.nodes)},
             targets={key: self.targets[key] for key in sorted(self.targets)},
+            tcp_routes=tcp_routes or None,
         )
 
     def entry(self, kind: str, service: ServiceRef) -> object:
@@ -289,14 +308,14 @@ class _Compiler:
         protocol = protocol_of(self.lookup, service.name, self.port if port is None else port, service.namespace)
         if not self.protocol:
             self.protocol = protocol
-        elif protocol != self.protocol:
+        elif protocol != self.protocol and not self.relays_bytes:
             raise RpcError(
                 f'discovery chain "{_label(self.service)}" uses inconsistent protocols; '
                 f'service "{_label(service)}" has "{protocol}" which is not "{self.protocol}"'
             )
 
-    def drop_unreachable(self, start: str) -> None:
-        reached, queue = set(), [start]
+    def drop_unreachable(self, *starts: str) -> None:
+        reached, queue = set(), list(starts)
         while queue:
             key = queue.pop()
             if key in reached:
@@ -304,7 +323,7 @@ class _Compiler:
             reached.add(key)
             node = self.nodes[key]
             queue += [step.next_node for step in (*(node.routes or ()), *(node.splits or ()))]
-            queue += [route.next_node for route in node.dialed_routes or ()]
+            queue += [route.next_node for route in node.caller_routes or node.dialed_routes or ()]
         self.nodes = {key: node for key, node in self.nodes.items() if key in reached}
         used = set()
         for node in self.nodes.values():
@@ -329,7 +348,7 @@ class _Compiler:
                 service=self.service.name, namespace=namespace, partition=DEFAULT_PARTITION, port=self.port
             ),
         )
-        routes, dialed = list[DiscoveryRoute](), list[DiscoveryRoute]()
+        routes = []
         for route in (*own_routes, default_route):
             destination = route.destination or ServiceRouteDestination()
             service = self.referred(self.service, destination.service, destination.namespace)
@@ -339,11 +358,34 @@ class _Compiler:
                 next_key = self.resolver_node(subset)
             else:
                 next_key = self.splitter_or_resolver_node(service, (), port)
-            (dialed if match_of(route).dialed_port else routes).append(DiscoveryRoute(route, next_key))
+            routes.append(DiscoveryRoute(route, next_key))
         name = naming.chain_node_name(self.service.name, None, namespace)
         key = f"router:{name}"
-        self.nodes[key] = DiscoveryGraphNode(type="router", name=name, routes=routes, dialed_routes=dialed or None)
+        common = [route for route in routes if match_of(route.definition).callers is None]
+        node = DiscoveryGraphNode(type="router", name=name, caller_routes=routes if len(common) < len(routes) else None)
+        self.nodes[key] = _with_routes(node, common)
         return key
+
+    def tcp_routes(self) -> list[DiscoveryTCPRoute]:
+        """Return the routes for the connections to the chain's port."""
+        entry = self.entry(EntryKind.SERVICE_RESOLVER, self.service)
+        if (
+            not isinstance(entry, ServiceResolverConfigEntry)
+            or (self.overrides.protocol or self.protocol) in L7_PROTOCOLS
+        ):
+            return []
+        self.relays_bytes = True
+        return [
+            DiscoveryTCPRoute(route, list(map(self.tcp_split, route.splits or ())))
+            for route in entry.tcp_routes or ()
+            if not route.ports or self.port in map(str.lower, route.ports)
+        ]
+
+    def tcp_split(self, split: ServiceSplit) -> DiscoverySplit:
+        service = self.referred(self.service, split.service, split.namespace)
+        port = self.other_port(split.port) if split.service or split.port else None
+        next_key = self.resolver_node(_Destination(service, split.service_subset, self.datacenter, port=port))
+        return DiscoverySplit(weight=split.weight, next_node=next_key)
 
     # Splitters
 

@@ -127,6 +127,17 @@ class ClusterNames(Names):
         service = self._services.get((namespace, name))
         return None if service is None else resolve_port(service, port, self._mesh_services.ports((namespace, name)))
 
+    def port_numbers(self, namespace: str, name: str) -> list[int]:
+        """Return the TCP ports of a Kubernetes Service."""
+        service = self._services.get((namespace, name))
+        return [port.port for port in service.spec.ports if port.protocol == "TCP"] if service is not None else []
+
+    def services(self, namespace: str) -> list[tuple[str, str]]:
+        """Return the Services with a selector and with Pods in the mesh, in a namespace or in all for ""."""
+        groups = [self._selectable.get(namespace, [])] if namespace else self._selectable.values()
+        keys = (service.metadata.key for group in groups for service in group)
+        return sorted(key for key in keys if self._mesh_services.name(key))
+
     def is_applied(self) -> bool:
         """Return True: Kubernetes has accepted its documents."""
         return True

@@ -42,6 +42,7 @@ from mesh.documents import smi
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio import security
+from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
 from mesh.entries.plan import key_of
 from mesh.naming import split_label
@@ -135,12 +136,15 @@ class ConfigEntrySync:
         """The documents for the whole mesh that were in force when this controller began."""
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
-        """Trigger a sync if selectors or ports changed: documents may refer to all services of a namespace, to those
-        with a label, or to a port.
+        """Trigger a sync if selectors, ports or annotations changed: documents may refer to all services of a
+        namespace, to those with a label, or to a port.
         """
         if before is not None and after is None:
             self._deleted[before.metadata.key] = asyncio.get_running_loop().time(), before
-        old, new = (service and (service.spec.selector, service.spec.ports) for service in (before, after))
+        old, new = (
+            service and (service.spec.selector, service.spec.ports, traffic_annotations(service.metadata.annotations))
+            for service in (before, after)
+        )
         if old != new:
             self._changed.set()
 

@@ -18,11 +18,10 @@ from kubernetes_controller.pods.workloads import Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
-from mesh.documents.istio import security
 from mesh.documents.names import Names
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import RecordingNames
-from mesh.documents.translation import SourceDocument, Translation, translate_all
+from mesh.documents.translation import SourceDocument, Translation, translate_all, translated_annotations
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 
@@ -71,7 +70,7 @@ def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> Cluste
         binding, backends = cluster.gateways
         destinations, running = Destinations(cluster.services, backends, binding.istio), binding.running
         documents += binding.documents
-    documents += service_documents(resources, cluster.services.get)
+    documents += service_documents(resources, cluster.services)
     providers = {item.metadata.key for item in resources if reference_to(item)[:2] == (consul.GROUP, "JWTProvider")}
 
     def names_for(owners: Owners) -> ClusterNames:
@@ -151,7 +150,7 @@ def content_of(resource: Resource) -> dict[str, Any]:
     metadata = resource.metadata
     about: dict[str, Any] = {"name": metadata.name, "namespace": metadata.namespace}
     about["creationTimestamp"] = metadata.creation_timestamp
-    if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
+    if annotations := translated_annotations(metadata.annotations):
         about["annotations"] = annotations
     if resource.kind == "WorkloadEntry" and metadata.labels:  # ServiceEntries select by them.
         about["labels"] = metadata.labels

@@ -1,12 +1,14 @@
 """The ports of Services as routes between services name them. Pure."""
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Iterable, Set
 from typing import Any
 
+from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.objects import GROUP, Key
 from kubernetes_controller.gateways.policies import backend_references
 from mesh.documents.kubernetes import APP_PROTOCOLS
+from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import NOT_FOUND, Port, Unresolved
 
 
@@ -29,16 +31,15 @@ def resolve_port(service: Service, wanted: int | str, named: Set[str]) -> Port:
     return default._replace(named=tuple(sorted(named)))
 
 
-def service_documents(
-    resources: Iterable[Resource], service_of: Callable[[Key], Service | None]
-) -> list[dict[str, Any]]:
-    """Return documents for the Services that consumers have routes for.
+def service_documents(resources: Iterable[Resource], services: Objects[Service]) -> list[dict[str, Any]]:
+    """Return documents for the Services that consumers have routes for, and for those with Linkerd's annotations.
 
     A consumer may not set the protocol of another namespace's service; the Service does, if it declares one.
     """
-    ports: dict[Key, dict[int, str]] = {}
+    annotated = {x.metadata.key: found for x in services if (found := traffic_annotations(x.metadata.annotations))}
+    ports: dict[Key, dict[int, str]] = {key: {} for key in annotated}
     for key, wanted in (item for resource in resources for item in _consumed_ports(resource)):
-        service = service_of(key)
+        service = services.get(key)
         candidates = service.spec.ports if service is not None else []
         port = next((item for item in candidates if wanted in (None, item.port, item.name)), None)
         if port is not None and port.app_protocol in APP_PROTOCOLS:
@@ -46,7 +47,9 @@ def service_documents(
     documents: list[dict[str, Any]] = []
     for (namespace, name), protocols in ports.items():
         declared = [{"port": number, "appProtocol": protocol} for number, protocol in sorted(protocols.items())]
-        head = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": namespace}}
+        about: dict[str, Any] = {"name": name, "namespace": namespace}
+        about |= {"annotations": annotated[namespace, name]} if (namespace, name) in annotated else {}
+        head = {"apiVersion": "v1", "kind": "Service", "metadata": about}
         documents.append({**head, "spec": {"ports": declared}})
     return documents
 

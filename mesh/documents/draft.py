@@ -30,6 +30,7 @@ from model.structs.routing import (
     ServiceResolverConfigEntry,
     ServiceResolverRedirect,
     ServiceResolverSubset,
+    ServiceRouteDestination,
     ServiceRouteHTTPMatch,
 )
 
@@ -60,6 +61,7 @@ class PortRoutes(NamedTuple):
     routes: tuple[Route, ...]
     document: Document
     port: names.Port | None
+    is_fallback: bool = False
 
     def applies_to(self, scope: Scope) -> bool:
         """Return whether they are for the calls of a scope."""
@@ -153,6 +155,12 @@ class Draft:
         """Allowed references to other namespaces: (group, kind, namespace) to (group, kind, namespace, name or "")."""
         self.open_listeners: dict[tuple[str, str, str], str] = {}
         """The namespaces whose routes listeners accept, by namespace, gateway and listener: All, Same or Selector."""
+        self.delegates: dict[tuple[str, str], tuple[list[Any], list[str] | None]] = {}
+        """The routes of VirtualServices without hosts, and the namespaces that they are exported to."""
+        self.ruled_services: set[str] = set()
+        """The services that have a DestinationRule."""
+        self.route_settings: dict[str, ServiceRouteDestination] = {}
+        """The retries and timeouts that the routes of a service inherit from its annotations."""
         self.definitions = Definitions()
 
     def add(self, document: Document, *entries: Any) -> None:
@@ -203,19 +211,33 @@ class Draft:
         return self._main_services.get(service, service)
 
     def add_routes(
-        self, document: Document, service: str, routes: Sequence[tuple[Route, ...]], port: names.Port | None = None
+        self,
+        document: Document,
+        service: str,
+        routes: Sequence[tuple[Route, ...]],
+        port: names.Port | None = None,
+        is_fallback: bool = False,
     ) -> None:
-        """Add routes for the requests to a service, or to one port; of all routes, the most specific one applies."""
-        port = None if port is not None and port.is_sole else port
-        if port is None or not port.name:
-            self._require_unrouted(document, [service])
-        self._routes.setdefault(service, []).extend(PortRoutes(route, document, port) for route in routes)
+        """Add routes for the requests to a service, or to one port; of all routes, the most specific one applies.
 
-    def add_sole_routes(self, document: Document, services: Sequence[str], routes: Sequence[Route]) -> None:
-        """Add all routes of some services, in their order. Raises DocumentRefused if another document has done so."""
-        self._require_unrouted(document, services)
-        self.add(document, *(item for name in services for item in compose_entries(name, routes, self.protocol(name))))
-        self._sole_routers.update(dict.fromkeys(services, document))
+        A fallback applies only at a port for which no other document has routes.
+        """
+        port = None if port is not None and port.is_sole else port
+        if not is_fallback:
+            self._require_unrouted(document, [service])
+        self._routes.setdefault(service, []).extend(PortRoutes(route, document, port, is_fallback) for route in routes)
+
+    def add_sole_routes(
+        self, document: Document, service: str, scopes: Mapping[Scope, Sequence[Route]], has_other_ports: bool = False
+    ) -> None:
+        """Add all routes of a service, in their order. Raises DocumentRefused if another document has done so."""
+        self._require_unrouted(document, [service])
+        if list(scopes) == [Scope()] and not has_other_ports:  # They would get its splitter, too.
+            entries = compose_entries(service, scopes[Scope()], self.protocol(service))
+        else:
+            entries = compose_router(service, scopes, {item.port: self.protocol(service, item.port) for item in scopes})
+        self.add(document, *entries)
+        self._sole_routers[service] = document
 
     def _require_unrouted(self, document: Document, services: Sequence[str]) -> None:
         # Otherwise one document's splitter would split the requests that another document's router passes on.
@@ -237,7 +259,9 @@ class Draft:
                 reason = f"leads to {entry.name}, which other routes call with {protocol}, so nothing answers there"
                 document.note("", reason, names.WRONG_PROTOCOL)
         for service, service_routes in self._routes.items():
-            first, *others = dict.fromkeys(item.document for item in service_routes)
+            if service in self._sole_routers and all(item.is_fallback for item in service_routes):
+                continue
+            first, *others = dict.fromkeys(item.document for item in sorted(service_routes, key=_is_fallback))
             self.names = first.names
             entries = list(self._compose_routes(service, service_routes))
             try:
@@ -261,6 +285,10 @@ class Draft:
 
     def protocol(self, service: str, port: str = "") -> str:
         """Return the protocol for the requests to a service, at a named port or its default one."""
+        return self.declared_protocol(service, port) or "http"
+
+    def declared_protocol(self, service: str, port: str = "") -> str:
+        """Return the protocol that documents or entries have given a port so far, or ""."""
         service = self.main_service(service)
         part = self.parts.get(EntryKey(EntryKind.SERVICE_DEFAULTS, service))
         defaults = part.entry if part is not None else ServiceConfigEntry()
@@ -269,7 +297,7 @@ class Draft:
             if port
             else defaults.protocol
         )
-        return own or self.names.protocol(service, port) or "http"
+        return own or self.names.protocol(service, port)
 
     def documented_protocol(self, service: str) -> str:
         """Return the protocol that documents have given a service so far, or ""."""
@@ -398,6 +426,13 @@ class Draft:
 
     def resolve_host(self, document: Document, field: str, host: str) -> str:
         """Return the service of a host name. Raises DocumentRefused for an undefined one."""
+        service = self.find_host(document, host)
+        if service is None:
+            raise document.refuse(field, f"is {host!r}: neither a service of the cluster nor defined by a ServiceEntry")
+        return service
+
+    def find_host(self, document: Document, host: str) -> str | None:
+        """Return the service of a host name, or None."""
         service = self.names.host(document.reference.namespace, host)
         if service is not None:
             return service
@@ -406,7 +441,7 @@ class Draft:
         if self.external.has(service) and self.external.by_service[service].host == name:
             return service
         if self.external.has(service) or (external := self.external.derive(document, name)) is None:
-            raise document.refuse(field, f"is {host!r}: neither a service of the cluster nor defined by a ServiceEntry")
+            return None
         self.add_external_host(document, service, external)
         return service
 
@@ -428,8 +463,13 @@ def compose_defaults(service: str, **fields: Any) -> ServiceConfigEntry | ProxyC
     return ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=service, **fields)
 
 
+def _is_fallback(item: PortRoutes) -> bool:
+    return item.is_fallback
+
+
 def _sort_routes(items: Sequence[PortRoutes]) -> list[Route]:
     """Return routes by their specificity; requests that match none get a 404."""
+    items = [item for item in items if not item.is_fallback] or items
     routes = [route for item in sorted(items, key=lambda item: sort_key(item.routes)) for route in item.routes]
     return [*routes, fixed_response(404)] if routes and routes[-1].matches else routes
 

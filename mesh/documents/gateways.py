@@ -1,5 +1,7 @@
 """Composes the http-route of an API gateway from the routes of any kind of document."""
 
+import itertools
+import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -10,6 +12,7 @@ from mesh.documents.routing import Backend, Route, compose_splitter
 from mesh.snapshot.gateway_routes import ranked_matches
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
+    CLAIM_HEADER,
     HTTPFilters,
     HTTPHeaderFilter,
     HTTPHeaderMatch,
@@ -32,6 +35,11 @@ from model.structs.routing import (
     ServiceRouteHTTPMatchHeader,
     ServiceRouteHTTPMatchQueryParam,
 )
+
+CLAIMS = "@request.auth.claims"
+"""The prefix by which Istio's conditions on headers name the claims of a token instead."""
+MAX_FORMS = 16
+"""Maximum number of matches for the alternatives of one match's headers."""
 
 
 def compose_http_route(
@@ -93,7 +101,7 @@ def host_fields(hosts: Sequence[str]) -> dict[str, Any]:
 
 def _compose_filters(route: Route) -> HTTPFilters:
     settings = route.how
-    rewrite = URLRewrite(path=settings.prefix_rewrite, host=settings.host_rewrite)
+    rewrite = URLRewrite(path=settings.prefix_rewrite, host=settings.host_rewrite, regex=settings.regex_rewrite)
     retry = None
     if settings.num_retries:
         retry = RetryFilter(
@@ -101,6 +109,7 @@ def _compose_filters(route: Route) -> HTTPFilters:
             settings.retry_on,
             settings.retry_on_status_codes,
             per_try_timeout=settings.per_try_timeout,
+            backoff=settings.retry_backoff,
         )
     return HTTPFilters(
         headers=_compose_header_filters(settings.request_headers),
@@ -110,6 +119,7 @@ def _compose_filters(route: Route) -> HTTPFilters:
         redirect=settings.redirect,
         direct_response=settings.direct_response,
         mirrors=settings.mirrors,
+        cors=settings.cors,
         fault=settings.fault,
     )
 
@@ -123,18 +133,29 @@ def _compose_header_filters(headers: HTTPHeaderModifiers | None) -> list[HTTPHea
 
 
 def _split_methods(document: Document, field: str, match: ServiceRouteHTTPMatch) -> Iterator[HTTPMatch]:
-    """Yield the same conditions, one match for each method."""
-    if any(header.invert for header in match.header or ()):
-        document.note(field, "matches absent headers, which gateways do not support, so this match is left out")
+    """Yield the same conditions, one match for each method and each alternative of the headers."""
+    forms = [_compose_header(item) for item in match.header or ()]
+    if not all(forms) or math.prod(map(len, forms)) > MAX_FORMS:
+        document.note(field, "excludes claims, or too many headers, so this match is left out at gateways")
         return
     path = HTTPPathMatch()
     for kind in ("exact", "prefix", "regex"):
         value = getattr(match, f"path_{kind}")
         path = HTTPPathMatch(match=kind, value=value) if value else path
-    headers = [HTTPHeaderMatch(name=item.name, **_compose_condition(item)) for item in match.header or ()]
     query = [HTTPQueryMatch(name=item.name, **_compose_condition(item)) for item in match.query_param or ()]
-    for method in match.methods or [""]:
+    for method, *headers in itertools.product(match.methods or [""], *forms):
         yield HTTPMatch(headers=headers or None, method=method, path=path, query=query or None)
+
+
+def _compose_header(header: ServiceRouteHTTPMatchHeader) -> list[Any]:
+    """Return the alternatives for a condition on a header. At gateways, an inverted comparison needs the header."""
+    condition = HTTPHeaderMatch(name=header.name, invert=header.invert, **_compose_condition(header))
+    if header.name.startswith(CLAIMS):
+        rest = header.name.removeprefix(CLAIMS)
+        path = rest[1:-1].split("][") if rest.startswith("[") else rest[1:].split(".")
+        return [] if header.invert else [msgspec.structs.replace(condition, name=CLAIM_HEADER, claim=path)]
+    is_comparison = header.invert and not header.present
+    return [condition, HTTPHeaderMatch("present", header.name, invert=True)] if is_comparison else [condition]
 
 
 def _compose_condition(condition: ServiceRouteHTTPMatchHeader | ServiceRouteHTTPMatchQueryParam) -> dict[str, Any]:

@@ -2,6 +2,8 @@
 
 from mesh.documents.document import Document
 from mesh.documents.draft import Draft
+from mesh.documents.istio.traffic.hosts import describe_host
+from mesh.documents.linkerd.annotations import add_service_settings, traffic_annotations
 
 APP_PROTOCOLS = {
     "http": "",
@@ -17,9 +19,10 @@ def _translate_service(document: Document, draft: Draft) -> None:
     key = document.reference.namespace, document.reference.name
     spec, service, part = document.fields.object("spec"), draft.names.service(*key), draft.names.part(*key)
     ports = spec.objects("ports") if spec is not None else []
+    has_settings = bool(traffic_annotations(document.annotations))
     if part is not None:
         draft.add_part(document, service, part)
-    elif not ports:
+    elif not ports and not has_settings:
         document.note("", "is registered with agents, not written")
     for item in ports:
         port, protocol = draft.read_port(item, key, service), APP_PROTOCOLS.get(item.string("appProtocol"))
@@ -30,6 +33,8 @@ def _translate_service(document: Document, draft: Draft) -> None:
             draft.require_protocol(document, [service], protocol, port.name)
         else:
             draft.require_default_protocol(document, service, protocol, port.named)
+    if has_settings:
+        add_service_settings(document, draft, describe_host(document, draft, key[1], service))
     document.fields.ignore()
 
 

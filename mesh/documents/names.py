@@ -140,6 +140,14 @@ class Names:
         """
         return None
 
+    def port_numbers(self, namespace: str, name: str) -> Sequence[int]:
+        """Return the TCP ports of a Kubernetes Service; none when they are unknown."""
+        return ()
+
+    def services(self, namespace: str) -> Sequence[tuple[str, str]]:
+        """Return the namespaces and names of the mesh's Kubernetes Services in a namespace, or in all for ""."""
+        return ()
+
     def istio_gateway(self, namespace: str, name: str) -> str:
         """Return the name of an Istio Gateway's entry if Kubernetes' controller runs it; else ""."""
         return ""

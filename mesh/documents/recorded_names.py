@@ -26,6 +26,8 @@ _RESULT_TYPES: dict[str, Any] = {
     "targeted": Selection,
     "callers": Callers,
     "listening_ports": list[int],
+    "port_numbers": list[int],
+    "services": list[tuple[str, str]],
     "provider": str,
     "namespace": str,
     "is_mirrored": bool,
@@ -115,6 +117,12 @@ class _QueriedNames(Names):
 
     def is_root(self, namespace: str) -> bool:
         return bool(self._query("is_root", namespace))
+
+    def port_numbers(self, namespace: str, name: str) -> Sequence[int]:
+        return list(self._query("port_numbers", namespace, name) or ())
+
+    def services(self, namespace: str) -> Sequence[tuple[str, str]]:
+        return list(self._query("services", namespace) or ())
 
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))

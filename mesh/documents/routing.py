@@ -13,6 +13,7 @@ from mesh.chains import merge_header_modifiers
 from model.kinds import EntryKind
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import (
+    CallerSelector,
     HTTPDirectResponse,
     HTTPHeaderModifiers,
     ServiceRoute,
@@ -22,6 +23,7 @@ from model.structs.routing import (
     ServiceRouterConfigEntry,
     ServiceSplit,
     ServiceSplitterConfigEntry,
+    TCPRoute,
 )
 
 _DEFAULT_SETTINGS = ServiceRouteDestination()
@@ -55,11 +57,13 @@ class Route(NamedTuple):
     """The handling of requests that meet one of the conditions, or of all requests if there are none.
 
     `how` has timeouts, retries and modifications, but no service. If it has a direct response, there are no backends.
+    It may be for some `callers` only.
     """
 
     matches: tuple[ServiceRouteHTTPMatch, ...]
     backends: tuple[Backend, ...]
     how: ServiceRouteDestination = _DEFAULT_SETTINGS
+    callers: CallerSelector | None = None
 
 
 def fixed_response(status: int) -> Route:
@@ -90,7 +94,7 @@ def _specificity_key(route: Route) -> tuple[int, ...]:
 def compose_entries(service: str, routes: Sequence[Route], protocol: str = "http") -> Iterator[Any]:
     """Yield the entries that apply the first matching route to requests to a service."""
     routes = list(_reachable(routes))
-    if routes and not routes[-1].matches and routes[-1].how == _DEFAULT_SETTINGS:
+    if routes and not routes[-1].matches and routes[-1].how == _DEFAULT_SETTINGS and not routes[-1].callers:
         backends = routes[-1].backends
         before = {backend[:2] for route in routes[:-1] for backend in route.backends}
         if len(backends) == 1 and backends[0]._replace(weight=1) == Backend(service):
@@ -123,27 +127,32 @@ def compose_router(
                 yield compose_splitter(name, route.backends)
             destination = msgspec.structs.replace(route.how, service=name)
         service_routes += [
-            ServiceRoute(match=_within(scope, match), destination=_adapt_rewrite(match, destination))
+            ServiceRoute(match=_within(scope, route.callers, match), destination=_adapt_rewrite(match, destination))
             for match in _route_conditions(route)
         ]
     if service_routes:
         yield ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service, routes=service_routes)
 
 
-def _within(scope: Scope, match: ServiceRouteMatch | None) -> ServiceRouteMatch | None:
-    if scope == Scope():
+def _within(scope: Scope, callers: CallerSelector | None, match: ServiceRouteMatch | None) -> ServiceRouteMatch | None:
+    if scope == Scope() and callers is None:
         return match
-    return ServiceRouteMatch(dialed_port=scope.dialed, http=match.http if match is not None else None, port=scope.port)
+    http = match.http if match is not None else None
+    return ServiceRouteMatch(callers=callers, dialed_port=scope.dialed, http=http, port=scope.port)
 
 
 def _reachable(routes: Sequence[Route]) -> Iterator[Route]:
-    """Yield the routes up to the first one that matches everything."""
+    """Yield the routes up to the first one that matches everything of its callers."""
+    served = set[bytes]()
     for route in routes:
         if any(matches_everything(match) for match in route.matches):
             route = route._replace(matches=())
-        yield route
-        if not route.matches:
+        if (callers := msgspec.json.encode(route.callers)) not in served:
+            yield route
+        if not route.matches and route.callers is None:
             return
+        if not route.matches:
+            served.add(callers)
 
 
 def _route_conditions(route: Route) -> Iterator[ServiceRouteMatch | None]:
@@ -197,6 +206,12 @@ def compose_splitter(service: str, backends: Sequence[Backend]) -> ServiceSplitt
         for target, share in zip(targets, _round_shares(weights), strict=True)
     ]
     return ServiceSplitterConfigEntry(kind=EntryKind.SERVICE_SPLITTER, name=service, splits=splits)
+
+
+def compose_tcp_route(backends: Sequence[Backend], conditions: TCPRoute) -> TCPRoute:
+    """Compose a route that divides the connections to a service among weighted backends."""
+    splits = compose_splitter("", [backend for backend in backends if backend.weight]).splits
+    return msgspec.structs.replace(conditions, splits=splits)
 
 
 def _round_shares(weights: Sequence[float]) -> list[int]:

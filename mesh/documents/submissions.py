@@ -13,7 +13,6 @@ import msgspec
 
 from mesh.documents import consul
 from mesh.documents.document import Reference
-from mesh.documents.istio import security
 from mesh.documents.namespaces import label_of, stored_key
 from mesh.documents.state import (
     FILES,
@@ -25,7 +24,7 @@ from mesh.documents.state import (
     SubmissionProblem,
     Takeover,
 )
-from mesh.documents.translation import is_supported, read_reference, translate
+from mesh.documents.translation import is_supported, read_reference, translate, translated_annotations
 from mesh.intention_changes import check_sources_unqualified
 from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
 from model.errors import RpcError
@@ -233,7 +232,7 @@ def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:
         metadata["labels"] = value["metadata"].get("labels")
     annotations = value["metadata"].get("annotations")
     if isinstance(annotations, dict):
-        metadata["annotations"] = {key: annotations[key] for key in security.ANNOTATIONS if key in annotations}
+        metadata["annotations"] = translated_annotations(annotations)
     return {**content, "metadata": {key: item for key, item in metadata.items() if item}}
 
 

@@ -18,7 +18,7 @@ from model.kinds import EntryKind
 from model.names import EntryKey
 from model.structs.api_gateway import HTTPRouteConfigEntry, HTTPRouteRule, TimeoutFilter
 from model.structs.config_entries import ServiceConfigEntry
-from model.structs.routing import ServiceRoute, ServiceRouteDestination, ServiceRouterConfigEntry
+from model.structs.routing import ServiceRoute, ServiceRouteDestination, ServiceRouteMatch, ServiceRouterConfigEntry
 
 ENVOY_TIMEOUT = 15 * SECOND
 LIFTED_TIMEOUT_MS = 24 * 3600_000
@@ -73,7 +73,9 @@ class Timeouts:
         if isinstance(entry, HTTPRouteConfigEntry):
             return msgspec.structs.replace(entry, rules=[self._unlimited_rule(rule) for rule in entry.rules or ()])
         routes = list(entry.routes or ())
-        if not routes or routes[-1].match is not None:
+        matches = [route.match or ServiceRouteMatch() for route in routes]
+        # A router that is only for named ports must stay so: the default port may speak TCP.
+        if not routes or (ServiceRouteMatch() not in matches and not all(match.port for match in matches)):
             routes.append(ServiceRoute())
         return msgspec.structs.replace(entry, routes=[self._unlimited_route(entry.name, route) for route in routes])
 

@@ -1,6 +1,6 @@
 """Translates documents into configuration entries."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from mesh.documents import consul, kubernetes, smi
@@ -10,6 +10,8 @@ from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overla
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.gateway_api import kinds, listeners
 from mesh.documents.istio import mesh_config, security, services
+from mesh.documents.linkerd import profiles
+from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import Names
 from mesh.documents.namespaces import LabelledEntries, from_labels, spell_labels
 from mesh.documents.timeouts import Timeouts
@@ -32,6 +34,7 @@ TRANSLATORS: dict[tuple[str, str], Translator] = {
     **consul.KINDS,
     **services.KINDS,
     **security.KINDS,
+    **profiles.KINDS,
     **smi.KINDS,
     **kinds.KINDS,
 }
@@ -142,14 +145,20 @@ def read_reference(value: Any) -> Reference | None:
     return None if document.problems else document.reference
 
 
+def translated_annotations(annotations: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the annotations that translators read; no others are stored with a document."""
+    named = {key: annotations[key] for key in security.ANNOTATIONS if key in annotations}
+    return named | traffic_annotations(annotations)
+
+
 def is_supported(reference: Reference, source: str = "") -> bool:
     """Return whether a document can generate entries. Kubernetes Services can only be resolved by their cluster."""
     kind = reference.group, reference.kind
     return kind in TRANSLATORS and (bool(source) or kind not in kubernetes.KINDS)
 
 
-def _translation_order(document: Document) -> int:
-    return _ORDER.get((document.reference.group, document.reference.kind), -1)
+def _translation_order(document: Document) -> tuple[int, ...]:
+    return _ORDER.get(document.reference[:2], -1), *services.order_within_kind(document)
 
 
 def _read_document(value: Any, position: int, names: Names) -> Document:

@@ -16,11 +16,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.direct_responses import (
     HOST,
-    TOKEN,
     authorities_problem,
+    authority_problem,
     backend_tls_problem,
     fault_problem,
-    host_problem,
     mirrors_problem,
     persistence_problem,
     response_problem,
@@ -29,18 +28,18 @@ from mesh.entries.gateways import check_limits
 from mesh.entries.headers import MAX_PARAMETER_BYTES, headers_problem, headers_size_problem, line_problem
 from mesh.entries.numbers import check_client_address
 from mesh.entries.tls import check_tls
-from mesh.entries.traffic import methods_problem, regex_problem, retry_problem
+from mesh.entries.traffic import cors_problem, methods_problem, regex_problem, regex_rewrite_problem, retry_problem
 from mesh.gateways.tokens import requirement_problem
 from mesh.services.ports import port_problem
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.namespaces import resolve
 from model.structs.api_gateway import (
+    CLAIM_HEADER,
     APIGatewayConfigEntry,
     APIGatewayListener,
     APIGatewayPolicy,
     FileSystemCertificateConfigEntry,
-    HTTPCors,
     HTTPFilters,
     HTTPHeaderMatch,
     HTTPMatch,
@@ -60,9 +59,10 @@ from model.structs.catalog import ServiceRef
 from model.structs.config_entries import GatewayTLSConfig
 
 CERTIFICATE_KINDS = (EntryKind.INLINE_CERTIFICATE, EntryKind.FILE_SYSTEM_CERTIFICATE)
+MAX_CLAIMS = 4
+"""Maximum claims in one match: each may be a string or a list, which doubles the gateway's routes."""
 _HEADER_KINDS = ("present", "exact", "prefix", "suffix", "regex")
 _QUERY_KINDS = ("present", "exact", "regex")
-_ORIGIN = re.compile(r"\*|https?://(\*|(\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+)(:[0-9]{1,5})?")
 _PATH_KINDS = ("exact", "prefix", "regex", "below")
 
 
@@ -239,6 +239,8 @@ def normalize_tcp_route(entry: TCPRouteConfigEntry) -> TCPRouteConfigEntry:
             raise RpcError(f"Services, {problem}")
         if service.limits is not None:
             check_limits(f'service "{service.name}"', service.limits)
+    if not all(0 < port <= 65535 for port in entry.ports or ()):
+        raise RpcError("Ports must be from 1 to 65535")
     for host in entry.server_names or ():
         if not HOST.fullmatch(host.lower().removeprefix("*.")):
             raise RpcError(f'host "{host}" must be a valid DNS hostname')
@@ -288,7 +290,7 @@ def _rule_problem(rule: HTTPRouteRule) -> str:
         return "a rule with a Redirect or a DirectResponse must not have Services"
     if problem := response_problem(filters.redirect, filters.direct_response) or mirrors_problem(filters.mirrors or ()):
         return problem
-    if problem := _filters_problem(filters, rule.response_filters) or _cors_problem(filters.cors):
+    if problem := _filters_problem(filters, rule.response_filters) or cors_problem(filters.cors):
         return problem
     if problem := fault_problem(filters.fault) or persistence_problem(filters.session_persistence):
         return problem
@@ -330,24 +332,13 @@ def _misplaced_filter(filters: HTTPFilters, has_several_services: bool) -> str:
     return next((name for name, value in values.items() if value), "")
 
 
-def _cors_problem(cors: HTTPCors | None) -> str:
-    if cors is None:
-        return ""
-    for origin in cors.allow_origins or ():
-        if not _ORIGIN.fullmatch(origin):
-            return f'CORS, AllowOrigins, "{origin}" is not *, or an origin such as https://*.shop.example'
-    for field in ("allow_methods", "allow_headers", "expose_headers"):
-        values = getattr(cors, field) or ()
-        if invalid := next((value for value in values if not TOKEN.fullmatch(value)), None):
-            return f'CORS, "{invalid}" is not the name of a method or header'
-        if "*" in values and len(values) > 1:
-            return "CORS, * stands for all methods or headers, so it must be the only one"
-    return "CORS, MaxAge must not be negative" if cors.max_age < 0 else ""
-
-
 def _filters_problem(filters: HTTPFilters, responses: HTTPResponseFilters | None) -> str:
     rewrite = filters.url_rewrite
-    if rewrite is not None and (problem := host_problem(rewrite.host) or line_problem("Path", rewrite.path)):
+    if rewrite is not None and (
+        problem := authority_problem(rewrite.host)
+        or line_problem("Path", rewrite.path)
+        or regex_rewrite_problem(rewrite.regex, bool(rewrite.path))
+    ):
         return f"URLRewrite, {problem}"
     for field, changes in (("Filters", filters.headers), ("ResponseFilters", responses and responses.headers)):
         for number, change in enumerate(changes or ()):
@@ -364,6 +355,10 @@ def _match_problem(match: HTTPMatch) -> str:
     for number, header in enumerate(match.headers or ()):
         if problem := _condition_problem(header, _HEADER_KINDS):
             return f"Headers[{number}], {problem}"
+        if header.claim and (header.name != CLAIM_HEADER or header.invert or not all(header.claim)):
+            return f'Headers[{number}], a Claim needs the Name "{CLAIM_HEADER}", no empty part and no Invert'
+    if sum(1 for header in match.headers or () if header.claim) > MAX_CLAIMS:
+        return f"Headers must have at most {MAX_CLAIMS} claims"
     for number, parameter in enumerate(match.query or ()):
         if problem := _condition_problem(parameter, _QUERY_KINDS):
             return f"Query[{number}], {problem}"

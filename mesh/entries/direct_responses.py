@@ -36,6 +36,11 @@ def host_problem(host: str) -> str:
     return f'host "{host}" must be a valid DNS hostname' if host and not HOST.fullmatch(host.lower()) else ""
 
 
+def authority_problem(authority: str) -> str:
+    """Return what is wrong with an optional host name, which may have a port."""
+    return host_problem(re.sub(r"(?<=.):[0-9]{1,5}\Z", "", authority))
+
+
 def response_problem(redirect: HTTPRedirect | None, response: HTTPDirectResponse | None) -> str:
     """Return what is wrong with the redirect or the direct response of a route."""
     if redirect is not None and response is not None:
@@ -79,8 +84,10 @@ def fault_problem(fault: HTTPFault | None) -> str:
     """Return what is wrong with the faults of a route."""
     if fault is None:
         return ""
-    if fault.delay < 0 or not (fault.delay or fault.status):
+    if fault.delay < 0 or not (fault.delay or fault.status or fault.grpc_status):
         return "Fault needs a Delay above 0 or a Status"
+    if fault.grpc_status and (fault.status or not 0 < fault.grpc_status <= 16):
+        return "Fault, GRPCStatus must be from 1 to 16, and cannot be set with Status"
     if fault.status and not 200 <= fault.status <= 599:
         return f"Fault, Status must be from 200 to 599, not {fault.status}"
     if not (0 <= fault.delay_percent <= 100 and 0 <= fault.status_percent <= 100):

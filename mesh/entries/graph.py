@@ -32,6 +32,7 @@ from model.structs.config_entries import (
 from model.structs.config_rpc import kind_of
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import (
+    ServiceResolverConfigEntry,
     ServiceRouterConfigEntry,
 )
 
@@ -171,6 +172,10 @@ def _check_chain(lookup: Lookup, service: ServiceRef, datacenter: str) -> None:
 
 def _check_ports(lookup: Lookup, service: ServiceRef, datacenter: str) -> None:
     """Check that a chain compiles for each named port: they lead to the same instances as the default one."""
+    resolver = lookup(EntryKind.SERVICE_RESOLVER, service.name, service.namespace)
+    routes = resolver.tcp_routes if isinstance(resolver, ServiceResolverConfigEntry) else None
+    for name in sorted({name for route in routes or () for name in route.ports or ()}):
+        _compile(lookup, service, datacenter, name)
     defaults = lookup(EntryKind.SERVICE_DEFAULTS, service.name, service.namespace)
     for port in (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ():
         try:

@@ -83,6 +83,10 @@ def find_references(entry: Any) -> Iterator[Reference]:
 def _of_resolver(entry: ServiceResolverConfigEntry) -> Iterator[Reference]:
     if (redirect := entry.redirect) is not None:
         yield Reference("Redirect", redirect.service or entry.name, redirect.namespace, redirect.partition)
+    for number, route in enumerate(entry.tcp_routes or ()):
+        for position, split in enumerate(route.splits or ()):
+            field = f"TCPRoutes[{number}].Splits[{position}]"
+            yield Reference(field, split.service or entry.name, split.namespace, split.partition)
     for subset, failover in (entry.failover or {}).items():
         field = f'Failover["{subset}"]'
         yield Reference(field, failover.service or entry.name, failover.namespace)

@@ -15,8 +15,10 @@ from collections.abc import Sequence
 import msgspec
 
 from mesh.entries.direct_responses import (
+    HOST,
+    TOKEN,
+    authority_problem,
     fault_problem,
-    host_problem,
     mirrors_problem,
     persistence_problem,
     response_problem,
@@ -25,7 +27,7 @@ from mesh.entries.headers import MAX_PARAMETER_BYTES, headers_problem, line_prob
 from mesh.entries.numbers import count_problem
 from mesh.services.localities import BY_LOCALITY, check_localities
 from mesh.services.ports import port_problem
-from model.errors import RpcError
+from model.errors import NamespacesDisabled, RpcError
 from model.filter import FilterError
 from model.filter.grammar import parse as parse_filter
 from model.go.durations import MILLISECOND, format_duration
@@ -36,11 +38,12 @@ from model.structs import routing
 from model.structs.config_entries import IngressService
 
 _SUBSET_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", re.ASCII)
+_ORIGIN = re.compile(r"\*|https?://(\*|(\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+)(:[0-9]{1,5})?")
 _METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"))
 _RETRY_ON = frozenset(
     (
         *("5xx", "gateway-error", "reset", "connect-failure", "envoy-ratelimited", "retriable-4xx", "refused-stream"),
-        *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
+        *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable", "reset-before-request"),
     )
 )
 _BALANCING = frozenset(("", "random", "round_robin", "least_request", "ring_hash", "maglev"))
@@ -78,7 +81,29 @@ def normalize_resolver(
         _check_failover(entry, subset, failover, has_namespaces)
     _check_connection_settings(entry)
     check_localities(entry.prioritize_by_locality, None)
+    for number, route in enumerate(entry.tcp_routes or ()):
+        try:
+            _check_tcp_route(entry, route, has_namespaces)
+        except RpcError as error:
+            raise error.prefixed(f"TCPRoutes[{number}]: ") from None
     return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_RESOLVER)
+
+
+def _check_tcp_route(entry: routing.ServiceResolverConfigEntry, route: routing.TCPRoute, has_namespaces: bool) -> None:
+    normalize_splitter(routing.ServiceSplitterConfigEntry(name=entry.name, splits=route.splits))
+    for split in route.splits or ():
+        if split.request_headers is not None or split.response_headers is not None:
+            raise RpcError("connections have no headers to change")
+        if (stored(split.namespace) or stored(split.partition)) and not has_namespaces:
+            raise NamespacesDisabled("Splits names one")
+    for port in route.ports or ():
+        if problem := port_problem(port):
+            raise RpcError(problem)
+    for name in route.server_names or ():
+        if not HOST.fullmatch(name.removeprefix("*.")):
+            raise RpcError(f'ServerNames, "{name[:256]}" must be a DNS hostname in lower case')
+    if route.dialed_port and not (route.server_names and 0 < route.dialed_port <= 65535):
+        raise RpcError("DialedPort must be from 1 to 65535, and needs ServerNames")
 
 
 @functools.lru_cache(4096)
@@ -412,12 +437,16 @@ def _lictor_fields_problem(destination: routing.ServiceRouteDestination, has_pre
         return f"PathRewrite doesn't start with '/': \"{destination.path_rewrite}\""
     if problem := line_problem("PathRewrite", destination.path_rewrite):
         return problem
-    if problem := host_problem(destination.host_rewrite):
+    if problem := authority_problem(destination.host_rewrite):
         return f"HostRewrite, {problem}"
     return (
         response_problem(redirect, destination.direct_response)
         or mirrors_problem(destination.mirrors or ())
         or port_problem(destination.port)
+        or cors_problem(destination.cors)
+        or regex_rewrite_problem(
+            destination.regex_rewrite, bool(destination.path_rewrite or destination.prefix_rewrite)
+        )
         or fault_problem(destination.fault)
         or persistence_problem(destination.session_persistence)
     )
@@ -460,6 +489,35 @@ def regex_problem(pattern: str) -> str:
     except RegexpError as error:
         return str(error)
     return ""
+
+
+def regex_rewrite_problem(rewrite: routing.RegexRewrite | None, has_other_rewrite: bool) -> str:
+    """Return what is wrong with the rewriting of paths by an expression."""
+    if rewrite is None:
+        return ""
+    if has_other_rewrite or not rewrite.pattern:
+        return "a rewrite by an expression needs a Pattern, and no other rewrite of the path"
+    problem = regex_problem(rewrite.pattern)
+    return f"Pattern is invalid: {problem}" if problem else line_problem("Substitution", rewrite.substitution)
+
+
+def cors_problem(cors: routing.HTTPCors | None) -> str:
+    """Return what is wrong with the CORS policy of a route."""
+    if cors is None:
+        return ""
+    for origin in cors.allow_origins or ():
+        if not _ORIGIN.fullmatch(origin):
+            return f'CORS, AllowOrigins, "{origin}" is not *, or an origin such as https://*.shop.example'
+    for pattern in cors.origin_patterns or ():
+        if problem := regex_problem(pattern) if pattern else "it is empty":
+            return f"CORS, OriginPatterns has an invalid expression: {problem}"
+    for field in ("allow_methods", "allow_headers", "expose_headers"):
+        values = getattr(cors, field) or ()
+        if invalid := next((value for value in values if not TOKEN.fullmatch(value)), None):
+            return f'CORS, "{invalid}" is not the name of a method or header'
+        if "*" in values and len(values) > 1:
+            return "CORS, * stands for all methods or headers, so it must be the only one"
+    return "CORS, MaxAge must not be negative" if cors.max_age < 0 else ""
 
 
 def methods_problem(methods: Sequence[str]) -> str:

@@ -23,7 +23,8 @@ _OnMatch = dict[str, Any]
 
 def chain_name(chain: FilterChain) -> str:
     """Return a name that is unique in a redirected listener, and stays while other chains come and go."""
-    return f"{(*chain.addresses, *chain.server_names, '*')[0]}:{chain.port or '*'}{'?sni' * bool(chain.server_names)}"
+    server_name = f"?sni={chain.server_names[0]}" if chain.server_names else ""
+    return f"{(*chain.addresses, '*')[0]}:{chain.port or '*'}{server_name}"
 
 
 def chain_matcher(chains: Sequence[FilterChain]) -> Message:
@@ -33,14 +34,17 @@ def chain_matcher(chains: Sequence[FilterChain]) -> Message:
     port are tried: those with addresses, those with server names, and the one without either.
     """
     defaults = {chain.addresses: _choose(chain) for chain in chains if not chain.port}
-    at_address: dict[tuple[str, ...], dict[int, _OnMatch]] = defaultdict(dict)
+    at_address: dict[tuple[str, ...], dict[int, list[FilterChain]]] = defaultdict(lambda: defaultdict(list))
     at_port: dict[int, list[FilterChain]] = defaultdict(list)
     for chain in chains:
         if chain.port and chain.addresses in defaults:
-            at_address[chain.addresses][chain.port] = _choose(chain)
+            at_address[chain.addresses][chain.port].append(chain)
         elif chain.port:
             at_port[chain.port].append(chain)
-    services = {addresses: _by_port(at_address[addresses], default) for addresses, default in defaults.items()}
+    services = {
+        addresses: _by_port({port: _by_server_name(x, default) for port, x in at_address[addresses].items()}, default)
+        for addresses, default in defaults.items()
+    }
     others = _by_port({port: _within_port(items) for port, items in at_port.items()}, {})
     return matcher_pb2.Matcher(**_by_address(services, others)["matcher"])
 
@@ -77,13 +81,16 @@ def _by_address(choices: Mapping[tuple[str, ...], _OnMatch], otherwise: _OnMatch
 
 
 def _within_port(chains: Sequence[FilterChain]) -> _OnMatch:
-    choice = next((_choose(chain) for chain in chains if not chain.addresses and not chain.server_names), {})
+    choice = _by_server_name([chain for chain in chains if not chain.addresses], {})
+    return _by_address({chain.addresses: _choose(chain) for chain in chains if chain.addresses}, choice)
+
+
+def _by_server_name(chains: Sequence[FilterChain], otherwise: _OnMatch) -> _OnMatch:
+    choice = next((_choose(chain) for chain in chains if not chain.server_names), otherwise)
     names = {name: chain for chain in chains for name in chain.server_names}
     matchers = []
     for name in sorted(names, key=lambda name: (name.startswith("*"), -len(name))):
         text = {"suffix": name[1:]} if name.startswith("*") else {"exact": name}
         condition = {"input": _SERVER_NAME, "value_match": {**text, "ignore_case": True}}
         matchers.append({"predicate": {"single_predicate": condition}, "on_match": _choose(names[name])})
-    if matchers:
-        choice = _nest({"matcher_list": {"matchers": matchers}}, choice)
-    return _by_address({chain.addresses: _choose(chain) for chain in chains if chain.addresses}, choice)
+    return _nest({"matcher_list": {"matchers": matchers}}, choice) if matchers else choice

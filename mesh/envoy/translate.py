@@ -23,8 +23,8 @@ from mesh.envoy.extensions.apply import (
 )
 from mesh.envoy.extensions.plugins import plugin_resources
 from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
+from mesh.envoy.http.jwt import CLAIM_ROUTES, jwt_authentication, key_clusters, route_by_claims
 from mesh.envoy.http.jwt import FILTER as JWT_FILTER
-from mesh.envoy.http.jwt import jwt_authentication, key_clusters
 from mesh.envoy.http.normalization import refuse_unnormalized
 from mesh.envoy.http.routes import refusing_table_message, route_table_message
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
@@ -134,11 +134,20 @@ def translate_snapshot(
     if authorizations or (by_route and snapshot.routes):
         everywhere = {name for item in authorizations for name in item.policy_providers}
         config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations), everywhere)
+        if by_route and any(_matches_claims(table) for table in snapshot.routes):
+            if release >= CLAIM_ROUTES:
+                route_by_claims(config)
+            else:
+                problem(f"{describe_requirement('routing by claims', CLAIM_ROUTES)}: such routes match no request")
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
     result[FILTER] += plugin_resources(combined, release)
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}
     return update_endpoints(by_name, snapshot, problem, envoy_version, admin)
+
+
+def _matches_claims(table: RouteTable) -> bool:
+    return any(header.provider for host in table.hosts for route in host.routes for header in route.match.headers)
 
 
 def differs_only_in_endpoints(previous: Snapshot, snapshot: Snapshot) -> bool:

@@ -137,6 +137,11 @@ def _bind_route(
         return
     failed = f"failed to bind route {route.name} to gateway {parent.name}"
     listeners = [item for item in gateway.listeners or () if parent.section_name in ("", item.name)]
+    if isinstance(route, TCPRouteConfigEntry) and route.ports:
+        listeners = [item for item in listeners if item.port in route.ports]
+        if not listeners:
+            yield _condition("Bound", False, "FailedToBind", f"{failed}: no listener has one of its Ports", parent)
+            return
     protocol = "http" if isinstance(route, HTTPRouteConfigEntry) else route.protocol or "tcp"
     protocols = {"http": tuple(L7_PROTOCOLS), "tcp": ("tcp", "tls")}.get(protocol, (protocol,))
     compatible = [item for item in listeners if item.protocol in protocols]

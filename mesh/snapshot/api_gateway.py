@@ -15,7 +15,7 @@ from mesh.snapshot.authorization import compose_provider
 from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import MAX_WEIGHT
-from mesh.snapshot.gateway_routes import Rank, RouteComposer, ranked_matches
+from mesh.snapshot.gateway_routes import Rank, RouteComposer, ranked_matches, resolve_claims
 from mesh.snapshot.gateway_tls import PortChains, add_key_pair
 from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
 from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, TcpProxy, UdpListener
@@ -190,12 +190,14 @@ class _Port:
             yield VirtualHost(host, (host,), tuple(pin_shares(routes)))
 
     def _ranked_routes(self, listener: APIGatewayListener, entry: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, Route]]:
+        providers = sorted({name for policy in self._draft.policies for name in policy.jwt_providers or ()})
         for rank, match, rule in ranked_matches(entry):
             tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, rule))))
             # Requests that need a token must never fall through to a later route, which may need none.
             route = self._composer.route(rule, entry.namespace, self._port) or (_UNAVAILABLE if tokens else None)
             if route is not None:
-                yield rank, msgspec.structs.replace(route, match=match, tokens=tokens)
+                for resolved in resolve_claims(match, providers):
+                    yield rank, msgspec.structs.replace(route, match=resolved, tokens=tokens)
 
     def _misdirected_hosts(self, own: str) -> Iterator[VirtualHost]:
         """Yield the hosts of the other listeners; their status tells clients to open another connection."""

@@ -1,7 +1,6 @@
 """The routes of an API gateway: its rules, their order, and the clusters of their services."""
 
 import itertools
-import re
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
@@ -13,7 +12,7 @@ from mesh.snapshot import requests
 from mesh.snapshot.calls.extensions import scale_copies
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options
-from mesh.snapshot.route_filters import compose_fault, compose_persistence
+from mesh.snapshot.route_filters import compose_cors, compose_fault, compose_persistence, compose_regex_rewrite
 from mesh.snapshot.traffic import (
     Traffic,
     backend_tls,
@@ -31,7 +30,6 @@ from model.namespaces import resolve
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
-    HTTPCors,
     HTTPFilters,
     HTTPHeaderMatch,
     HTTPMatch,
@@ -104,7 +102,7 @@ class RouteComposer:
         """Return the route of a rule at a port, without conditions; None while none of its services is known."""
         fault = compose_fault(rule.filters.fault)
         responses = _merge_header_changes((rule.response_filters,))
-        cors = _compose_cors(rule.filters.cors) if rule.filters.cors is not None else None
+        cors = compose_cors(rule.filters.cors)
         if responds_locally(rule):
             target = _compose_redirect(rule.filters.redirect, port) if rule.filters.redirect is not None else None
             response = compose_direct_response(rule.filters.direct_response)
@@ -145,6 +143,7 @@ class RouteComposer:
             clusters=tuple(clusters),
             prefix_rewrite="" if rewrite.whole else rewrite.path,
             path_rewrite=rewrite.path if rewrite.whole else "",
+            regex_rewrite=compose_regex_rewrite(rewrite.regex),
             host=rewrite.host,
             copies=tuple(
                 compose_mirrors(self._draft, filters.mirrors or (), namespace, self._trust_domain, self._certificate)
@@ -202,21 +201,6 @@ def _merge_limits(first: IngressServiceConfig, second: IngressServiceConfig) -> 
     )
 
 
-def _compose_cors(config: HTTPCors) -> requests.CorsPolicy:
-    """Return the policy of a route. A `*` in the host of an origin stands for any number of labels."""
-    return requests.CorsPolicy(
-        origins=tuple(
-            ".*" if origin == "*" else re.escape(origin).replace(r"\*", "[^/:]+")
-            for origin in config.allow_origins or ()
-        ),
-        methods=tuple(config.allow_methods or ()),
-        headers=tuple(config.allow_headers or ()),
-        exposed_headers=tuple(config.expose_headers or ()),
-        credentials=config.allow_credentials,
-        max_age=config.max_age // SECOND,
-    )
-
-
 def _specificity(match: requests.RequestMatch) -> Rank:
     """Return a rank that is lowest for the most specific match."""
     kind = 0 if match.path_exact else 1 if match.path_regex else 2
@@ -240,7 +224,24 @@ def _header_matches(config: HTTPHeaderMatch) -> Iterable[requests.HeaderMatch]:
     """Yield the conditions for a header. An inverted comparison is only met by requests that have the header."""
     if config.invert and config.match != "present":
         yield requests.HeaderMatch(config.name, present=True)
-    yield msgspec.structs.replace(_with_condition(requests.HeaderMatch(config.name), config), invert=config.invert)
+    yield _with_condition(
+        requests.HeaderMatch(config.name, invert=config.invert, claim=tuple(config.claim or ())), config
+    )
+
+
+def resolve_claims(match: requests.RequestMatch, providers: Iterable[str]) -> Iterator[requests.RequestMatch]:
+    """Yield a match; if it has claims, one for each provider and for each form that the claims may have."""
+    if not any(header.claim for header in match.headers):
+        yield match
+        return
+    for provider in providers:
+        forms = (
+            [msgspec.structs.replace(header, provider=provider, is_list=is_list) for is_list in (False, True)]
+            if header.claim
+            else [header]
+            for header in match.headers
+        )
+        yield from (msgspec.structs.replace(match, headers=headers) for headers in itertools.product(*forms))
 
 
 def _with_condition(part: Condition, config: HTTPHeaderMatch | HTTPQueryMatch) -> Condition:

@@ -20,7 +20,8 @@ class Part(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True):
 class HeaderMatch(Part, frozen=True):
     """A condition on a header: present, or one of the strings. `invert` also matches an absent header.
 
-    `ignores_case` is for all strings but `regex`.
+    `ignores_case` is for all strings but `regex`. With a `provider` it is on a `claim` of that provider's verified
+    token instead, or on one of its items if it `is_list`.
     """
 
     name: str
@@ -32,6 +33,9 @@ class HeaderMatch(Part, frozen=True):
     invert: bool = False
     contains: str = ""
     ignores_case: bool = False
+    claim: tuple[str, ...] = ()
+    provider: str = ""
+    is_list: bool = False
 
 
 class HeaderCondition(Protocol):
@@ -174,6 +178,8 @@ class CorsPolicy(Part, frozen=True):
     exposed_headers: tuple[str, ...] = ()
     credentials: bool = False
     max_age: int = 0
+    forwards_preflights: bool = False
+    """Whether the preflight requests of other sites reach the service."""
 
 
 class Fault(Part, frozen=True):
@@ -183,6 +189,7 @@ class Fault(Part, frozen=True):
     delay_percent: float = 100.0
     status: int = 0
     status_percent: float = 100.0
+    grpc_status: int = 0
 
 
 class Persistence(Part, frozen=True):
@@ -224,6 +231,8 @@ class Route(Part, frozen=True):
     prefix_rewrite: str = ""
     path_rewrite: str = ""
     """Replaces the whole path."""
+    regex_rewrite: tuple[str, str] | None = None
+    """An expression, and what replaces its matches in the path."""
     host: str = ""
     """Replaces the host of the request."""
     copies: tuple[Mirror, ...] = ()

@@ -1,4 +1,4 @@
-"""Faults and session persistence, which are common to gateway routes and mesh routes."""
+"""CORS, faults and session persistence, which are common to gateway routes and mesh routes."""
 
 import hashlib
 import re
@@ -9,16 +9,37 @@ import msgspec
 from mesh.extensions.rules import STICKY
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.requests import Fault, HeaderMatch, Persistence, Route
+from mesh.snapshot.requests import CorsPolicy, Fault, HeaderMatch, Persistence, Route
 from model.go.durations import SECOND
-from model.structs.routing import HTTPFault, SessionPersistence
+from model.structs.routing import HTTPCors, HTTPFault, RegexRewrite, SessionPersistence
+
+
+def compose_cors(config: HTTPCors | None) -> CorsPolicy | None:
+    """Convert the CORS policy of an entry. A `*` in the host of an origin stands for any number of labels."""
+    if config is None:
+        return None
+    origins = (".*" if item == "*" else re.escape(item).replace(r"\*", "[^/:]+") for item in config.allow_origins or ())
+    return CorsPolicy(
+        origins=(*origins, *(config.origin_patterns or ())),
+        methods=tuple(config.allow_methods or ()),
+        headers=tuple(config.allow_headers or ()),
+        exposed_headers=tuple(config.expose_headers or ()),
+        credentials=config.allow_credentials,
+        max_age=config.max_age // SECOND,
+        forwards_preflights=config.forward_preflights,
+    )
+
+
+def compose_regex_rewrite(config: RegexRewrite | None) -> tuple[str, str] | None:
+    """Convert the rewriting of paths by an expression."""
+    return None if config is None else (config.pattern, config.substitution)
 
 
 def compose_fault(config: HTTPFault | None) -> Fault | None:
     """Convert the faults of an entry."""
     if config is None:
         return None
-    return Fault(config.delay / SECOND, config.delay_percent, config.status, config.status_percent)
+    return Fault(config.delay / SECOND, config.delay_percent, config.status, config.status_percent, config.grpc_status)
 
 
 def compose_persistence(config: SessionPersistence | None) -> Persistence | None:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming, telemetry_socket
-from mesh.chains import dialed_routes
+from mesh.chains import dialed_routes, for_caller
 from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import (
     BARRED_STATS,
@@ -16,6 +16,7 @@ from mesh.naming import (
     UNKNOWN_STATS,
 )
 from mesh.services.central_defaults import TRANSPARENT
+from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.calls.extensions import cluster_extensions
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
@@ -216,7 +217,8 @@ class _TransparentListener:
             local = (item for item in (chain.targets or {}).values() if item.datacenter == draft.datacenter)
             target = next(map(_target_service, local), service)
             ports = draft.instances(Endpoints(target.service, draft.datacenter, namespace=target.namespace)).ports
-        dialed = sorted(dialed_routes(routed.nodes[routed.start_node]))
+        start = for_caller(routed.nodes[routed.start_node], lambda callers: selects_caller(callers, draft.service))
+        dialed = sorted(dialed_routes(start))
         ports = (*ports, *(("", number) for number in dialed))
         return instances if ports == instances.ports else msgspec.structs.replace(instances, ports=ports)
 
@@ -290,19 +292,20 @@ class _TransparentListener:
         counts = Counter(by_number.values())
         return dict(sorted(by_number.items(), key=lambda item: (counts[item[1]], item[0]))[:MAX_PORT_NUMBERS])
 
-    def _virtual_address_chains(self, upstream: Upstream, instances: Instances) -> Iterator[FilterChain]:
-        """Yield the chains for a service's virtual address: one for each named port, and the default one."""
-        chain = self._upstreams.filter_chain(upstream, instances.virtual)
-        if chain is not None:
-            yield chain
+    def _virtual_address_chains(self, upstream: Upstream, instances: Instances) -> list[FilterChain]:
+        """Return the chains for a service's virtual address: one for each named port, and the default one."""
+        chains = self._upstreams.filter_chains(upstream, instances.virtual)
         config = {key: value for key, value in (upstream.config or {}).items() if key != "protocol"}
         for number, name in self._ports_by_number(upstream.destination_name, instances.ports).items():
             port_upstream = msgspec.structs.replace(upstream, destination_port=name, config=config)
-            chain = self._upstreams.filter_chain(port_upstream, instances.virtual, 0 if name else number)
-            if chain is None:  # No service at all, rather than the default port.
+            found = self._upstreams.filter_chains(port_upstream, instances.virtual, 0 if name else number)
+            if not found:  # No service at all, rather than the default port.
                 stat_prefix = naming.unknown_port_stats(upstream.destination_name, upstream.destination_namespace)
-                chain = FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)
-            yield msgspec.structs.replace(chain, port=number)
+                found = [FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)]
+            if name:
+                chains = [chain for chain in chains if chain.port != number]
+            chains += (msgspec.structs.replace(found[0], port=number), *(x for x in found[1:] if x.port == number))
+        return chains
 
     def _direct_chains(self, service: _VirtualService, instances: Instances) -> Iterator[FilterChain]:
         """Yield the chains for calls to single instances by their own addresses, as for a replicated database.

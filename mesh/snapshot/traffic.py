@@ -7,9 +7,10 @@ from typing import NamedTuple, cast
 import msgspec
 
 from mesh import naming
-from mesh.chains import L7_PROTOCOLS, dialed_routes
+from mesh.chains import L7_PROTOCOLS, dialed_routes, for_caller
 from mesh.extensions import own
 from mesh.services.localities import BY_LOCALITY
+from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.calls.extensions import (
     cluster_extensions,
     compose_extension,
@@ -46,7 +47,13 @@ from mesh.snapshot.requests import (
     WeightedCluster,
     header_match,
 )
-from mesh.snapshot.route_filters import compose_fault, compose_persistence, pin_shares
+from mesh.snapshot.route_filters import (
+    compose_cors,
+    compose_fault,
+    compose_persistence,
+    compose_regex_rewrite,
+    pin_shares,
+)
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from model.go.durations import SECOND
 from model.kinds import ServiceKind
@@ -64,6 +71,7 @@ from model.structs.discovery_chain import (
 )
 from model.structs.routing import (
     BackendTLS,
+    CallerSelector,
     HTTPDirectResponse,
     HTTPHeaderModifiers,
     HTTPMirror,
@@ -126,6 +134,14 @@ def parse_upstream_options(settings: Settings) -> UpstreamOptions:
     )
 
 
+class NamedTraffic(NamedTuple):
+    """The clusters for connections whose own TLS asks for some server names; see `TCPRoute` for the number `dialed`."""
+
+    server_names: tuple[str, ...]
+    dialed: int
+    clusters: tuple[WeightedCluster, ...]
+
+
 class Traffic(NamedTuple):
     """The clusters for TCP connections, and the routes for HTTP requests, the first matching one first.
 
@@ -138,6 +154,7 @@ class Traffic(NamedTuple):
     dialed: Mapping[int, tuple[Route, ...]] = {}
     declared_protocol: str = ""
     """The protocol as declared in the entries; for `udp`, the effective protocol is "tcp"."""
+    by_server_name: tuple[NamedTraffic, ...] = ()
 
 
 def backend_tls(config: BackendTLS | None, certificate: str = "") -> ClientTls | None:
@@ -229,13 +246,33 @@ class _ChainTranslator:
         self._protocol = cast(AppProtocol, chain.protocol if chain.protocol in L7_PROTOCOLS else "tcp")
 
     def traffic(self) -> Traffic:
-        start = self._nodes[self._chain.start_node]
+        if self._chain.tcp_routes:
+            return self._tcp_traffic()
+        start = for_caller(self._nodes[self._chain.start_node], self._is_caller)
         if start.type == "router":
             routes = self._routes(start.routes or ())
             dialed = {number: (*self._routes(items), routes[-1]) for number, items in dialed_routes(start).items()}
             return Traffic(self._protocol, (), routes, dialed)
         route = self._route(ServiceRoute(), self._chain.start_node)
         return Traffic(self._protocol, route.clusters, (route,), declared_protocol=self._chain.protocol)
+
+    def _is_caller(self, selector: CallerSelector | None) -> bool:
+        return selects_caller(selector, self._draft.service)
+
+    def _tcp_traffic(self) -> Traffic:
+        """Return the traffic by the TCP routes up to the first that takes all of this proxy's connections."""
+        named = []
+        for route in self._chain.tcp_routes or ():
+            if not self._is_caller(route.definition.callers):
+                continue
+            clusters = tuple(self._weighted_cluster(split) for split in route.splits or () if split.weight)
+            if not route.definition.server_names:
+                break
+            named.append(NamedTraffic(tuple(route.definition.server_names), route.definition.dialed_port, clusters))
+        else:
+            clusters = self._clusters_behind(self._chain.start_node)
+        routes = (Route(clusters, RequestMatch(path_prefix="/")),)
+        return Traffic("tcp", clusters, routes, declared_protocol=self._chain.protocol, by_server_name=tuple(named))
 
     def default_clusters(self) -> tuple[WeightedCluster, ...]:
         """Return the clusters of the default route."""
@@ -255,6 +292,7 @@ class _ChainTranslator:
                 redirect=compose_redirect(destination.redirect) if destination.redirect is not None else None,
                 direct_response=compose_direct_response(destination.direct_response),
                 response_headers=header_changes(destination.response_headers),
+                cors=compose_cors(destination.cors),
                 fault=compose_fault(destination.fault),
             )
         balancer = self._nodes[next_key].load_balancer
@@ -263,6 +301,8 @@ class _ChainTranslator:
             match=request_match(match.http),
             prefix_rewrite=destination.prefix_rewrite,
             path_rewrite=destination.path_rewrite,
+            regex_rewrite=compose_regex_rewrite(destination.regex_rewrite),
+            cors=compose_cors(destination.cors),
             host=destination.host_rewrite,
             copies=tuple(
                 compose_mirrors(

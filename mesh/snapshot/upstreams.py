@@ -50,7 +50,7 @@ class Upstreams:
         traffic = self._traffic(upstream, settings)
         if traffic is None:
             return
-        chain = self._traffic_chain(upstream, traffic)
+        chains = self._traffic_chains(upstream, traffic)
         address = upstream.local_bind_socket_path or upstream.local_bind_address or "127.0.0.1"
         if address == "localhost":
             address = "127.0.0.1"
@@ -64,7 +64,7 @@ class Upstreams:
                 address,
                 port,
                 "outbound",
-                (chain,),
+                tuple(chains),
                 socket_mode=upstream.local_bind_socket_mode,
                 balance_connections=bool(settings.choice("balance_outbound_connections", (EXACT_BALANCE,))),
                 upstream=_service_label(upstream),
@@ -74,10 +74,28 @@ class Upstreams:
         if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.string("protocol")):
             add_udp_listener(self._draft, self._draft.listeners[-1], upstream, settings)
 
-    def filter_chain(self, upstream: Upstream, addresses: tuple[str, ...], dialed: int = 0) -> FilterChain | None:
-        """Return the chain for calls to an upstream, or for those `dialed` at a number; None while it is unknown."""
+    def filter_chains(self, upstream: Upstream, addresses: tuple[str, ...], dialed: int = 0) -> list[FilterChain]:
+        """Return the chains for calls to an upstream, or for those `dialed` at a number; none while it is unknown.
+
+        Those after the first are for server names, each at its own port number.
+        """
         traffic = self._traffic(upstream, self._settings(upstream))
-        return self._traffic_chain(upstream, traffic, addresses, dialed) if traffic is not None else None
+        return self._traffic_chains(upstream, traffic, addresses, dialed) if traffic is not None else []
+
+    def _traffic_chains(
+        self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
+    ) -> list[FilterChain]:
+        chains = [self._traffic_chain(upstream, traffic, addresses, dialed)]
+        taken = set[tuple[int, str]]()
+        for named in traffic.by_server_name:
+            port = named.dialed if addresses else 0
+            names = tuple(name for name in dict.fromkeys(named.server_names) if (port, name) not in taken)
+            taken.update((port, name) for name in names)
+            # At all ports, waiting for a handshake would delay every service whose server speaks first.
+            if names and not dialed and (port or not addresses):
+                proxy = TcpProxy(named.clusters)
+                chains.append(msgspec.structs.replace(chains[0], proxy=proxy, server_names=names, port=port))
+        return chains
 
     def _traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
         if upstream.destination_type == PREPARED_QUERY:
@@ -108,7 +126,7 @@ class Upstreams:
             return dependency
         own = msgspec.structs.replace(dependency, service=router, namespace=self._draft.namespace)
         chain = self._draft.require(own)
-        return own if chain is not None and chain.has_router else dependency
+        return own if chain is not None and (chain.has_router or chain.tcp_routes) else dependency
 
     def _chain_dependency(self, upstream: Upstream, settings: Settings) -> Chain:
         return Chain(

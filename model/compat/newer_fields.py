@@ -33,6 +33,7 @@ from model.structs.api_gateway import (
     RetryFilter,
     TCPRouteConfigEntry,
     TCPService,
+    URLRewrite,
 )
 from model.structs.catalog import HealthCheck
 from model.structs.catalog_rpc import RegisterRequest
@@ -53,7 +54,10 @@ from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import Intention, IntentionHTTPHeaderPermission, IntentionRequest
 from model.structs.jwt import RemoteJWKS
 from model.structs.routing import (
+    HTTPCors,
+    HTTPFault,
     HTTPMirror,
+    ServiceResolverConfigEntry,
     ServiceRouteDestination,
     ServiceRouteHTTPMatch,
     ServiceRouteMatch,
@@ -102,6 +106,14 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         IngressGatewayConfigEntry: ("client_address",),
         LinkedService: ("external",),
         MeshConfigEntry: ("client_address",),
+        HTTPCors: ("forward_preflights", "origin_patterns"),
+        HTTPFault: ("grpc_status",),
+        HTTPHeaderMatch: ("claim",),
+        ServiceResolverConfigEntry: ("tcp_routes",),
+        ServiceRouteDestination: ("cors", "regex_rewrite"),
+        ServiceRouteMatch: ("callers",),
+        TCPRouteConfigEntry: ("ports",),
+        URLRewrite: ("regex",),
     },
 }
 """The fields that each format has added."""

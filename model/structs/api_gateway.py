@@ -9,13 +9,18 @@ from model.structs.config_entries import ClientAddressConfig, GatewayTLSConfig, 
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import (
     BackendTLS,
+    HTTPCors,
     HTTPDirectResponse,
     HTTPFault,
     HTTPMirror,
     HTTPRedirect,
+    RegexRewrite,
     ServiceRouteDestination,
     SessionPersistence,
 )
+
+CLAIM_HEADER = "@claim"
+"""No request has a header of this name, so a gateway that does not know claims matches none."""
 
 
 class ResourceReference(Wire, frozen=True):
@@ -141,11 +146,12 @@ class BoundAPIGatewayConfigEntry(Wire, frozen=True):
 
 
 class URLRewrite(Wire, frozen=True):
-    """The path that replaces the matched prefix, or the `whole` path; and another host."""
+    """The path that replaces the matched prefix, or the `whole` path, or else a `regex`; and another host."""
 
     path: str = ""
     whole: Annotated[bool, OMIT, WIRE_OMIT] = False
     host: Annotated[str, OMIT, WIRE_OMIT] = ""
+    regex: Annotated[RegexRewrite | None, OMIT, WIRE_OMIT] = None
 
 
 class RetryFilter(Wire, frozen=True):
@@ -189,21 +195,6 @@ class HTTPHeaderFilter(Wire, frozen=True):
     set: dict[str, str] | None = None
 
 
-class HTTPCors(Wire, frozen=True):
-    """Sites whose pages may call a service (CORS).
-
-    Origins are `https://shop.example`, with `*` for a part of the host, or `*` for all. `*` also stands for all methods
-    and headers. `max_age` is how long browsers cache the response.
-    """
-
-    allow_origins: list[str] | None = None
-    allow_methods: list[str] | None = None
-    allow_headers: list[str] | None = None
-    expose_headers: list[str] | None = None
-    allow_credentials: bool = False
-    max_age: ReadableDuration = 0
-
-
 class HTTPFilters(Wire, frozen=True):
     """Changes to requests, retries, timeouts, and the tokens that requests need."""
 
@@ -227,12 +218,16 @@ class HTTPResponseFilters(Wire, frozen=True):
 
 
 class HTTPHeaderMatch(Wire, frozen=True):
-    """A condition on a header; with `invert` its value must differ, or the header must be missing."""
+    """A condition on a header; with `invert` its value must differ, or the header must be missing.
+
+    With the name `CLAIM_HEADER`, it is on the `claim` at that path in a token that the gateway's policies verify.
+    """
 
     match: str = ""
     name: str = ""
     value: str = ""
     invert: Annotated[bool, OMIT, WIRE_OMIT] = False
+    claim: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
 
 
 class HTTPPathMatch(Wire, frozen=True):
@@ -324,7 +319,7 @@ class TCPRouteConfigEntry(Wire, frozen=True):
     """tcp-route: routes connections from API gateways to services; at "tls" listeners, by server name.
 
     `server_names` may begin with `*.`; without any the route accepts all connections of its listener. If `protocol` is
-    "udp", it routes the datagrams of UDP listeners instead.
+    "udp", it routes the datagrams of UDP listeners instead. With `ports`, it binds only to listeners at these.
     """
 
     kind: str = ""
@@ -333,6 +328,7 @@ class TCPRouteConfigEntry(Wire, frozen=True):
     services: list[TCPService] | None = None
     server_names: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
     protocol: Annotated[str, OMIT, WIRE_OMIT] = ""
+    ports: Annotated[list[int] | None, OMIT, WIRE_OMIT] = None
     meta: Annotated[dict[str, str] | None, OMIT] = None
     status: Status = Status()
     hash: Annotated[int, OMIT] = 0

@@ -12,6 +12,7 @@ from model.structs.routing import (
     ServiceResolverSubset,
     ServiceRoute,
     ServiceSplit,
+    TCPRoute,
 )
 
 
@@ -47,12 +48,21 @@ class DiscoverySplit(Wire, frozen=True):
     weight: Float32 = 0.0
 
 
+class DiscoveryTCPRoute(Wire, frozen=True):
+    """A route for connections, and its shares, which lead to resolvers."""
+
+    definition: TCPRoute = TCPRoute()
+    splits: list[DiscoverySplit] | None = None
+
+
 class DiscoveryGraphNode(Wire, frozen=True):
     """A node of the chain: router, splitter or resolver.
 
     Routes with a `DialedPort` are kept separate, so that readers that do not support that condition never apply them.
+    If some routes have `Callers`, only `caller_routes` has them: it lists all routes of the router in their order.
     """
 
+    caller_routes: Annotated[list[DiscoveryRoute] | None, OMIT, WIRE_OMIT] = None
     dialed_routes: Annotated[list[DiscoveryRoute] | None, OMIT, WIRE_OMIT] = None
     load_balancer: Annotated[LoadBalancer | None, OMIT] = None
     name: str = ""
@@ -105,6 +115,7 @@ class CompiledDiscoveryChain(Wire, frozen=True):
     service_name: str = ""
     start_node: Annotated[str, OMIT] = ""
     targets: Annotated[dict[str, DiscoveryTarget] | None, OMIT] = None
+    tcp_routes: Annotated[list[DiscoveryTCPRoute] | None, Name("TCPRoutes"), OMIT, WIRE_OMIT] = None
 
     @property
     def has_router(self) -> bool:

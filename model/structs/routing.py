@@ -70,9 +70,11 @@ class ServiceRouteMatch(Wire, frozen=True):
     """The conditions of a route. It applies to calls to the named `port`, or else to the default port.
 
     With a `dialed_port`, it applies to calls that transparent proxies receive at that port number and would otherwise
-    send to the default port; the other routes then do not apply to those calls.
+    send to the default port; the other routes then do not apply to those calls. With `callers`, other
+    proxies skip the route.
     """
 
+    callers: Annotated[CallerSelector | None, OMIT, WIRE_OMIT] = None
     dialed_port: Annotated[int, OMIT, WIRE_OMIT] = 0
     http: Annotated[ServiceRouteHTTPMatch | None, OMIT] = None
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
@@ -100,12 +102,13 @@ class HTTPDirectResponse(Wire, frozen=True):
 
 
 class HTTPFault(Wire, frozen=True):
-    """Injected faults: some requests wait for a `delay`, and some get a `status` in place of a response."""
+    """Injected faults: some requests wait for a `delay`, and some get a `status` or a `grpc_status` at once."""
 
     delay: Annotated[ReadableDuration, OMIT] = 0
     delay_percent: float = 100.0
     status: Annotated[int, OMIT] = 0
     status_percent: float = 100.0
+    grpc_status: Annotated[int, Name("GRPCStatus"), OMIT, WIRE_OMIT] = 0
 
 
 class SessionPersistence(Wire, frozen=True):
@@ -141,15 +144,41 @@ class HTTPMirror(Wire, frozen=True):
     namespace: NamespaceReference = ""
 
 
+class HTTPCors(Wire, frozen=True):
+    """Sites whose pages may call a service (CORS).
+
+    Origins are `https://shop.example`, with `*` for a part of the host, or `*` for all. `*` also stands for all methods
+    and headers. `max_age` is how long browsers cache the response. `origin_patterns` are regular expressions for
+    further origins. With `forward_preflights`, the service responds to the preflight requests of other sites.
+    """
+
+    allow_origins: list[str] | None = None
+    allow_methods: list[str] | None = None
+    allow_headers: list[str] | None = None
+    expose_headers: list[str] | None = None
+    allow_credentials: bool = False
+    max_age: ReadableDuration = 0
+    origin_patterns: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    forward_preflights: Annotated[bool, OMIT, WIRE_OMIT] = False
+
+
+class RegexRewrite(Wire, frozen=True):
+    r"""Replaces the parts of a path that match a `pattern`; in the `substitution`, `\1` stands for its first group."""
+
+    pattern: str = ""
+    substitution: str = ""
+
+
 class ServiceRouteDestination(Wire, frozen=True):
     """The destination of a route, and changes to its requests.
 
     A `redirect` or a `direct_response` responds at once. `path_rewrite` replaces the whole path, `host_rewrite` the
     host; `mirrors` get copies. Each attempt may take `per_try_timeout`, and is repeated if `retry_on` has
     gateway-error, 5xx or reset, after up to `retry_backoff`. `port` is a named port of the service. Consul has none of
-    these, nor `fault` and `session_persistence`.
+    these, nor `cors`, `fault`, `regex_rewrite` and `session_persistence`.
     """
 
+    cors: Annotated[HTTPCors | None, Name("CORS"), OMIT, WIRE_OMIT] = None
     direct_response: Annotated[HTTPDirectResponse | None, OMIT, WIRE_OMIT] = None
     fault: Annotated[HTTPFault | None, OMIT, WIRE_OMIT] = None
     host_rewrite: Annotated[str, OMIT, WIRE_OMIT] = ""
@@ -163,6 +192,7 @@ class ServiceRouteDestination(Wire, frozen=True):
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
     prefix_rewrite: Annotated[str, OMIT] = ""
     redirect: Annotated[HTTPRedirect | None, OMIT, WIRE_OMIT] = None
+    regex_rewrite: Annotated[RegexRewrite | None, OMIT, WIRE_OMIT] = None
     request_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
     request_timeout: Annotated[ReadableDuration, OMIT] = 0
     response_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
@@ -331,6 +361,20 @@ class ServiceResolverFailover(Wire, frozen=True):
     targets: Annotated[list[ServiceResolverFailoverTarget] | None, OMIT] = None
 
 
+class TCPRoute(Wire, frozen=True):
+    """Divides the connections to a service among `splits`, where its protocol has no requests; the first match applies.
+
+    It may be for some `callers`, some named `ports` ("" is the default one), and the `server_names` of the caller's
+    own TLS, which may begin with `*.`. Transparent proxies look for those at the number `dialed_port` only.
+    """
+
+    callers: Annotated[CallerSelector | None, OMIT] = None
+    dialed_port: Annotated[int, OMIT] = 0
+    ports: Annotated[list[str] | None, OMIT] = None
+    server_names: Annotated[list[str] | None, OMIT] = None
+    splits: list[ServiceSplit] | None = None
+
+
 class ServiceResolverConfigEntry(Wire, frozen=True):
     """service-resolver: the instances that a name resolves to."""
 
@@ -345,6 +389,7 @@ class ServiceResolverConfigEntry(Wire, frozen=True):
     redirect: Annotated[ServiceResolverRedirect | None, OMIT] = None
     request_timeout: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0
     subsets: Annotated[dict[str, ServiceResolverSubset] | None, OMIT] = None
+    tcp_routes: Annotated[list[TCPRoute] | None, Name("TCPRoutes"), OMIT, WIRE_OMIT] = None
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0

@@ -9,9 +9,7 @@ from mesh.documents import consul
 from mesh.documents.document import Fields
 from mesh.documents.gateway_api import route_rules
 from mesh.documents.names import INVALID_KIND, NOT_FOUND
-from model.go.durations import SECOND
 from model.structs.api_gateway import (
-    HTTPCors,
     HTTPFilters,
     HTTPHeaderFilter,
     HTTPHeaderMatch,
@@ -26,10 +24,8 @@ from model.structs.api_gateway import (
     URLRewrite,
 )
 from model.structs.intentions import IntentionJWTRequirement
-from model.structs.routing import HTTPMirror, HTTPRedirect
+from model.structs.routing import HTTPCors, HTTPMirror, HTTPRedirect
 
-_DEFAULT_MAX_AGE = 5
-"""Seconds for which browsers remember a CORS policy by default."""
 _NO_SERVICE = HTTPService(weight=1, refuse=True)
 
 
@@ -104,7 +100,7 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
     for item in fields.objects("filters"):
         kind = item.required("type")
         settings = item.object(route_rules.filter_field(kind))
-        if settings is None or kind not in (*route_rules.FILTERS, "CORS", "ExtensionRef"):
+        if settings is None or kind not in (*route_rules.FILTERS, "ExtensionRef"):
             fields.document.note(item.path, f"{kind} has no counterpart, so these requests are answered with 500")
             raise _UnsupportedFilter
         if kind == "RequestHeaderModifier":
@@ -117,7 +113,7 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
         elif kind == "RequestRedirect":
             redirect = route_rules.read_redirect(settings)
         elif kind == "CORS":
-            cors = _read_cors(settings)
+            cors = route_rules.read_cors(settings)
         elif kind == "ExtensionRef":
             jwt = _read_auth_filter(settings, references, is_second=jwt is not None)
         else:
@@ -140,18 +136,6 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
         session_persistence=route_rules.read_persistence(fields),
     )
     return result, HTTPResponseFilters(responses) if responses else None
-
-
-def _read_cors(fields: Fields) -> HTTPCors:
-    max_age = fields.integer("maxAge")
-    return HTTPCors(
-        allow_origins=fields.strings("allowOrigins") or None,
-        allow_methods=fields.strings("allowMethods") or None,
-        allow_headers=fields.strings("allowHeaders") or None,
-        expose_headers=fields.strings("exposeHeaders") or None,
-        allow_credentials=fields.flag("allowCredentials"),
-        max_age=(_DEFAULT_MAX_AGE if max_age is None else max_age) * SECOND,
-    )
 
 
 def _read_headers(fields: Fields) -> HTTPHeaderFilter:

@@ -15,7 +15,13 @@ from mesh.documents.gateway_api.policies import (
     translate_gateway_policy,
     translate_route_auth_filter,
 )
-from mesh.documents.gateway_api.service_routes import ServiceParent, add_service_routes, read_service_parent
+from mesh.documents.gateway_api.service_routes import (
+    LINKERD,
+    ServiceParent,
+    add_connection_routes,
+    add_service_routes,
+    read_service_parent,
+)
 from mesh.documents.gateways import host_fields
 from mesh.documents.names import INVALID_KIND, INVALID_TLS, NOT_PERMITTED, WRONG_PROTOCOL, Place, Unresolved
 from model.kinds import EntryKind
@@ -46,9 +52,9 @@ def _read_parents(draft: Draft, spec: Fields) -> _Parents:
             reference.required("name"),
             reference.string("namespace", own_namespace),
         )
-        reference.ignore("group")
+        group = reference.string("group")
         if kind == "Service":
-            result.services.append(read_service_parent(draft, reference, namespace, name))
+            result.services.append(read_service_parent(draft, reference, group, namespace, name))
         elif kind == "Gateway":
             section = reference.string("sectionName")
             if namespace != own_namespace and not _accepts_all_namespaces(draft, namespace, name, section):
@@ -169,8 +175,11 @@ def _translate_tcp_route(document: Document, draft: Draft) -> None:
     """Translate a TCPRoute, a TLSRoute or a UDPRoute."""
     spec, is_udp = document.spec(), document.reference.kind == "UDPRoute"
     parents = _read_parents(draft, spec)
+    if parents.services and (parents.gateways or document.reference.kind != "TCPRoute"):
+        raise spec.refuse("parentRefs", "has no counterpart other than gateways, or else Services for a TCPRoute")
     if parents.services:
-        raise spec.refuse("parentRefs", "has no counterpart other than gateways")
+        add_connection_routes(document, draft, spec, parents.services)
+        return
     hosts = spec.strings("hostnames")
     rules = spec.objects("rules")
     if len(rules) > 1:
@@ -225,6 +234,7 @@ KINDS = {
     (consul.GROUP, "RouteAuthFilter"): translate_route_auth_filter,
     (GROUP, "HTTPRoute"): _translate_http_route,
     (GROUP, "GRPCRoute"): _translate_http_route,
+    (LINKERD, "HTTPRoute"): _translate_http_route,
     (GROUP, "TCPRoute"): _translate_tcp_route,
     (GROUP, "TLSRoute"): _translate_tcp_route,
     (GROUP, "UDPRoute"): _translate_tcp_route,

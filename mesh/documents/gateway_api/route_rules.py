@@ -11,9 +11,12 @@ from mesh.chains import merge_header_modifiers
 from mesh.documents.document import Fields
 from mesh.documents.names import Place
 from mesh.documents.routing import Backend, Route, fixed_response
+from model.go.durations import SECOND
 from model.structs import routing
 
 ROOT = "/"
+_DEFAULT_MAX_AGE = 5
+"""Seconds for which browsers remember a CORS policy by default."""
 _NO_SETTINGS = routing.ServiceRouteDestination()
 BackendReader = Callable[[Fields], Place]
 """Returns the service of a reference. Raises DocumentRefused."""
@@ -30,10 +33,12 @@ class _Filters(NamedTuple):
     prefix: str = ""
 
 
-def read_rule(fields: Fields, is_grpc: bool, resolve_service: BackendReader) -> list[tuple[Route, ...]]:
+def read_rule(
+    fields: Fields, is_grpc: bool, resolve_service: BackendReader, default: Backend | None = None
+) -> list[tuple[Route, ...]]:
     """Translate a rule into the routes for each of its matches.
 
-    Requests without a valid backend get a 500, as the Gateway API requires.
+    Requests without a valid backend get a 500, as the Gateway API requires, unless a rule without any has a `default`.
     """
     fields.ignore("name")
     matches = fields.objects("matches") or [Fields({}, fields.path_of("matches"), fields.document)]
@@ -42,6 +47,7 @@ def read_rule(fields: Fields, is_grpc: bool, resolve_service: BackendReader) -> 
         filters = _read_filters(fields, resolve_service)
         if not filters.how.responds_directly:
             backends = tuple(_read_backend(item, resolve_service) for item in fields.objects("backendRefs"))
+            backends = backends or ((default,) if default is not None else ())
     except _UnsupportedFilter:
         filters = _Filters()
         fields.ignore()
@@ -112,6 +118,8 @@ def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
             path, is_full_path = read_path_rewrite(settings)
             changes["host_rewrite"] = settings.string("hostname")
             changes["path_rewrite"], prefix = (path, "") if is_full_path else ("", path)
+        elif kind == "CORS":
+            changes["cors"] = read_cors(settings)
         elif kind == "RequestRedirect":
             target = read_redirect(settings)
             prefix = "" if target.whole else target.path
@@ -128,7 +136,7 @@ def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
     return _Filters(how, prefix)
 
 
-FILTERS = ("RequestHeaderModifier", "ResponseHeaderModifier", "URLRewrite", "RequestRedirect", "RequestMirror")
+FILTERS = ("RequestHeaderModifier", "ResponseHeaderModifier", "URLRewrite", "RequestRedirect", "RequestMirror", "CORS")
 """The filters that have a counterpart."""
 
 
@@ -157,6 +165,19 @@ def read_redirect(fields: Fields) -> routing.HTTPRedirect:
         path=path,
         whole=is_full_path,
         status=fields.integer("statusCode") or 0,
+    )
+
+
+def read_cors(fields: Fields) -> routing.HTTPCors:
+    """Translate a CORS filter."""
+    max_age = fields.integer("maxAge")
+    return routing.HTTPCors(
+        allow_origins=fields.strings("allowOrigins") or None,
+        allow_methods=fields.strings("allowMethods") or None,
+        allow_headers=fields.strings("allowHeaders") or None,
+        expose_headers=fields.strings("exposeHeaders") or None,
+        allow_credentials=fields.flag("allowCredentials"),
+        max_age=(_DEFAULT_MAX_AGE if max_age is None else max_age) * SECOND,
     )
 
 

@@ -1,4 +1,4 @@
-"""Translates an HTTPRoute or a GRPCRoute whose parents are Services.
+"""Translates an HTTPRoute, a GRPCRoute or a TCPRoute whose parents are Services.
 
 A producer's route, in the namespace of its Service, applies to all callers. A consumer's route, in another namespace,
 applies to the services of that namespace: it becomes a router of their own, and leaves the entries of the Service
@@ -8,11 +8,20 @@ alone.
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateway_api.listeners import read_namespace
 from mesh.documents.gateway_api.route_rules import read_rule
+from mesh.documents.linkerd.annotations import annotation_fields, read_settings, with_settings
 from mesh.documents.names import Place, Port, Unresolved
+from mesh.documents.routing import Backend, Route, compose_tcp_route
+from model.kinds import EntryKind
+from model.structs.routing import ServiceResolverConfigEntry, ServiceRouteDestination, TCPRoute
+
+LINKERD = "policy.linkerd.io"
+_PARENT = Backend("")
+"""Stands for the parent, to which Linkerd sends the requests of a rule without backends."""
 
 
 class ServiceParent(NamedTuple):
@@ -21,9 +30,11 @@ class ServiceParent(NamedTuple):
     service: str
     port: Port | None
     is_foreign: bool
+    is_linkerds: bool = False
+    """Whether the reference has Linkerd's name for the core group."""
 
 
-def read_service_parent(draft: Draft, reference: Fields, namespace: str, name: str) -> ServiceParent:
+def read_service_parent(draft: Draft, reference: Fields, group: str, namespace: str, name: str) -> ServiceParent:
     """Read the rest of a parent reference."""
     service = draft.names.service(namespace, name)
     port = None if draft.names.in_kubernetes else draft.read_port(reference, (namespace, name), service)
@@ -36,7 +47,7 @@ def read_service_parent(draft: Draft, reference: Fields, namespace: str, name: s
     is_foreign = namespace != reference.document.reference.namespace
     if is_foreign and not draft.names.in_kubernetes:
         raise reference.refuse("namespace", "has no counterpart other than the route's own, except in Kubernetes")
-    return ServiceParent(service, port, is_foreign)
+    return ServiceParent(service, port, is_foreign, group == "core")
 
 
 def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: Sequence[ServiceParent]) -> None:
@@ -50,26 +61,24 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
     parent_port = next((item.port.name for item in parents if item.port is not None), "")
 
     def resolve_backend(reference: Fields) -> Place:
-        reference.ignore("group")
-        kind, name = reference.string("kind", "Service"), reference.required("name")
-        if kind != "Service":
-            raise reference.refuse("kind", f"{kind} has no counterpart")
-        if all(item.is_foreign for item in parents):  # Its callers could call it anyway, subject to intentions.
-            namespace = reference.string("namespace", own_namespace)
-        else:
-            namespace = read_namespace(draft, reference, "Service", name)
-        service = draft.names.service(namespace, name)
-        if namespace != own_namespace:  # We must not set the protocol of other namespaces' services.
+        is_foreign = reference.peek("namespace") not in (None, own_namespace)
+        service, port = _read_service(draft, reference, parents)
+        if is_foreign:  # We must not set the protocol of other namespaces' services.
             foreign.add(service)
-        port = draft.read_port(reference, (namespace, name), service)
         if port is not None and not port.name:
             named[service] = port.named
         return Place(service, port=parent_port if port is None else port.name)
 
-    groups = [group for item in spec.objects("rules") for group in read_rule(item, is_grpc, resolve_backend)]
+    annotations = annotation_fields(document)
+    is_linkerds = document.reference.group == LINKERD or any(item.is_linkerds for item in parents)
+    is_linkerds = is_linkerds or bool(annotations.names())
+    settings, default = read_settings(annotations), _PARENT if is_linkerds else None
+    annotations.report_unread()
+    rules = spec.objects("rules") or ([Fields({}, "spec.rules", document)] if is_linkerds else [])
+    groups = [group for item in rules for group in read_rule(item, is_grpc, resolve_backend, default)]
     if not groups:
         raise spec.refuse("rules", "is required")
-    backends = (item for group in groups for route in group for item in route.backends)
+    backends = (item for group in groups for route in group for item in route.backends if item != _PARENT)
     for service, port in sorted(
         own_ports | {(item.service, item.port) for item in backends if item.service not in foreign}
     ):
@@ -79,4 +88,52 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
             draft.require_protocol(document, [service], "grpc" if is_grpc else "", port)
     for parent in dict.fromkeys(parents):
         service = draft.consumer_router(document, parent.service) if parent.is_foreign else parent.service
-        draft.add_routes(document, service, groups, parent.port)
+        inherited = draft.route_settings.get(parent.service)
+        layers = [settings, *filter(None, [inherited])] if is_linkerds or inherited is not None else None
+        own = [tuple(_for_parent(route, parent, layers) for route in group) for group in groups]
+        draft.add_routes(document, service, own, parent.port)
+
+
+def _read_service(draft: Draft, reference: Fields, parents: Sequence[ServiceParent]) -> tuple[str, Port | None]:
+    """Read the service of a backend, and its port."""
+    reference.ignore("group")
+    kind, name = reference.string("kind", "Service"), reference.required("name")
+    if kind != "Service":
+        raise reference.refuse("kind", f"{kind} has no counterpart")
+    if all(item.is_foreign for item in parents):  # Its callers could call it anyway, subject to intentions.
+        namespace = reference.string("namespace", reference.document.reference.namespace)
+    else:
+        namespace = read_namespace(draft, reference, "Service", name)
+    service = draft.names.service(namespace, name)
+    return service, draft.read_port(reference, (namespace, name), service)
+
+
+def _for_parent(route: Route, parent: ServiceParent, layers: Sequence[ServiceRouteDestination] | None) -> Route:
+    """Return a route with its parent as the default backend, and with the settings of Linkerd's annotations."""
+    if route.backends == (_PARENT,):
+        route = route._replace(backends=(Backend(parent.service, port=parent.port.name if parent.port else ""),))
+    return route if layers is None else route._replace(how=with_settings(route.how, layers))
+
+
+def add_connection_routes(document: Document, draft: Draft, spec: Fields, parents: Sequence[ServiceParent]) -> None:
+    """Add a TCPRoute for the connections to some Services."""
+    rules = spec.objects("rules")
+    if len(rules) != 1:
+        raise spec.refuse("rules", "must be a single one, as all would match the same connections")
+    rules[0].ignore("name")
+    backends = []
+    for reference in rules[0].objects("backendRefs"):
+        service, port = _read_service(draft, reference, parents)
+        weight = reference.integer("weight")
+        backends.append(Backend(service, weight=1 if weight is None else weight, port=port.name if port else ""))
+    if not any(backend.weight for backend in backends):
+        raise rules[0].refuse("backendRefs", "has no weight above 0")
+    for parent in dict.fromkeys(parents):
+        port_name = parent.port.name if parent.port is not None else ""
+        if draft.declared_protocol(parent.service, port_name) in L7_PROTOCOLS:
+            document.note("spec.parentRefs", "has no effect at a port that speaks HTTP")
+        service = draft.consumer_router(document, parent.service) if parent.is_foreign else parent.service
+        routes = [compose_tcp_route(backends, TCPRoute(ports=[port_name] if parent.port is not None else None))]
+        draft.add(
+            document, ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=service, tcp_routes=routes)
+        )

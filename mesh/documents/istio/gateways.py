@@ -1,6 +1,4 @@
-"""Translates Istio's Gateway, and the routes that VirtualServices have for it."""
-
-from collections.abc import Iterator, Sequence
+"""Translates Istio's Gateway."""
 
 import msgspec
 
@@ -8,12 +6,10 @@ from mesh.documents.definitions import IstioListener
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateways import compose_http_route
-from mesh.documents.istio.routes import Origin, ReadRoute
 from mesh.documents.istio.topology import read_annotation
-from mesh.documents.names import Unresolved
-from mesh.documents.routing import Backend, Route
+from mesh.documents.routing import Route
 from mesh.entries.tls import SUITES
-from mesh.gateways.hosts import ANY, common_hosts
+from mesh.gateways.hosts import ANY
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
@@ -140,72 +136,3 @@ def _read_certificate(draft: Draft, tls: Fields, name: str, is_running: bool) ->
     return ResourceReference(
         EntryKind.INLINE_CERTIFICATE, draft.names.entry("Secret", *key) if is_running else draft.names.resource(*key)
     )
-
-
-def add_gateway_routes(
-    document: Document, draft: Draft, gateways: Sequence[str], hosts: Sequence[str], read: Sequence[ReadRoute]
-) -> None:
-    """Add the routes for callers from outside: one entry for all gateways with the same routes."""
-    own_key = own_namespace, _ = document.reference.namespace, document.reference.name
-    hostnames = [] if ANY in hosts else hosts
-    groups: list[tuple[list[Route], list[ResourceReference]]] = []
-    keys = dict.fromkeys((text.rpartition("/")[0] or own_namespace, text.rpartition("/")[2]) for text in gateways)
-    is_running = {key: bool(draft.names.istio_gateway(*key)) for key in keys}
-    with_services = [_with_services(draft, item) for item in read] if any(is_running.values()) else read
-    for key in keys:
-        aliases = ("/".join(key), *([key[1]] if key[0] == own_namespace else ()))
-        candidates = with_services if is_running[key] else read
-        routes = [route for item in candidates if (route := item.at_gateway(*aliases)) is not None]
-        parents = next((parents for existing, parents in groups if existing == routes), None)
-        if parents is None:
-            parents = []
-            groups.append((routes, parents))
-        parents += [item for item in _parents(document, draft, key, hostnames) if item not in parents]
-    name = draft.names.entry("VirtualService", *own_key) if any(is_running.values()) else draft.names.resource(*own_key)
-    for number, (routes, parents) in enumerate(groups, 1):
-        if routes and parents:
-            entry_name = name if number == 1 else f"{name}-{number}"
-            draft.add(document, *compose_http_route(document, "spec.http", entry_name, parents, hostnames, routes))
-
-
-def _parents(
-    document: Document, draft: Draft, key: tuple[str, str], hosts: Sequence[str]
-) -> Iterator[ResourceReference]:
-    """Yield a gateway, or those of its listeners that accept the routes of a document."""
-    name = draft.names.istio_gateway(*key) or draft.names.resource(*key)
-    listeners = draft.definitions.istio_gateways.get(key)
-    if listeners is None:  # It may have been written as an entry, unless its document was refused.
-        if draft.names.in_kubernetes:
-            document.note("spec.gateways", f"names {'/'.join(key)}, which is not a valid Gateway of this cluster")
-        if not draft.names.istio_gateway(*key):
-            yield ResourceReference(EntryKind.API_GATEWAY, name)
-        return
-    allowed = [item for item in listeners if not item.namespaces.isdisjoint((ANY, document.reference.namespace))]
-    matching = [item for item in allowed if common_hosts(item.hostname, hosts)]
-    if not matching:
-        document.note(
-            "spec.gateways", f"has no effect at {'/'.join(key)}: no server accepts these hosts from this namespace"
-        )
-    elif allowed == listeners:
-        yield ResourceReference(EntryKind.API_GATEWAY, name)
-    else:
-        yield from (ResourceReference(EntryKind.API_GATEWAY, name, item.name) for item in matching)
-
-
-def _with_services(draft: Draft, read: ReadRoute) -> ReadRoute:
-    """Return a route that leads to Kubernetes' Services as gateways find them, inside the mesh or outside."""
-
-    def resolve(backend: Backend, origin: Origin | None) -> Backend:
-        if origin is None or has_subsets:
-            return backend
-        try:
-            place = draft.names.backend(*origin)
-        except Unresolved as error:
-            read.fields.document.note(read.fields.path_of("route"), f"{error}, so nothing answers there", error.code)
-            return backend
-        if place.outside:
-            draft.require_protocol(read.fields.document, [place.service], place.protocol)
-        return backend._replace(service=place.service, port=place.port, outside=place.outside)
-
-    has_subsets = any(backend.subset for backend in read.route.backends)  # Subsets exist only in the mesh.
-    return read._replace(route=read.route._replace(backends=tuple(map(resolve, read.route.backends, read.origins))))

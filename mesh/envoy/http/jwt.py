@@ -21,9 +21,10 @@ from jwt.exceptions import PyJWTError
 
 from mesh import naming
 from mesh.computed_headers import Claim, Pattern, parse_pattern
+from mesh.envoy.http.matchers import header_matcher
 from mesh.envoy.messages import ADS, Message, duration, pack
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
-from mesh.snapshot.requests import JwtProvider, JwtRequirement
+from mesh.snapshot.requests import HeaderMatch, JwtProvider, JwtRequirement
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown
 from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTProviderConfigEntry, RemoteJWKS
@@ -31,6 +32,8 @@ from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTProviderCo
 FILTER = "envoy.filters.http.jwt_authn"
 REQUIREMENT = "tokens"
 """The requirement name with which gateway routes request token verification; other routes leave tokens untouched."""
+CLAIM_ROUTES = (1, 29)
+"""The first release whose filter can have the route chosen again."""
 _WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
 """Expressions for a word that matches a pattern, by its kind."""
 
@@ -74,6 +77,20 @@ def _requirement(providers: Iterable[str], validates: bool) -> dict[str, Any]:
     if validates and named:  # It comes last, as it stops at the first valid token.
         requirements.append({"requires_any": {"requirements": [*named, {"allow_missing": {}}]}})
     return {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
+
+
+def match_route_claim(match: HeaderMatch) -> dict[str, Any]:
+    """Translate a route's condition on a claim."""
+    text = header_matcher(match).get("string_match")
+    value = {"string_match": text} if text else {"present_match": True}
+    keys = [{"key": key} for key in (_payload_key(match.provider), *match.claim)]
+    return {"filter": FILTER, "path": keys, "value": {"list_match": {"one_of": value}} if match.is_list else value}
+
+
+def route_by_claims(config: Message) -> None:
+    """Make the filter have the route chosen again, once it has stored the claims."""
+    for provider in config.providers.values():
+        provider.clear_route_cache = True
 
 
 def verifying_route() -> Message:

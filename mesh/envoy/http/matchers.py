@@ -30,5 +30,5 @@ def method_matcher(methods: tuple[str, ...]) -> dict[str, Any]:
 
 def header_matchers(match: RequestMatch) -> list[dict[str, Any]]:
     """Return all conditions on headers, including that on the method."""
-    matchers = [header_matcher(header) for header in match.headers]
+    matchers = [header_matcher(header) for header in match.headers if not header.provider]
     return [*matchers, method_matcher(match.methods)] if match.methods else matchers

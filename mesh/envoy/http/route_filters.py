@@ -66,8 +66,8 @@ def _cors_policy(policy: CorsPolicy) -> Message:
         expose_headers=",".join(policy.exposed_headers),
         max_age=str(policy.max_age) if policy.max_age else "",
         allow_credentials={"value": policy.credentials},
-        # Preflight requests from other sites do not reach the service, which might allow them.
-        forward_not_matching_preflights={"value": False},
+        # By default, preflight requests from other sites do not reach the service, which might allow them.
+        forward_not_matching_preflights=None if policy.forwards_preflights else {"value": False},
     )
 
 
@@ -104,6 +104,8 @@ def fault_config(fault: Fault) -> Message:
         parts["delay"] = {"fixed_delay": duration(fault.delay), "percentage": fraction(fault.delay_percent)}
     if fault.status:
         parts["abort"] = {"http_status": fault.status, "percentage": fraction(fault.status_percent)}
+    elif fault.grpc_status:
+        parts["abort"] = {"grpc_status": fault.grpc_status, "percentage": fraction(fault.status_percent)}
     return fault_pb2.HTTPFault(**parts)
 
 

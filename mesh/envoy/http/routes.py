@@ -11,6 +11,7 @@ from envoy.extensions.retry.priority.previous_priorities.v3 import previous_prio
 
 from mesh.envoy.http import delivery_header
 from mesh.envoy.http.header_text import escape_header_value
+from mesh.envoy.http.jwt import match_route_claim
 from mesh.envoy.http.matchers import header_matchers
 from mesh.envoy.http.route_filters import RBAC, route_settings
 from mesh.envoy.messages import Message, duration, named_config, pack
@@ -121,6 +122,8 @@ def _route(route: Route) -> Message:
         _set_prefix_rewrite(action, route.match, route.prefix_rewrite)
     if route.path_rewrite:
         _set_regex_rewrite(action.regex_rewrite, "^/.*", route.path_rewrite)
+    if route.regex_rewrite is not None:
+        action.regex_rewrite.pattern.regex, action.regex_rewrite.substitution = route.regex_rewrite
     if route.host:
         action.host_rewrite_literal = route.host
     action.request_mirror_policies.extend(_mirror_policy(item) for item in route.copies)
@@ -181,6 +184,7 @@ def _weighted_cluster(share: WeightedCluster) -> Message:
 def _route_match(match: RequestMatch) -> dict[str, Any]:
     result: dict[str, Any] = {
         "headers": header_matchers(match),
+        "dynamic_metadata": [match_route_claim(header) for header in match.headers if header.provider],
         "query_parameters": [_query_matcher(condition) for condition in match.query],
     }
     if match.path_exact:

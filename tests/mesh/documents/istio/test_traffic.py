@@ -83,7 +83,7 @@ def test_routes_with_several_destinations_get_a_splitter_each():
 def test_unsupported_routes_are_reported_and_capture_no_other_requests():
     found = translated(
         virtual_service("""[
-        {match: [{sourceLabels: {env: test}}], route: [{destination: {host: other}}]},
+        {match: [{sourceLabel: {env: test}}], route: [{destination: {host: other}}]},
         {match: [{uri: {prefix: /a}}], route: [{destination: {host: web, port: {number: 81}}}]},
         {match: [{uri: {prefix: /old}}], delegate: {name: x}},
         {retries: {attempts: 0, perTryTimeout: 1s}, route: [{destination: {host: web, port: {number: 80}}}]}]""")
@@ -91,7 +91,7 @@ def test_unsupported_routes_are_reported_and_capture_no_other_requests():
     kept = {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"Service": "web", **NO_TIMEOUT}}
     assert shown(found) == {"service-defaults/web": UNLIMITED, "service-router/web": {"Routes": [kept, OTHER_REQUESTS]}}
     assert {one.field for one in found.problems} == {
-        "spec.http[0].match[0].sourceLabels",
+        "spec.http[0].match[0].sourceLabel",
         "spec.http[2].delegate",
         "spec.http[3].retries.perTryTimeout",
         "spec.http[3].route[0].destination.port",

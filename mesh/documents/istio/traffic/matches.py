@@ -1,7 +1,7 @@
 """Translates Istio's conditions on requests."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from mesh.documents.document import Fields
@@ -11,14 +11,31 @@ from model.structs.routing import (
     ServiceRouteHTTPMatchQueryParam,
 )
 
-_LEFT_OUT = "has no counterpart, so this match is left out"
+LEFT_OUT = "has no counterpart, so this match is left out"
+MESH = "mesh"
+"""The gateway name that stands for all sidecars."""
+
+
+class Origin(NamedTuple):
+    """Where calls come from, and the port number that they were made to; empty fields match all."""
+
+    gateways: tuple[str, ...] = ()
+    port: int = 0
+    labels: Mapping[str, str] = {}
+    namespace: str = ""
 
 
 class Condition(NamedTuple):
-    """One match of a route, and its gateways as the document names them; none means all gateways."""
+    """One match of an HTTP route."""
 
-    match: ServiceRouteHTTPMatch
-    gateways: tuple[str, ...]
+    match: ServiceRouteHTTPMatch = ServiceRouteHTTPMatch()
+    origin: Origin = Origin()
+
+
+def read_origin(fields: Fields) -> Origin:
+    """Read the conditions that the matches of all kinds of routes have."""
+    gateways, port = tuple(fields.strings("gateways")), fields.integer("port") or 0
+    return Origin(gateways, port, fields.mapping("sourceLabels"), fields.string("sourceNamespace"))
 
 
 def read_condition(fields: Fields) -> Condition | None:
@@ -27,27 +44,22 @@ def read_condition(fields: Fields) -> Condition | None:
     Returns None when a condition has no counterpart: the match must not cover more requests than it should.
     """
     fields.ignore("name", "statPrefix")
-    gateways = tuple(fields.strings("gateways"))
-    for name in ("port", "sourceLabels", "sourceNamespace"):
-        if name in fields:
-            fields.document.note(fields.path_of(name), _LEFT_OUT)
-            fields.ignore()
-            return None
+    origin = read_origin(fields)
     method = fields.object("method")
     methods = [method.required("exact")] if method is not None and "exact" in method else None
-    if method is not None and methods is None:
-        fields.document.note(method.path, "has a counterpart for exact only, so this match is left out")
-        fields.ignore()
-        return None
     headers = _read_headers(fields, "headers") + _read_headers(fields, "withoutHeaders", invert=True)
-    for name in ("authority", "scheme"):
-        pseudo = fields.object(name)
+    pseudo_headers = {name: fields.object(name) for name in ("authority", "scheme")}
+    for name, pseudo in {**pseudo_headers, "method": None if methods else method}.items():
         if pseudo is not None:
             headers.append(ServiceRouteHTTPMatchHeader(name=f":{name}", **_read_string_match(pseudo)))
     match = ServiceRouteHTTPMatch(
         **_read_path(fields), methods=methods, header=headers or None, query_param=_read_parameters(fields) or None
     )
-    return Condition(match, gateways)
+    if unknown := fields.names():
+        fields.document.note(fields.path_of(unknown[0]), LEFT_OUT)
+        fields.ignore()
+        return None
+    return Condition(match, origin)
 
 
 def _read_path(fields: Fields) -> dict[str, Any]:
@@ -56,7 +68,7 @@ def _read_path(fields: Fields) -> dict[str, Any]:
     if uri is None:
         return {}
     match = _read_string_match(uri)
-    if not ignores_case or "regex" in match:  # In Istio it has no effect on a regex.
+    if not ignores_case or "regex" in match or "present" in match:  # In Istio it has no effect on a regex.
         return {f"path_{kind}": text for kind, text in match.items() if kind != "present"}
     ((kind, text),) = match.items()
     pattern = re.escape(str(text)) + (".*" if kind == "prefix" else "")
@@ -67,7 +79,8 @@ def _read_string_match(fields: Fields) -> dict[str, Any]:
     """Read whichever of exact, prefix and regex is set."""
     for kind in ("exact", "prefix", "regex"):
         if kind in fields:
-            return {kind: fields.string(kind)}
+            text = fields.string(kind)
+            return {kind: text} if text else {"present": True} if kind == "prefix" else {"regex": "^$"}
     raise fields.refuse("", "must have one of exact, prefix, regex")
 
 

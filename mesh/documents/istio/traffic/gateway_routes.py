@@ -1,0 +1,240 @@
+"""Translates the routes that a VirtualService has for gateways."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from mesh.chains import L7_PROTOCOLS
+from mesh.documents.document import Document
+from mesh.documents.draft import Draft
+from mesh.documents.gateways import compose_http_route
+from mesh.documents.istio.traffic.connections import ConnectionRoute
+from mesh.documents.istio.traffic.hosts import require_http
+from mesh.documents.istio.traffic.matches import Origin
+from mesh.documents.istio.traffic.routes import ReadRoute, Target
+from mesh.documents.names import INGRESS_LABELS, ISTIO_ROOT, Unresolved
+from mesh.documents.routing import Backend, Route, compose_tcp_route
+from mesh.gateways.hosts import ANY, common_hosts
+from model.kinds import EntryKind
+from model.names import EntryKey
+from model.structs.api_gateway import APIGatewayListener, ResourceReference, TCPRouteConfigEntry, TCPService
+from model.structs.config_entries import ServiceConfigEntry
+from model.structs.routing import ServiceResolverConfigEntry, TCPRoute
+
+
+class _Gateway(NamedTuple):
+    """A Gateway that a document names, and the name of its entry.
+
+    `listeners` are those that accept the document's routes, None if they are unknown; `is_whole` if all admit its
+    namespace.
+    """
+
+    key: tuple[str, str]
+    name: str
+    is_running: bool
+    listeners: list[APIGatewayListener] | None = None
+    is_whole: bool = True
+
+    def matches(self, origin: Origin, own_namespace: str) -> bool:
+        """Return whether a condition is for this gateway, at some port."""
+        if origin.gateways:
+            return self.key in (_gateway_key(text, own_namespace) for text in origin.gateways)
+        return origin.labels.items() <= INGRESS_LABELS and origin.namespace in ("", ISTIO_ROOT, self.key[0])
+
+    def parent(self, listener: str = "") -> ResourceReference:
+        return ResourceReference(EntryKind.API_GATEWAY, self.name, listener)
+
+
+def _gateway_key(text: str, own_namespace: str) -> tuple[str, str]:
+    """Return the namespace and name in `NAME`, `NAMESPACE/NAME` or `NAME.NAMESPACE.svc.cluster.local`."""
+    namespace, _, name = text.rpartition("/")
+    labels = name.split(".")
+    if not namespace and labels[2:3] == ["svc"]:
+        return labels[1], labels[0]
+    return own_namespace if namespace in ("", ".") else namespace, name
+
+
+class GatewayRoutes:
+    """Adds the routes of one VirtualService for callers from outside."""
+
+    def __init__(
+        self, document: Document, draft: Draft, gateways: Sequence[str], hosts: Sequence[str], exports: list[str] | None
+    ) -> None:
+        self._document = document
+        self._draft = draft
+        self._namespace = document.reference.namespace
+        self._hosts = [] if ANY in hosts else hosts
+        keys = dict.fromkeys(_gateway_key(text, self._namespace) for text in gateways)
+        self._gateways = [gateway for key in keys if (gateway := self._find_gateway(key, exports)) is not None]
+        own_key = document.reference[2:]
+        is_running = any(draft.names.istio_gateway(*key) for key in keys)
+        self._name = draft.names.entry("VirtualService", *own_key) if is_running else draft.names.resource(*own_key)
+        self._routed: set[tuple[str, str]] = set()
+
+    def _note(self, reason: str) -> None:
+        self._document.note("spec.gateways", reason)
+
+    def _find_gateway(self, key: tuple[str, str], exports: list[str] | None) -> _Gateway | None:
+        draft, text = self._draft, "/".join(key)
+        running = draft.names.istio_gateway(*key)
+        gateway = _Gateway(key, running or draft.names.resource(*key), bool(running))
+        if exports is not None and {key[0], ISTIO_ROOT}.isdisjoint(exports):
+            self._note(f"has no effect at {text}: spec.exportTo does not have its namespace")
+            return None
+        servers = draft.definitions.istio_gateways.get(key)
+        part = draft.parts.get(EntryKey(EntryKind.API_GATEWAY, gateway.name))
+        if servers is None or part is None:  # It may have been written as an entry, unless its document was refused.
+            if draft.names.in_kubernetes:
+                self._note(f"names {text}, which is not a valid Gateway of this cluster")
+            return None if running else gateway
+        allowed = [item for item in servers if not item.namespaces.isdisjoint((ANY, self._namespace))]
+        matching = {item.name for item in allowed if common_hosts(item.hostname, self._hosts)}
+        if not matching:
+            self._note(f"has no effect at {text}: no server accepts these hosts from this namespace")
+            return None
+        listeners = [item for item in part.entry.listeners or () if item.name in matching]
+        return gateway._replace(listeners=listeners, is_whole=allowed == servers)
+
+    def add(self, http: Sequence[ReadRoute], connections: Sequence[ConnectionRoute]) -> None:
+        """Add the entries. As in Istio, a route for a port that a gateway does not have matches nothing there."""
+        self._add_http(http)
+        self._add_connections(connections)
+        for gateway in self._gateways:
+            origins = [*(item.origin for route in http for item in route.conditions), *(x.origin for x in connections)]
+            if gateway.key not in self._routed and any(gateway.matches(item, self._namespace) for item in origins):
+                self._note(f"has no effect at {'/'.join(gateway.key)}: no server has the port and protocol of a route")
+
+    def _add_http(self, read: Sequence[ReadRoute]) -> None:
+        """Add one entry for all gateways and ports with the same routes."""
+        groups: list[tuple[list[Route], list[ResourceReference]]] = []
+        for gateway in self._gateways:
+            for port, parents in self._http_parents(gateway, read):
+                routes = [route for item in read if (route := self._http_route(gateway, port, item)) is not None]
+                known = next((known for existing, known in groups if existing == routes), None)
+                if known is None:
+                    groups.append((routes, known := []))
+                known += [item for item in parents if item not in known]
+                if routes:
+                    self._routed.add(gateway.key)
+        for number, (routes, parents) in enumerate(groups, 1):
+            if routes:
+                name = self._name if number == 1 else f"{self._name}-{number}"
+                entries = compose_http_route(self._document, "spec.http", name, parents, self._hosts, routes)
+                self._draft.add(self._document, *entries)
+
+    def _http_parents(
+        self, gateway: _Gateway, read: Sequence[ReadRoute]
+    ) -> Iterator[tuple[int, list[ResourceReference]]]:
+        """Yield the listeners by their ports, or all of them under 0 if no route depends on the port."""
+        origins = [item.origin for route in read for item in route.conditions]
+        origins = [item for item in origins if gateway.matches(item, self._namespace)]
+        has_ports = any(item.port for item in origins)
+        if gateway.listeners is None:
+            if has_ports:
+                self._note(f"names {'/'.join(gateway.key)}, whose ports are unknown, so matches of ports are left out")
+            yield 0, [gateway.parent()]
+            return
+        listeners = [item for item in gateway.listeners if item.protocol in L7_PROTOCOLS]
+        if has_ports or any(target.number is None and len(target.host.ports) > 1 for x in read for target in x.targets):
+            for port in dict.fromkeys(item.port for item in listeners):
+                yield port, [gateway.parent(item.name) for item in listeners if item.port == port]
+        elif listeners:
+            yield 0, [gateway.parent()] if gateway.is_whole else [gateway.parent(item.name) for item in listeners]
+
+    def _http_route(self, gateway: _Gateway, port: int, read: ReadRoute) -> Route | None:
+        matches = [
+            item.match
+            for item in read.conditions
+            if item.origin.port in (0, port) and gateway.matches(item.origin, self._namespace)
+        ]
+        if not matches:
+            return None
+        backends = self._backends(gateway, read.fields.path, read.targets, port)
+        for target, backend in zip(read.targets, backends, strict=True):
+            if backend.outside:
+                self._draft.require_protocol(self._document, [backend.service])
+            else:
+                require_http(self._document, self._draft, target.host, backend.port)
+        return Route(read.simplify(matches), tuple(backends), read.how)
+
+    def _backends(self, gateway: _Gateway, path: str, targets: Sequence[Target], port: int) -> list[Backend]:
+        """Return the backends as a gateway finds Kubernetes' Services, inside the mesh or outside."""
+        backends = [target.at_port(port) for target in targets]
+        if not gateway.is_running or any(backend.subset for backend in backends):  # Subsets exist only in the mesh.
+            return backends
+        for position, target in enumerate(targets):
+            if target.host.key is None:
+                continue
+            number = target.number or (port if port in target.host.ports else None)
+            try:
+                place = self._draft.names.backend(*target.host.key, number)
+            except Unresolved as error:
+                self._document.note(f"{path}.route", f"{error}, so nothing answers there", error.code)
+                continue
+            backends[position] = backends[position]._replace(
+                service=place.service, port=place.port, outside=place.outside
+            )
+        return backends
+
+    def _add_connections(self, routes: Sequence[ConnectionRoute]) -> None:
+        """Add one entry for each route at each port, without the server names that earlier routes have taken."""
+        count = 0
+        for gateway in self._gateways:
+            taken: dict[int, set[str]] = {}
+            for route in (item for item in routes if gateway.matches(item.origin, self._namespace)):
+                for port, parents in self._connection_parents(gateway, route):
+                    earlier = taken.setdefault(port, set())
+                    server_names = [name for name in route.server_names or ("",) if name not in earlier]
+                    earlier.update(server_names)
+                    if server_names:
+                        count += 1
+                        self._routed.add(gateway.key)
+                        name = f"{self._name}-tcp-{count}"
+                        backends = self._backends(gateway, route.fields.path, route.targets, port)
+                        services, entries = self._connection_services(name, backends)
+                        entry = TCPRouteConfigEntry(
+                            kind=EntryKind.TCP_ROUTE,
+                            name=name,
+                            parents=parents,
+                            services=services,
+                            server_names=None if {"", ANY}.intersection(server_names) else server_names,
+                            ports=[port] if port and gateway.listeners is None else None,
+                        )
+                        self._draft.add(self._document, *entries, entry)
+
+    def _connection_parents(
+        self, gateway: _Gateway, route: ConnectionRoute
+    ) -> Iterator[tuple[int, list[ResourceReference]]]:
+        """Yield the listeners by their ports. TLS routes are for those that pass TLS through, TCP routes for others."""
+        if gateway.listeners is None:
+            yield route.origin.port, [gateway.parent()]
+            return
+        listeners = [
+            item
+            for item in gateway.listeners
+            if item.protocol in ("tcp", "tls")
+            and route.origin.port in (0, item.port)
+            and (item.protocol == "tls" and not item.tls.certificates) == bool(route.server_names)
+        ]
+        for port in dict.fromkeys(item.port for item in listeners):
+            yield port, [gateway.parent(item.name) for item in listeners if item.port == port]
+
+    def _connection_services(self, name: str, backends: Sequence[Backend]) -> tuple[list[TCPService], list[Any]]:
+        """Return the services of a tcp-route, and the entries of the virtual ones among them.
+
+        Such a route leads neither to subsets nor to services with HTTP, but the resolver of a virtual service does.
+        """
+        services, entries = [], list[Any]()
+        for number, backend in enumerate((item for item in backends if item.weight), 1):
+            has_requests = self._draft.declared_protocol(backend.service, backend.port) in L7_PROTOCOLS
+            if backend.outside:
+                self._draft.require_protocol(self._document, [backend.service], "tcp")
+            elif backend.subset or has_requests:
+                virtual = f"{name}-gateway-route-{number}"
+                tcp_routes = [compose_tcp_route([backend], TCPRoute())]
+                entries += (
+                    ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=virtual, protocol="tcp"),
+                    ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=virtual, tcp_routes=tcp_routes),
+                )
+                backend = Backend(virtual, weight=backend.weight)
+            services.append(TCPService(backend.service, round(backend.weight), backend.outside, port=backend.port))
+        return services, entries

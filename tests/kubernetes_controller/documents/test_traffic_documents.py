@@ -1,0 +1,163 @@
+"""Documents about traffic with the ports and namespaces that they have on Kubernetes."""
+
+from typing import Any
+
+import yaml
+
+from kubernetes_controller.documents.offline import survey
+from model.go.json import to_json
+
+_GROUPS = {"ServiceProfile": "linkerd.io", "HTTPRoute": "policy.linkerd.io", "TCPRoute": "gateway.networking.k8s.io"}
+
+
+def document(kind: str, path: str, spec: str, **annotations: str) -> dict[str, Any]:
+    namespace, name = path.split("/")
+    version = "v1" if kind == "Service" else f"{_GROUPS.get(kind, 'networking.istio.io')}/v1"
+    metadata = {"namespace": namespace, "name": name, "annotations": annotations}
+    return {"apiVersion": version, "kind": kind, "metadata": metadata, "spec": yaml.safe_load(spec)}
+
+
+def service(path: str, *ports: int, **annotations: str) -> dict[str, Any]:
+    listed = [{"name": f"p{port}", "port": port} for port in ports or (80,)]
+    return document("Service", path, f"{{selector: {{app: {path.split('/')[1]}}}, ports: {listed}}}", **annotations)
+
+
+def defaults(path: str, spec: str) -> dict[str, Any]:
+    return {**document("ServiceDefaults", path, spec), "apiVersion": "consul.hashicorp.com/v1alpha1"}
+
+
+def compiled(*objects: dict[str, Any], problems: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Return the entries as JSON by `KIND NAMESPACE/NAME`; `problems` are the fields that are expected to have one."""
+    found = survey(objects)
+    assert tuple(problem.field for problem in found.problems) == problems, found.problems
+    return {f"{key.kind} {key.namespace}/{key.name}": to_json(entry) for key, entry in found.entries.items()}
+
+
+def routes(entry: Any) -> list[tuple[str, str, str]]:
+    """Return the port of each route, with the service and the port that it leads to."""
+    return [
+        (route.get("Match", {}).get("Port", ""), to.get("Service", ""), to.get("Port", ""))
+        for route in entry["Routes"]
+        for to in [route["Destination"]]
+    ]
+
+
+def extensions(entry: Any) -> list[tuple[str, Any]]:
+    return [(item["Name"], item["Arguments"]) for item in entry.get("EnvoyExtensions", ())]
+
+
+def test_each_port_gets_the_routes_of_its_protocol() -> None:
+    spec = """{hosts: [web],
+      http: [{match: [{port: 81}], route: [{destination: {host: admin}}]}, {route: [{destination: {host: next}}]}],
+      tcp: [{match: [{port: 5432}],
+        route: [{destination: {host: next}, weight: 1}, {destination: {host: web}, weight: 3}]}]}"""
+    found = compiled(
+        service("shop/web", 80, 81, 82, 5432),
+        service("shop/next", 80, 82, 5432),
+        service("shop/admin", 9000),
+        defaults("shop/web", "{ports: [{name: p82, protocol: http}]}"),
+        document("VirtualService", "shop/web", spec),
+    )
+    assert routes(found["service-router shop/web"]) == [("", "next", ""), ("p81", "admin", ""), ("p82", "next", "p82")]
+    assert {"Name": "p5432", "Protocol": "tcp"} in found["service-defaults shop/web"]["Ports"]
+    shares = [{"Port": "p5432", "Service": "next", "Weight": 25}, {"Port": "p5432", "Service": "web", "Weight": 75}]
+    assert found["service-resolver shop/web"]["TCPRoutes"] == [{"Ports": ["p5432"], "Splits": shares}]
+
+
+def test_a_route_for_a_port_that_does_not_exist_is_reported() -> None:
+    spec = "{hosts: [web], tcp: [{match: [{port: 1}], route: [{destination: {host: web}}]}]}"
+    assert not compiled(
+        service("shop/web"), document("VirtualService", "shop/web", spec), problems=("spec.tcp[0].match[0]",)
+    )
+
+
+def test_a_route_may_lead_to_another_namespace_without_changing_it() -> None:
+    base = service("shop/web"), service("data/ratings"), defaults("data/ratings", "{protocol: http}")
+    spec = "{hosts: [web], http: [{route: [{destination: {host: ratings.data.svc.cluster.local}}]}]}"
+    found = compiled(*base, document("VirtualService", "shop/web", spec))
+    assert found["service-splitter shop/web"]["Splits"] == [{"Service": "ratings", "Namespace": "data", "Weight": 100}]
+    assert found["service-defaults data/ratings"] == compiled(*base)["service-defaults data/ratings"]
+
+
+def test_routes_for_another_namespaces_host_apply_to_their_own_callers_only() -> None:
+    base = service("shop/web"), service("data/ratings"), defaults("data/ratings", "{protocol: http}")
+    spec = "{hosts: [ratings.data.svc.cluster.local], http: [{route: [{destination: {host: web}}]}]}"
+    found = compiled(*base, document("VirtualService", "shop/ratings", spec))
+    assert "service-router data/ratings" not in found
+    (router,) = found["service-defaults shop/web"]["UpstreamConfig"]["Routers"].values()
+    assert found[f"service-splitter shop/{router}"]["Splits"] == [{"Service": "web", "Weight": 100}]
+    assert f"service-router shop/{router}" in found
+
+
+def test_documents_apply_to_the_callers_that_they_select_or_are_exported_to() -> None:
+    limit = "trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}}, loadBalancer: {simple: RANDOM}}"
+    found = compiled(
+        service("shop/web"),
+        document(
+            "VirtualService", "shop/web", "{hosts: [web], exportTo: [.], http: [{directResponse: {status: 410}}]}"
+        ),
+        document("DestinationRule", "shop/web", f"{{host: web, workloadSelector: {{matchLabels: {{a: b}}}}, {limit}}}"),
+    )
+    own, others = found["service-router shop/web"]["Routes"]
+    assert own["Match"] == {"Callers": {"Namespaces": ["shop"]}} and "DirectResponse" not in others["Destination"]
+    callers = {"Callers": {"Labels": {"a": "b"}, "Namespaces": ["shop"]}}
+    assert extensions(found["service-defaults shop/web"]) == [
+        ("lictor/load-balancer", {**callers, "LoadBalancer": {"Policy": "random"}}),
+        ("lictor/limits", {**callers, "MaxConnections": 1}),
+    ]
+    assert "service-resolver shop/web" not in found
+
+
+def test_the_policy_of_a_port_replaces_that_of_its_service() -> None:
+    spec = """{host: web, trafficPolicy: {connectionPool: {tcp: {maxConnections: 9}}, loadBalancer: {simple: RANDOM},
+      portLevelSettings: [{port: {number: 81}, connectionPool: {http: {maxRequestsPerConnection: 1}}}]}}"""
+    found = compiled(service("shop/web", 80, 81), document("DestinationRule", "shop/web", spec))
+    assert extensions(found["service-defaults shop/web"]) == [
+        ("lictor/limits", {"ExceptPorts": ["p81"], "MaxConnections": 9}),
+        ("lictor/load-balancer", {"Ports": ["p81"], "LoadBalancer": {}}),
+        ("lictor/connections", {"Ports": ["p81"], "MaxRequests": 1}),
+    ]
+
+
+def test_a_wildcard_is_for_the_services_of_its_namespace_that_have_no_rule() -> None:
+    def limits(path: str, host: str, problems: tuple[str, ...] = ()) -> dict[str, int]:
+        rule = "{host: '%s', trafficPolicy: {connectionPool: {tcp: {maxConnections: %d}}}}"
+        found = compiled(
+            *map(service, ("shop/web", "shop/cart", "data/db")),
+            document("DestinationRule", path, rule % (host, 1)),
+            document("DestinationRule", "shop/cart", rule % ("cart", 2)),
+            problems=problems,
+        )
+        return {key.split()[1]: item["MaxConnections"] for key in found for _, item in extensions(found[key])}
+
+    own = {"shop/web": 1, "shop/cart": 2}
+    assert limits("shop/all", "*.shop.svc.cluster.local") == own
+    assert limits("shop/all", "*.local", ("spec.host",)) == own
+    assert limits("istio-system/all", "*.local") == {**own, "data/db": 1}
+
+
+def test_routes_inherit_the_annotations_of_their_service() -> None:
+    annotations = {
+        "retry.linkerd.io/http": "500-502",
+        "timeout.linkerd.io/request": "3s",
+        "balancer.linkerd.io/failure-accrual": "consecutive",
+    }
+    web = service("shop/web", **annotations)
+    found = compiled(web)
+    (route,) = found["service-router shop/web"]["Routes"]
+    inherited = {"Service": "web", "NumRetries": 1, "RetryOnStatusCodes": [500, 501, 502], "RequestTimeout": "3s"}
+    assert route == {"Destination": inherited}
+    assert extensions(found["service-defaults shop/web"])[0][1]["Failures"] == 7
+    spec = "{parentRefs: [{name: web, kind: Service, group: core, port: 80}], rules: [{matches: [{method: GET}]}]}"
+    found = compiled(web, document("HTTPRoute", "shop/web", spec, **{"timeout.linkerd.io/request": "1s"}))
+    route, rest = found["service-router shop/web"]["Routes"]
+    assert route["Destination"] == inherited | {"RequestTimeout": "1s"}
+    assert rest["Destination"] == {"DirectResponse": {"Status": 404}}
+
+
+def test_a_tcp_route_of_a_service_divides_its_connections() -> None:
+    spec = """{parentRefs: [{name: db, kind: Service, port: 80}],
+      rules: [{backendRefs: [{name: db, port: 80, weight: 9}, {name: next, port: 80}]}]}"""
+    found = compiled(service("shop/db"), service("shop/next"), document("TCPRoute", "shop/db", spec))
+    (route,) = found["service-resolver shop/db"]["TCPRoutes"]
+    assert route["Splits"] == [{"Service": "db", "Weight": 90}, {"Service": "next", "Weight": 10}]
