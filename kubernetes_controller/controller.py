@@ -315,6 +315,8 @@ class Controller:
             remarks=coverage.describe,
             namespaces=self._namespace_map,
             ensure_namespace=keeper.ensure,
+            former_owner=identities.owner,
+            warn_move=keeper.warn,
         )
         self._namespace_map.on_change.append(lambda name: entries.trigger())
         await _retry(identities.refresh)

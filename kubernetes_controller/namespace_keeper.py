@@ -169,14 +169,19 @@ class NamespaceKeeper:
     async def _follow_label(self, name: str) -> None:
         namespace = self._namespaces.get(("", name))
         step = namespace.metadata.labels.get(MOVE, "") if namespace is not None else ""
-        if namespace is not None and step and (reason := await self._move_obstacle(name, step)):
-            await self._events.warn("Namespace", "v1", namespace.metadata, "NotMoved", f"{MOVE}={step}: {reason}")
+        if step and (reason := await self._move_obstacle(name, step)):
+            await self.warn(name, f"{MOVE}={step}: {reason}")
             self._queue.add_after(name, REFRESH_INTERVAL)
             return
         if step != self.map.steps.get(name, ""):
             log.info("moving a namespace: name=%s step=%s", name, step or "none")
         self.map.set_step(name, step)
         self._update_use()
+
+    async def warn(self, name: str, text: str) -> None:
+        """Record an event about the move of a Kubernetes namespace."""
+        if (namespace := self._namespaces.get(("", name))) is not None:
+            await self._events.warn("Namespace", "v1", namespace.metadata, "NotMoved", text)
 
     async def _move_obstacle(self, name: str, step: str) -> str:
         """Return why a label cannot take effect, or "". Users who control only one namespace may be able to set it."""

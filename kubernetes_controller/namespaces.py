@@ -78,10 +78,7 @@ class NamespaceMap:
             return (target,)
         return target, self.mirroring.destination if self.is_mirrored(namespace) else self.mirror(namespace)
 
-    def before_moves(self) -> "NamespaceMap":
-        """Return the map as it was before the moves that are in progress."""
-        return NamespaceMap(self.mirroring, {name: step for name, step in self.steps.items() if step == FINISH})
-
-    def after_moves(self) -> "NamespaceMap":
-        """Return the map as it will be after the moves that are in progress."""
-        return NamespaceMap(self.mirroring, dict.fromkeys(self.steps, FINISH))
+    def other_side(self) -> "NamespaceMap | None":
+        """Return the map in which each namespace that is being moved has its other target; None without any."""
+        others = {name: PREPARE if self.is_mirrored(name) else SWITCH for name in self.steps if self.is_moving(name)}
+        return NamespaceMap(self.mirroring, self.steps | others) if others else None

@@ -1,10 +1,11 @@
 """Resolves the names in documents for this cluster."""
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
 
 from kubernetes_controller.client.informer import Key, Objects
 from kubernetes_controller.client.objects import Service
+from kubernetes_controller.documents.moves import Moves
 from kubernetes_controller.documents.owners import Owners
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
 from kubernetes_controller.gateways.service_ports import resolve_port
@@ -36,6 +37,7 @@ class ClusterNames(Names):
         deleted: Sequence[Service] = (),
         workloads: Workloads | None = None,
         providers: Container[Key] = (),
+        former_owner: Callable[[str], str] = lambda name: "",
     ) -> None:
         """`deleted` are Services that may be recreated; policies keep applying to them in the meantime.
 
@@ -54,6 +56,7 @@ class ClusterNames(Names):
         self._owners = owners
         self._owner_of = owners.shared_owner
         self._namespaces = namespaces
+        self._moves = Moves(namespaces, former_owner)
         self._destinations = destinations
         self._providers = providers
 
@@ -74,8 +77,16 @@ class ClusterNames(Names):
         if namespace == self._owners.home:
             is_own = bool(self._mesh_services.name(key))
         else:
-            is_own = namespace not in self._namespaces.steps or self.has_service(*key)
+            is_own = (
+                namespace not in self._namespaces.steps
+                or self.has_service(*key)
+                or self._moves.owner(name) == namespace
+            )
         return self.namespace(namespace) if is_own else self._namespaces.mirroring.destination
+
+    def caller_namespaces(self, namespace: str, name: str) -> list[str] | None:
+        """Return the namespaces of an intention's source, if moves make them differ from the intention's own."""
+        return self._moves.caller_namespaces(namespace, name, self.has_service(namespace, name))
 
     def owns(self, namespace: str, service: str) -> bool:
         """Return whether the documents of a Kubernetes namespace may write the entries of a service."""

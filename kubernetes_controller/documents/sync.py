@@ -22,6 +22,7 @@ from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Pod, Resource, Service
+from kubernetes_controller.documents.moves import Moves, copy_intentions
 from kubernetes_controller.documents.owners import MESH_KINDS, Trust
 from kubernetes_controller.documents.statuses import Remarks, StatusWriter
 from kubernetes_controller.documents.submission import Submission, encode_submission
@@ -94,6 +95,8 @@ class ConfigEntrySync:
         namespaces: NamespaceMap | None = None,
         ensure_namespace: Callable[[str], Awaitable[str]] = _assume_namespace,
         list_trusted: Callable[[], Collection[str]] = tuple,
+        former_owner: Callable[[str], str] = lambda name: "",
+        warn_move: Callable[[str, str], Awaitable[object]] | None = None,
         remarks: Remarks = lambda resource: (),
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
@@ -101,6 +104,7 @@ class ConfigEntrySync:
         Without `gateways`, Gateway API documents are ignored. Policies are resolved using `pods` and `grants`.
         `ensure_namespace` creates lictor's namespace for one of Kubernetes, and returns why it cannot, or "".
         `list_trusted` returns further namespaces that may have consul-k8s' documents for the whole mesh.
+        `former_owner` is `Moves.owner`, and `warn_move` reports what a namespace's move needs from the operator.
         """
         self._documents = documents
         self._cluster = cluster
@@ -112,6 +116,8 @@ class ConfigEntrySync:
         self._has_acls = has_acls
         self._namespaces = namespaces or NamespaceMap()
         self._ensure_namespace = ensure_namespace
+        self._moves = Moves(self._namespaces, former_owner)
+        self._warn_move = warn_move
         self._gateways = gateways
         self._pods = pods
         self._grants = grants
@@ -230,6 +236,7 @@ class ConfigEntrySync:
             pods,
             deleted,
             has_acls=self._has_acls,
+            former_owner=self._moves.owner,
             trust=Trust(self._list_trusted(), await self._find_inherited(entries)),
         )
         draft = await asyncio.to_thread(self._translate, cluster, present)
@@ -253,6 +260,9 @@ class ConfigEntrySync:
         await self._statuses.report(resources, problems, translation.effective)
         if self._gateways is not None and binding is not None:
             await self._gateways.apply(binding, translation.ports, problems)
+        if self._warn_move is not None and not self._changed.is_set():  # The entries are all that documents generate.
+            for namespace, text in await copy_intentions(self._cluster, entries, self._moves):
+                await self._warn_move(namespace, text)
         self._last_sync = versions, now
         return not is_refused
 

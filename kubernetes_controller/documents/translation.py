@@ -1,6 +1,6 @@
 """Translates all documents of a Kubernetes cluster, with the names that they have there. Pure."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kubernetes_controller.client.informer import Objects
@@ -20,8 +20,14 @@ from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
 from mesh.documents.names import Names
 from mesh.documents.namespaces import label_of
-from mesh.documents.recorded_names import RecordingNames
-from mesh.documents.translation import SourceDocument, Translation, translate_all, translated_annotations
+from mesh.documents.recorded_names import OTHER_SIDE, RecordingNames
+from mesh.documents.translation import (
+    SourceDocument,
+    Translation,
+    read_reference,
+    translate_all,
+    translated_annotations,
+)
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 
@@ -42,6 +48,8 @@ class Cluster(NamedTuple):
     gateways: tuple[Binding, Backends] | None = None
     has_acls: bool = True
     trust: Trust = Trust()
+    former_owner: Callable[[str], str] = lambda name: ""
+    """See `Moves.owner`."""
 
 
 class ClusterTranslation(NamedTuple):
@@ -63,7 +71,22 @@ class ClusterTranslation(NamedTuple):
 
 
 def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
-    """Translate documents, which are given oldest first. This is slow: call it in a thread."""
+    """Translate documents, which are given oldest first. This is slow: call it in a thread.
+
+    While a namespace is being moved, both of its names must work, so each document gets the names of both sides.
+    """
+    result = _translate_side(cluster, resources)
+    if (namespaces := cluster.namespaces.other_side()) is not None:
+        other = _translate_side(cluster._replace(namespaces=namespaces), resources)
+        names = {read_reference(document.value): document.names for document in other.documents}
+        for document in result.documents:
+            own, others = document.names, names.get(read_reference(document.value))
+            if isinstance(own, RecordingNames) and isinstance(others, RecordingNames):
+                own.results[OTHER_SIDE] = others.results
+    return result
+
+
+def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
     documents = [content_of(item) for item in resources if is_mesh_document(item)]
     destinations, running = None, []
     if cluster.gateways is not None:
@@ -85,6 +108,7 @@ def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> Cluste
             cluster.deleted,
             Workloads(cluster.pods, services, cluster.grants, owners.shared_owner, running),
             providers,
+            former_owner=cluster.former_owner,
         )
 
     trust = cluster.trust if cluster.has_acls else None

@@ -76,6 +76,8 @@ class ServiceOwners:
         self._home = home
         self._owners = self._reserved_names()
         """Owning namespaces by service, including those of other clusters: equal names mean the same namespace."""
+        self._users: dict[str, set[str]] = {}
+        """Without ACLs, the namespaces that have used each name."""
         self._on_claim = on_claim
         self._granted: set[Grant] = set()
         """The grants in our auth method's rules."""
@@ -97,6 +99,7 @@ class ServiceOwners:
         """
         name = service.lower()
         if not self.method:
+            self._users.setdefault(name, set()).add(namespace)
             return ""
         if name.endswith(_PROXY):
             return f"names that end in {_PROXY} are reserved for proxies"
@@ -131,7 +134,7 @@ class ServiceOwners:
 
     def owner(self, service: str) -> str:
         """Return the namespace that owns a service; "" if none or several do."""
-        owners = self._owners.get(service.lower(), set())
+        owners = (self._owners if self.method else self._users).get(service.lower(), set())
         return min(owners) if len(owners) == 1 else ""
 
     async def write_grants(self) -> None:

@@ -18,9 +18,9 @@ from model.errors import RpcError
 from model.go.weak_decode import WeakError
 from model.kinds import SHARED_KINDS, SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
-from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, is_valid_name, resolve
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, is_valid_name, resolve, spelled
 from model.parsers.config_entry_input import parse_entry
-from model.structs.config_entries import ServiceConfigEntry, TerminatingGatewayConfigEntry
+from model.structs.config_entries import ServiceConfigEntry, ServiceIntentionsConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.intentions import IntentionJWTProvider
 
@@ -164,9 +164,27 @@ def _with_own_providers(document: Document, value: Any) -> Any:
     return map_structs(value, rename)
 
 
+def _with_moved_callers(document: Document, entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Return intentions whose sources keep their meaning when they, or the destination, move to another namespace."""
+    named = {(source.name, source.namespace) for source in entry.sources or () if not source.peer}
+    sources = []
+    for source in entry.sources or ():
+        is_relative = not (source.namespace or source.peer or source.sameness_group)
+        places = document.names.caller_namespaces(document.reference.namespace, source.name) if is_relative else None
+        spellings = [source.namespace] if places is None else map(spelled, places)
+        sources += [
+            msgspec.structs.replace(source, namespace=place)
+            for place in spellings
+            if places is None or (source.name, place) not in named
+        ]
+    return msgspec.structs.replace(entry, sources=sources) if sources else entry
+
+
 def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "", namespace: str = "") -> None:
     try:
         entry = _with_own_providers(document, _parse_entry(document, value, namespace))
+        if isinstance(entry, ServiceIntentionsConfigEntry):
+            entry = _with_moved_callers(document, entry)
         if document.is_applied:
             normalize_entry(entry, has_namespaces([document]))
     except RpcError as error:

@@ -1,10 +1,10 @@
 """The entries that documents generate, all translated together. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from mesh.documents.access import Baseline
-from mesh.documents.recorded_names import ConfiguredNames, RecordedNames
+from mesh.documents.recorded_names import OTHER_SIDE, ConfiguredNames, RecordedNames
 from mesh.documents.state import DocumentId, StoredDocument, SubmissionProblem
 from mesh.documents.translation import Entry, SourceDocument, Translation, translate_all
 from mesh.lookup import bind_lookup
@@ -51,8 +51,39 @@ def age_key(item: tuple[DocumentId, StoredDocument]) -> tuple[str, DocumentId]:
 
 
 def generate_entries(documents: Mapping[DocumentId, StoredDocument], baseline: Baseline) -> GeneratedEntries:
-    """Translate documents twice: some depend on protocols that others define."""
+    """Translate documents. While namespaces are being moved, the entries of the other side are added."""
     ordered = sorted(documents.items(), key=age_key)
+    translation = _translate(ordered, baseline)
+    entries = {item.key: item for item in translation.entries}
+    if any(OTHER_SIDE in (item.answers or ()) for _, item in ordered):
+        for entry in _translate_other_side(ordered, baseline, translation):
+            entries.setdefault(entry.key, entry)
+    return GeneratedEntries(
+        [item for item, _ in ordered], translation._replace(entries=tuple(entries.values())), entries
+    )
+
+
+_Ordered = Sequence[tuple[DocumentId, StoredDocument]]
+
+
+def _translate_other_side(ordered: _Ordered, baseline: Baseline, first: Translation) -> Iterator[Entry]:
+    """Yield the entries of the documents with their other names, except those of refused documents."""
+    refused = {problem.position for problem in first.problems if problem.refused}
+    others = {
+        position: (document, item._replace(answers=item.answers[OTHER_SIDE]))
+        for position, (document, item) in enumerate(ordered)
+        if item.answers and isinstance(item.answers.get(OTHER_SIDE), dict) and position not in refused
+    }
+    positions = list(others)
+    for entry in _translate(list(others.values()), baseline).entries:
+        yield entry._replace(
+            positions=tuple(positions[index] for index in entry.positions),
+            applied=tuple(positions[index] for index in entry.applied),
+        )
+
+
+def _translate(ordered: _Ordered, baseline: Baseline) -> Translation:
+    """Translate documents twice: some depend on protocols that others define."""
 
     def translate_with(entries: Mapping[EntryKey, Any]) -> Translation:
         lookup = bind_lookup(entries.get)
@@ -76,9 +107,7 @@ def generate_entries(documents: Mapping[DocumentId, StoredDocument], baseline: B
     }
     if any(item.answers is not None for _, item in ordered) or any(map(_has_other_protocol, defined.values())):
         translation = translate_with({**baseline.entries, **defined})
-    return GeneratedEntries(
-        [item for item, _ in ordered], translation, {item.key: item for item in translation.entries}
-    )
+    return translation
 
 
 _PROTOCOL_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_RESOLVER)

@@ -109,6 +109,10 @@ class Names:
         """Return the namespace of the service that a Kubernetes namespace's documents mean by a name."""
         return self.namespace(namespace)
 
+    def caller_namespaces(self, namespace: str, name: str) -> Sequence[str] | None:
+        """Return the namespaces of an intention's source, if moves make them differ from the intention's own."""
+        return None
+
     def owns(self, namespace: str, service: str) -> bool:
         """Return whether the documents of a Kubernetes namespace may write the entries of a service."""
         return not split_label(service)[1]

@@ -18,6 +18,8 @@ from model.kinds import EntryKind
 
 RecordedResults = dict[str, Any]
 """Results by query, which is the method name and its arguments as JSON."""
+OTHER_SIDE = "other-side"
+"""While namespaces are being moved, the key of the results with which a document is translated a second time."""
 _RESULT_TYPES: dict[str, Any] = {
     "port": Port,
     "is_applied": bool,
@@ -32,6 +34,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "namespace": str,
     "is_mirrored": bool,
     "locate": str,
+    "caller_namespaces": list[str],
     "owns": bool,
     "has_service": bool,
     "jwt_provider": str,
@@ -103,6 +106,10 @@ class _QueriedNames(Names):
     def locate(self, namespace: str, name: str) -> str:
         place: str | None = self._query("locate", namespace, name)
         return self.namespace(namespace) if place is None else place
+
+    def caller_namespaces(self, namespace: str, name: str) -> Sequence[str] | None:
+        places: Sequence[str] | None = self._query("caller_namespaces", namespace, name)
+        return places
 
     def owns(self, namespace: str, service: str) -> bool:
         is_owner: bool | None = self._query("owns", namespace, service)

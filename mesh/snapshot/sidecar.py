@@ -253,6 +253,9 @@ class _TransparentListener:
         }
         own = {address for service, items in claims.items() if self._is_near(service) for address in items}
         claims = {service: items if self._is_near(service) else items - own for service, items in claims.items()}
+        # A Kubernetes namespace that is being moved has its addresses in `default`, too, for a moment.
+        for service in [item for item in claims if item.namespace and not self._is_near(item)]:
+            claims[service] -= claims.get(service._replace(namespace=""), set())
         claim_counts = Counter(address for addresses in claims.values() for address in addresses)
         contested = tuple(sorted(address for address, claim_count in claim_counts.items() if claim_count > 1))
         if contested:

@@ -59,6 +59,7 @@ class SimulatedCluster:
             list_trusted=lambda: self.trusted,
             remarks=lambda resource: self.remarks.get("/".join(resource.metadata.key), ()),
             ensure_namespace=self._ensure_namespace,
+            former_owner=self._owners.owner,
         )
         self._count = 0
 
@@ -156,7 +157,7 @@ class SimulatedCluster:
         if namespace in self.blocked:
             return "an older agent is running"
         self.servers.has_namespaces = True
-        self.servers.namespaces |= {self.namespaces.target(namespace), "*"}
+        self.servers.namespaces |= {*self.namespaces.targets(namespace), "*"}
         return ""
 
     async def get_items(self, path: str, **params: Any) -> list[bytes]:

@@ -37,8 +37,8 @@ def rolled_out(kubernetes: ControlPlane, kind: str, name: str, namespace: str = 
     kubernetes.until(done, f"{kind} {name} is rolled out")
 
 
-def pod_of(kubernetes: ControlPlane, name: str) -> str:
-    found = kubernetes.get("pods", "-l", f"app={name}")
+def pod_of(kubernetes: ControlPlane, name: str, namespace: str = "default") -> str:
+    found = kubernetes.get("pods", "-l", f"app={name}", "-n", namespace)
     return str(next(one["metadata"]["name"] for one in found if "deletionTimestamp" not in one["metadata"]))
 
 

@@ -5,8 +5,6 @@ docs/gateway-api-conformance/README.md has the steps, and explains the variables
 
 from __future__ import annotations
 
-import base64
-import json
 import os
 import subprocess
 import sys
@@ -118,18 +116,8 @@ def test_gateways_conform(kubernetes: ControlPlane, tmp_path: Path) -> None:
 
 
 def test_the_mesh_conforms(kubernetes: ControlPlane, tmp_path: Path) -> None:
-    """The suite's Pods have no service accounts of their own, so an operator says which services they are."""
-    token = base64.b64decode(kubernetes.get("secret", "lictor", "-n", "lictor")["data"]["token"]).decode()
-    for namespace, service in (("gateway-conformance-mesh", "echo"), ("gateway-conformance-mesh-consumer", "caller")):
-        account = f'serviceaccount.namespace == "{namespace}" and serviceaccount.name == "default"'
-        rule = ("-method=kubernetes", "-bind-type=service", f"-bind-name={service}", f"-selector={account}")
-        server = ("exec", "-n", "lictor", "lictor-server-0", "--", "lictor")
-        kubernetes.kubectl(*server, "acl", "binding-rule", "create", f"-token={token}", *rule)
-    caller = {"selector": {"app": "echo"}, "ports": [{"port": 80, "targetPort": 8080}]}
-    about = {"name": "caller", "namespace": "gateway-conformance-mesh-consumer"}
-    kubernetes.kubectl("create", "namespace", about["namespace"])
-    kubernetes.apply(json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": about, "spec": caller}))
-    everybody = {"destination": {"name": "*"}, "sources": [{"name": "*", "action": "allow"}]}
+    every = {"name": "*", "namespace": "*"}
+    everybody = {"destination": every, "sources": [{**every, "action": "allow"}]}
     kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ServiceIntentions", "everybody", everybody))
     direct = {"transparentProxy": {"dialedDirectly": True}}
     kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ProxyDefaults", "global", direct))

@@ -9,6 +9,7 @@ import base64
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -24,6 +25,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from kubernetes_controller.services.memberships import OVERLAP
 from kubernetes_controller.webhook import generate_authority
 from tests.support.kubernetes.app import APP, ask
 from tests.support.kubernetes.containers import DYING
@@ -299,26 +301,37 @@ def test_a_pod_can_provide_several_services(kubernetes: ControlPlane) -> None:
 
 
 class Load:
-    """Calls `web` from the Pod of `shop` without a pause, for as long as the block lasts."""
+    """Calls an address from the Pod of `caller` without a pause, for as long as the block lasts."""
 
-    def __init__(self, kubernetes: ControlPlane) -> None:
+    def __init__(
+        self,
+        kubernetes: ControlPlane,
+        caller: str = "shop",
+        namespace: str = "default",
+        port: int = 5000,
+        host: str = "127.0.0.1",
+    ) -> None:
         self._kubernetes = kubernetes
-        self._pod = pod_of(kubernetes, "shop")
+        self._pod = pod_of(kubernetes, caller, namespace), namespace
+        self._address = port, "/", host
+        self.last = ""
         self._over = threading.Event()
         self._threads = [threading.Thread(target=self._run) for _ in range(2)]
         self.answered = 0
         self.failures: list[str] = []
 
     def _run(self) -> None:
-        with self._kubernetes.inside(self._pod):
+        with self._kubernetes.inside(*self._pod):
             while not self._over.wait(0.01):
                 try:
-                    ask(5000)
+                    self.last = ask(*self._address)
                     self.answered += 1
                 except (OSError, HTTPException, AssertionError) as error:
                     self.failures.append(f"{time.strftime('%T')} {error!r}")
 
     def __enter__(self) -> Load:
+        with self._kubernetes.inside(*self._pod):
+            self._kubernetes.until(lambda: ask(*self._address), "the first call is answered")
         for thread in self._threads:
             thread.start()
         return self
@@ -507,19 +520,12 @@ def test_a_pod_that_waits_for_its_proxy_says_why(kubernetes: ControlPlane) -> No
     kubernetes.kubectl("delete", "deployment", "lost-1", "--wait=false")
 
 
-def test_an_annotation_cannot_claim_a_service_identity(kubernetes: ControlPlane) -> None:
-    kubernetes.apply(workload("evil", "evil", connect_service="web"))
-    kubernetes.until(lambda: "cannot be the service 'web'" in events(kubernetes, "NotRegistered"), "the Pod is refused")
-    kubernetes.kubectl("delete", "deployment", "evil-1", "--wait=false")
-
-
-def test_a_same_named_account_cannot_claim_another_namespaces_service(kubernetes: ControlPlane) -> None:
+def test_the_same_names_in_another_namespace_are_other_services(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("create", "namespace", "other")
     kubernetes.kubectl("apply", "-n", "other", "-f", "-", text=workload("web", "evil"))
-    said = "that is a service of the namespace 'default'"
-    kubernetes.until(lambda: said in events(kubernetes, "NotRegistered", "other"), "the Pod is refused")
-    kubernetes.until(lambda: events(kubernetes, "WaitingForProxy", "other"), "it says why it waits")
-    assert not kubernetes.get("deployment", "web-1", "-n", "other")["status"].get("readyReplicas")
+    rolled_out(kubernetes, "deployment", "web-1", "other")
+    with kubernetes.inside(pod_of(kubernetes, "shop")):
+        assert "evil" not in {ask(5000) for _ in range(30)}
     kubernetes.kubectl("delete", "namespace", "other", "--wait=false")
 
 
@@ -633,8 +639,10 @@ def test_helm_installs_and_removes_the_same_resources(kubernetes: ControlPlane, 
     leaves_nothing(kubernetes)
 
 
-def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path: Path) -> None:
-    """The controller's Secret is as 0.4.0 left it, so proxies do not become transparent."""
+@pytest.fixture(scope="module")
+def upgraded(kubernetes: ControlPlane, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    """An installation with servers outside the cluster, whose Secret is as 0.4.0 left it; gives the API's flags."""
+    tmp_path = tmp_path_factory.mktemp("server")
     for words in (["ca", "create"], ["cert", "create", "-server", f"-additional-ipaddress={VM}"]):
         subprocess.run([*LICTOR, "tls", *words], cwd=tmp_path, check=True, capture_output=True)
     token = str(uuid.uuid4())
@@ -665,15 +673,66 @@ def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path:
             place = (f"-server-address={VM}", f"-api-url=https://{HOST}:{PORT}")
             kubernetes.apply(manifests("-servers=0", "-controllers=1", *place))
             rolled_out(kubernetes, "deployment", "lictor-controller", "lictor")
-            allowed = {"destination": {"name": "web"}, "sources": [{"name": "shop", "action": "allow"}]}
-            kubernetes.apply(entry("ServiceIntentions", "web", allowed))
-            kubernetes.apply(workload("web", "hello from web"))
-            kubernetes.apply(workload("shop", "shop", connect_service_upstreams="web:5000"))
-            rolled_out(kubernetes, "deployment", "web-1")
-            rolled_out(kubernetes, "deployment", "shop-1")
-            with kubernetes.inside(pod_of(kubernetes, "shop")):
-                assert kubernetes.until(lambda: ask(5000), "shop reaches web") == "hello from web"
-            assert "lictor-redirect" not in kubernetes.kubectl("get", "pods", "-o", "yaml")
+            yield [f"-http-addr={VM}:8500", f"-token={token}"]
         finally:
             server.kill()
             server.wait()
+
+
+@pytest.mark.usefixtures("upgraded")
+def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane) -> None:
+    """Proxies of an upgraded installation do not become transparent."""
+    allowed = {"destination": {"name": "web"}, "sources": [{"name": "shop", "action": "allow"}]}
+    kubernetes.apply(entry("ServiceIntentions", "web", allowed))
+    kubernetes.apply(workload("web", "hello from web"))
+    kubernetes.apply(workload("shop", "shop", connect_service_upstreams="web:5000"))
+    rolled_out(kubernetes, "deployment", "web-1")
+    rolled_out(kubernetes, "deployment", "shop-1")
+    with kubernetes.inside(pod_of(kubernetes, "shop")):
+        assert kubernetes.until(lambda: ask(5000), "shop reaches web") == "hello from web"
+    assert "lictor-redirect" not in kubernetes.kubectl("get", "pods", "-o", "yaml")
+
+
+def test_no_call_fails_while_a_selector_changes_and_a_namespace_is_moved(
+    kubernetes: ControlPlane, upgraded: list[str]
+) -> None:
+    """`client` is moved with `api`, and allowed by a document; `guest` is not, and allowed by hand."""
+
+    def apply(namespace: str, text: str) -> None:
+        text = re.sub('"serviceAccountName": "[a-z]+"', '"serviceAccountName": "default"', text)
+        kubernetes.kubectl("apply", "-n", namespace, "-f", "-", text=text)
+
+    def lictor(*words: str) -> str:
+        with kubernetes.inside():
+            return subprocess.run([*LICTOR, *words[:2], *upgraded, *words[2:]], capture_output=True, text=True).stdout
+
+    kubernetes.kubectl("create", "namespace", "prod")
+    allowed = {"destination": {"name": "api"}, "sources": [{"name": "client", "action": "allow"}]}
+    apply("prod", entry("ServiceIntentions", "api", allowed))
+    apply("prod", entry("ServiceDefaults", "api", {"protocol": "http"}))
+    kubernetes.until(lambda: lictor("intention", "get", "client", "api"), "the document is in force")
+    assert "Created" in lictor("intention", "create", "guest", "api")
+    for name in ("api", "next"):
+        apply("prod", workload(name, name, transparent_proxy="true"))
+    for namespace, name in (("prod", "client"), ("default", "guest")):
+        apply(namespace, workload(name, name, transparent_proxy="true", connect_service_upstreams="api:5000"))
+    for namespace, name in (("prod", "api"), ("prod", "next"), ("prod", "client"), ("default", "guest")):
+        rolled_out(kubernetes, "deployment", f"{name}-1", namespace)
+    address = kubernetes.get("service", "api", "-n", "prod")["spec"]["clusterIP"]
+    with contextlib.ExitStack() as stack:
+        loads = [
+            stack.enter_context(Load(kubernetes, *caller, *target))
+            for caller in (("client", "prod"), ("guest", "default"))
+            for target in ((80, address), (5000, "127.0.0.1"))
+        ]
+        kubernetes.kubectl("patch", "service", "api", "-n", "prod", "-p", '{"spec": {"selector": {"app": "next"}}}')
+        kubernetes.until(lambda: all(load.last == "next" for load in loads), "the other Pod answers")
+        for step in ("prepare", "switch", "finish"):
+            kubernetes.kubectl("label", "--overwrite", "namespace", "prod", f"lictor.io/move={step}")
+            time.sleep(OVERLAP + 2)  # As the operator is told to.
+        kubernetes.until(lambda: "api" not in lictor("catalog", "services").split(), "the old name is gone")
+        for load in loads:
+            load.goes_on()
+    assert "api" in lictor("catalog", "services", "-namespace=prod").split()
+    print("LOADS", [load.answered for load in loads])
+    assert [load.failures for load in loads] == [[]] * len(loads)
