@@ -73,9 +73,9 @@ class Taps:
             self._open.remove(tap)
             self._on_change(service)
 
-    def filters_of(self, service: ServiceRef) -> tuple[TapFilter, ...]:
-        """Return the distinct filters of a service's taps."""
-        return tuple(dict.fromkeys(tap.request_filter for tap in self._open if tap.service == service))
+    def filters_of(self, *services: ServiceRef) -> tuple[TapFilter, ...]:
+        """Return the distinct filters of the taps of some services."""
+        return tuple(dict.fromkeys(tap.request_filter for tap in self._open if tap.service in services))
 
     def publish(self, service: ServiceRef, requests: list[TappedRequest]) -> None:
         """Pass requests to a service's taps."""

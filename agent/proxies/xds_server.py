@@ -122,7 +122,7 @@ class XdsServer:
         return [
             stream
             for stream in self.streams
-            if any(snapshot.service_ref == service for snapshot in stream.snapshots.values())
+            if any(service in snapshot.service_refs for snapshot in stream.snapshots.values())
         ]
 
     def open_access_log(self, call: Call) -> "AccessLogStream":
@@ -445,13 +445,15 @@ class DeltaXdsStream:
             if not snapshots:
                 return _NO_RESOURCES
             ((label, single),) = snapshots.items()
-            translated = self._translator.translate(label, single, self._xds_server.taps.filters_of(single.service_ref))
+            translated = self._translator.translate(
+                label, single, self._xds_server.taps.filters_of(*single.service_refs)
+            )
             return translated.resources if translated is not None else None
         if self._hosted is None:
             self._hosted = importlib.import_module("mesh.envoy.shared_envoy").HostResources()
         networks, end = source.networks, time.thread_time() + TIME_SLICE
         for label, snapshot in snapshots.items():
-            taps = self._xds_server.taps.filters_of(snapshot.service_ref)
+            taps = self._xds_server.taps.filters_of(*snapshot.service_refs)
             translated = self._translator.translate(label, snapshot, taps, networks.get(label))
             if translated is None:
                 return None
@@ -602,9 +604,9 @@ class AccessLogStream:
         for label, snapshot in self._xds_stream.snapshots.items():
             if len(self._xds_stream.snapshots) > 1 and self._log_name != tap.tap_log_name(label):
                 continue  # An Envoy for a whole host has a log for each of its proxies.
-            if self._xds_server.taps.filters_of(snapshot.service_ref):
+            for service in filter(self._xds_server.taps.filters_of, snapshot.service_refs):
                 self._xds_server.taps.publish(
-                    snapshot.service_ref, list(tap.parse_requests(snapshot.proxy_id, entries[:MAX_LOG_ENTRIES]))
+                    service, list(tap.parse_requests(snapshot.proxy_id, entries[:MAX_LOG_ENTRIES]))
                 )
 
     def on_half_close(self) -> None:

@@ -51,9 +51,9 @@ class EnvoyAdmin:
         async with asyncio.timeout(ADMIN_TIMEOUT), send(request) as response:
             return await response.read(MAX_RESPONSE_BYTES)
 
-    async def has_active_listeners(self, proxy_id: str) -> bool:
-        """Return whether all listeners of a proxy are active."""
-        names = quote(re.escape(naming.owned_name(naming.owner_name(proxy_id), "")) + ".*")
+    async def has_active_listeners(self, label: str) -> bool:
+        """Return whether all listeners of a proxy are active, given the `service_label` of its ID."""
+        names = quote(re.escape(naming.owned_name(naming.owner_name(label), "")) + ".*")
         dump = json.loads(await self.request(f"/config_dump?resource=dynamic_listeners&name_regex={names}"))
         listeners: list[dict[str, Any]] = dump.get("configs", [])
         return bool(listeners) and all(
@@ -126,8 +126,9 @@ class NodeProxy:
         await self._refresh()
         while not writer.is_closing() and not reader.at_eof():
             record = self._registry.get(network)
+            label = naming.service_label(record.proxy_id, record.namespace) if record and record.proxy_id else ""
             with contextlib.suppress(OSError, ExchangeError, ValueError):
-                if record is not None and record.proxy_id and await self._admin.has_active_listeners(record.proxy_id):
+                if label and await self._admin.has_active_listeners(label):
                     writer.write(READY)
                     await writer.drain()
                     return

@@ -4,6 +4,7 @@
     requests      HTTP requests in them: conditions, routes and authorization
     endpoints     the endpoints of instances, as far as proxies can connect to them
     dependencies  the data that a snapshot depends on, one small class for each query of the cluster
+    pod           the inbound side of a Pod that is behind several Services
     compose       `compose(registration, results)`: the snapshot, and its dependencies
 
 The terminology is Envoy's, which is the standard in this field. The built-in proxy uses the document as is,

@@ -25,7 +25,7 @@ from mesh.snapshot.policies.gateways import add_gateway_policies
 from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.kinds import CONNECT_PROXY, ServiceKind
-from model.structs.catalog import AccessLogsConfig
+from model.structs.catalog import AccessLogsConfig, ServiceRef
 
 _COMPOSERS: dict[str, Callable[[Draft, str], None]] = {
     CONNECT_PROXY: compose_sidecar,
@@ -96,6 +96,9 @@ def compose(registration: Registration, results: Results) -> Composition:
         problems=tuple(draft.problems),
         has_unprivileged_code=any(map(_has_unprivileged_code, (draft, *draft.further))),
         namespace=draft.namespace,
+        further_services=tuple(
+            ServiceRef(item.service.proxy.destination_service_name, item.namespace) for item in draft.further
+        ),
     )
     return Composition(snapshot, dependencies)
 

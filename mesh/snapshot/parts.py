@@ -454,8 +454,15 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether it must not be served by an Envoy that holds other services' keys; see `mesh.proxy_code`."""
     namespace: str = ""
     """That of the proxy and its service, in stored form."""
+    further_services: tuple[ServiceRef, ...] = ()
+    """The other services of a Pod, whose calls the proxy also accepts."""
 
     @property
     def service_ref(self) -> ServiceRef:
         """The service that the proxy represents."""
         return ServiceRef(self.service, self.namespace)
+
+    @property
+    def service_refs(self) -> tuple[ServiceRef, ...]:
+        """All services whose calls the proxy accepts."""
+        return (self.service_ref, *self.further_services)

@@ -53,7 +53,7 @@ This covers authentication, encryption, and the conditions under which a request
 UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     acl.ACLBindingRule: {"bind_vars": FEATURE},
     acl.ACLRole: {"templated_policies": FEATURE},
-    acl.ACLToken: {"templated_policies": FEATURE},
+    acl.ACLToken: {"service_account": FEATURE, "templated_policies": FEATURE},
     api_gateway.APIGatewayConfigEntry: {
         "tls": RESTRICTION,
         "defaults": FEATURE,

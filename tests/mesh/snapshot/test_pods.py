@@ -51,6 +51,7 @@ async def test_a_services_chain_stays_the_same_while_others_come_and_go() -> Non
     assert chains(both)[1].server_names == (f"canary.{TAIL}", f"*.canary.{TAIL}")
     assert chains(await compose(world, canary, web)) == chains(both)
     assert chains(both)[1] in chains(await compose(world, canary))
+    assert both.service_refs == (ServiceRef("web"), ServiceRef("canary"))
     (endpoint,) = cluster(both, "local_app_@canary@default").endpoints
     assert (endpoint.address, endpoint.port, endpoint.alternative) == ("127.0.0.1", 8081, "10.1.0.5")
 

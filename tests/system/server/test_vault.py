@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from mesh.identity import certificates
-from mesh.naming import ServiceIdentity
+from mesh.naming import ServiceIdentity, account_uri
 from model.errors import RpcError
 from model.structs.connect import CAConfiguration
 from server.certificate_authority import authority, roots
@@ -113,9 +113,9 @@ async def test_a_leaf_carries_only_what_is_allowed_whatever_is_requested(vault: 
     await server.ca.configure(configuration(vault, "b", Token=vault.token(managed_by_us("b"))))
     identity = ServiceIdentity(server.ca.trust_domain, "default", "dc1", "a,spiffe:b")
     asked = certificates.create_request(certificates.generate_key(), identity, ("evil.example", "localhost"))
-    issued = await server.ca.sign(asked, lambda _: None)
+    issued = await server.ca.sign(asked, lambda _: None, account="prod/shop")
     names = chain(issued)[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    assert names.get_values_for_type(x509.UniformResourceIdentifier) == [identity.uri]
+    assert names.get_values_for_type(x509.UniformResourceIdentifier) == [identity.uri, account_uri("prod", "shop")]
     assert "evil.example" not in names.get_values_for_type(x509.DNSName)
     assert certificates.load_certificate(issued.cert_pem).not_valid_after_utc.timestamp() == issued.valid_before.unix
 

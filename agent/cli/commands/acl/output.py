@@ -28,6 +28,7 @@ TOKEN = (
     "Hash",
     *_TENANT,
     "AuthMethodNamespace?",
+    "ServiceAccount?",
 )
 TOKEN_IN_LIST = tuple(name for name in TOKEN if name != "ExpirationTTL?")
 EXPANDED = (
@@ -161,6 +162,8 @@ def format_token_fields(row: Row, meta: bool = False) -> list[str]:
     if row.get("AuthMethod"):
         where = f" (Namespace: {row['AuthMethodNamespace']})" if row.get("AuthMethodNamespace") else ""
         pairs.append(("Auth Method", row["AuthMethod"] + where))
+    if row.get("ServiceAccount"):
+        pairs.append(("Service Account", row["ServiceAccount"]))
     pairs.append(("Create Time", format_time(row["CreateTime"])))
     if row.get("ExpirationTime"):
         pairs.append(("Expiration Time", format_time(row["ExpirationTime"])))

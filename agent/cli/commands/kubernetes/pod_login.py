@@ -62,7 +62,7 @@ class PodLogin:
         self._credential = credential
         self._service = service
         self._number = number
-        self._has_renewed = False
+        self._has_renewed = self._is_refused = False
         self.token = ""
 
     @property
@@ -70,6 +70,8 @@ class PodLogin:
         """A description of the condition being waited for."""
         if self._auth_method and not self.token:
             return "the Pod's service account may log in"
+        if self._is_refused:
+            return "the Pod's token may write its service (permission denied); `kubectl describe pod` says why"
         return "the Pod is in the catalog; if it does not appear, `kubectl describe pod` says why"
 
     def attempt(self) -> dict[str, Any] | None:
@@ -107,6 +109,7 @@ class PodLogin:
     def _choose(self, proxies: list[dict[str, Any]]) -> dict[str, Any] | None:
         """Return the main one of the proxies that the token may run; another namespace may register any metadata."""
         proxies.sort(key=lambda proxy: ((proxy.get("Meta") or {}).get(MAIN_SERVICE) != "true", proxy.get("Port", 0)))
+        self._is_refused = False
         if not self.token or not proxies:
             return next(iter(proxies), None)
         proxy = next(filter(self._may_run, proxies), None)
@@ -117,6 +120,7 @@ class PodLogin:
             self._has_renewed = True
             self._servers.request("POST", "/v1/acl/logout", early_token)
             proxy = next(filter(self._may_run, proxies), None)
+        self._is_refused = proxy is None
         return proxy
 
     def _may_run(self, proxy: dict[str, Any]) -> bool:
