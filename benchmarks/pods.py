@@ -28,11 +28,12 @@ from tests.support.kubernetes.gateway_api import define
 
 DNS = ("127.0.0.1", 8600)
 PER_SERVICE = 5
+PER_NAMESPACE = 50
 AT_ONCE = 32
 """Concurrent requests to the API server."""
 CHANGES = 200
 """The number of Pods whose time to appear in DNS is measured."""
-GATEWAY_API = "/apis/gateway.networking.k8s.io/v1/namespaces/default"
+GATEWAY_API = "/apis/gateway.networking.k8s.io/v1/namespaces"
 TIMEOUT = 900.0
 """Overall timeout in seconds."""
 
@@ -45,12 +46,16 @@ class _Pod(NamedTuple):
         return f"app-{self.number // PER_SERVICE}"
 
     @property
+    def namespace(self) -> str:
+        return f"team-{self.number // PER_NAMESPACE}"
+
+    @property
     def node(self) -> str:
         return f"n{self.number % 50}"
 
     @property
     def path(self) -> str:
-        return f"/api/v1/namespaces/default/pods/pod-{self.number}"
+        return f"/api/v1/namespaces/{self.namespace}/pods/pod-{self.number}"
 
     @property
     def address(self) -> str:
@@ -83,11 +88,11 @@ async def _all(work: Callable[[Any], Awaitable[Any]], items: Iterator[Any]) -> N
     await asyncio.gather(*(some() for _ in range(AT_ONCE)))
 
 
-async def _addresses(service: str) -> set[str]:
-    """Resolve a service in DNS. Uses TCP, because a UDP response holds only some of many instances."""
+async def _addresses(pod: _Pod) -> set[str]:
+    """Resolve a Pod's service in DNS. Uses TCP, because a UDP response holds only some of many instances."""
     reader, writer = await asyncio.open_connection(*DNS)
     try:
-        question = DNSRecord.question(f"{service}.service.consul").pack()
+        question = DNSRecord.question(f"{pod.service}.service.{pod.namespace}.ns.consul").pack()
         writer.write(len(question).to_bytes(2, "big") + question)
         answer = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
         return {str(one.rdata) for one in DNSRecord.parse(answer).rr}
@@ -97,7 +102,7 @@ async def _addresses(service: str) -> set[str]:
 
 async def _until(pod: _Pod, there: bool) -> None:
     async with asyncio.timeout(TIMEOUT):
-        while (pod.address in await _addresses(pod.service)) != there:
+        while (pod.address in await _addresses(pod)) != there:
             await asyncio.sleep(0.005)
 
 
@@ -114,7 +119,10 @@ def _lictor(folder: Path, *words: str) -> Iterator[int]:
 
 
 async def run(full: bool) -> list[Figure]:
-    """Measure 5,000 Pods with `full`, otherwise 500. Needs root, and the Kubernetes binaries on the PATH."""
+    """Measure 5,000 Pods in 100 namespaces with `full`, otherwise a tenth.
+
+    Needs root, and the Kubernetes binaries on the PATH.
+    """
     try:
         need_kubernetes()
     except pytest.skip.Exception as missing:
@@ -138,20 +146,26 @@ async def run(full: bool) -> list[Figure]:
 
 
 async def _fill(api: KubernetesApi, pods: list[_Pod]) -> None:
-    """Create all Pods, with their Services and nodes."""
+    """Create all Pods, with their namespaces, Services and nodes."""
+
+    async def make_namespace(pod: _Pod) -> None:
+        await api.create("/api/v1/namespaces", {"metadata": {"name": pod.namespace}})
+        while not (await api.get(f"/api/v1/namespaces/{pod.namespace}/serviceaccounts"))["items"]:
+            await asyncio.sleep(0.1)
 
     async def expose(pod: _Pod) -> None:
         spec = {"selector": {"app": pod.service}, "ports": [{"port": 80, "targetPort": 8080}]}
-        await api.create("/api/v1/namespaces/default/services", {"metadata": {"name": pod.service}, "spec": spec})
+        await api.create(
+            f"/api/v1/namespaces/{pod.namespace}/services", {"metadata": {"name": pod.service}, "spec": spec}
+        )
 
     async def start(pod: _Pod) -> None:
-        await api.create("/api/v1/namespaces/default/pods", pod.document())
+        await api.create(f"/api/v1/namespaces/{pod.namespace}/pods", pod.document())
         await api.merge(f"{pod.path}/status", pod.status(True))
 
     for node in {pod.node for pod in pods}:
         await api.create("/api/v1/nodes", {"metadata": {"name": node}})
-    while not (await api.get("/api/v1/namespaces/default/serviceaccounts"))["items"]:
-        await asyncio.sleep(0.1)
+    await _all(make_namespace, iter(pods[::PER_NAMESPACE]))
     await _all(expose, iter(pods[::PER_SERVICE]))
     await _all(start, iter(pods))
 
@@ -183,6 +197,8 @@ async def _delays(api: KubernetesApi, pods: list[_Pod]) -> tuple[list[float], li
 
 async def _measured(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figure]:
     await api.create("/api/v1/namespaces/default/secrets", {"metadata": {"name": NAME}})
+    while "holderIdentity" not in str(await api.get("/apis/coordination.k8s.io/v1/namespaces/default/leases")):
+        await asyncio.sleep(0.1)  # It mirrors namespaces only if it finds no Pods at its first start.
     idle, used = resident_bytes(pid), precise_cpu_seconds(pid)
     await _fill(api, pods)
     await _all(lambda pod: _until(pod, True), iter(pods))
@@ -204,31 +220,44 @@ async def _measured(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figu
 
 
 async def _flooded(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figure]:
-    """Create one Service of all Pods, and two routes of a Gateway for each of the other Services."""
-    targets = [pod.service for pod in pods[::PER_SERVICE]] * 2
+    """Create a Service of all Pods in each namespace, and two routes of a Gateway for each of the other Services."""
+    targets = pods[::PER_SERVICE] * 2
 
     async def route(number: int) -> None:
-        rules = [{"backendRefs": [{"name": targets[number], "port": 80}]}]
-        spec = {"parentRefs": [{"name": "edge"}], "hostnames": [f"host-{number}.example"], "rules": rules}
+        rules = [{"backendRefs": [{"name": targets[number].service, "port": 80}]}]
+        spec = {
+            "parentRefs": [{"name": "edge", "namespace": "default"}],
+            "hostnames": [f"host-{number}.example"],
+            "rules": rules,
+        }
         about = {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute"}
-        await api.create(f"{GATEWAY_API}/httproutes", {**about, "metadata": {"name": f"r{number}"}, "spec": spec})
+        await api.create(
+            f"{GATEWAY_API}/{targets[number].namespace}/httproutes",
+            {**about, "metadata": {"name": f"r{number}"}, "spec": spec},
+        )
 
     async def is_accepted(number: int) -> bool:
-        parents = (await api.get(f"{GATEWAY_API}/httproutes/r{number}")).get("status", {}).get("parents")
+        parents = (
+            (await api.get(f"{GATEWAY_API}/{targets[number].namespace}/httproutes/r{number}"))
+            .get("status", {})
+            .get("parents")
+        )
         return bool(parents) and all(condition["status"] == "True" for condition in parents[0]["conditions"])
 
     used = precise_cpu_seconds(pid)
     spec: dict[str, Any] = {"selector": {"all": "pods"}, "ports": [{"port": 80, "targetPort": 8080}]}
-    await api.create("/api/v1/namespaces/default/services", {"metadata": {"name": "all"}, "spec": spec})
-    spec = {"gatewayClassName": "lictor", "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]}
+    for pod in pods[::PER_NAMESPACE]:
+        await api.create(f"/api/v1/namespaces/{pod.namespace}/services", {"metadata": {"name": "all"}, "spec": spec})
+    listener = {"name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}}
+    spec = {"gatewayClassName": "lictor", "listeners": [listener]}
     gateway = {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "edge"}}
-    await api.create(f"{GATEWAY_API}/gateways", {**gateway, "spec": spec})
+    await api.create(f"{GATEWAY_API}/default/gateways", {**gateway, "spec": spec})
     await _all(route, iter(range(len(targets))))
     async with asyncio.timeout(TIMEOUT):
         for number in range(len(targets)):
             while not await is_accepted(number):
                 await asyncio.sleep(1)
-    name = f"{len(targets):,} routes and a Service of {len(pods):,} Pods more"
+    name = f"{len(targets):,} routes and a second Service for {len(pods):,} Pods"
     return [
         Figure(f"{name}: the controller's CPU until all are accepted", precise_cpu_seconds(pid) - used, "s"),
         Figure(f"{name}: its memory at most", _peak_bytes(pid) / 1e6, "MB"),

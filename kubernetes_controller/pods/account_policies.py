@@ -144,7 +144,6 @@ class AccountPolicies:
         """Write the binding rule if it is missing, and read the policies that have changed. Raises ApiError."""
         if not self._method:
             return
-        await self.tokens.find_unlinked()
         rule = {"AuthMethod": self._method, "BindType": "policy", "BindName": self._prefix + "${serviceaccount.uid}"}
         existing = await self._cluster.get("/v1/acl/binding-rules", authmethod=self._method) or ()
         if not any(rule.items() <= candidate.items() for candidate in existing):

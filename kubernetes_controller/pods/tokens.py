@@ -31,8 +31,11 @@ class PodTokens:
 
     async def find_unlinked(self) -> None:
         """Read which tokens lack their account's policy. Raises ApiError."""
+        await self._note_unlinked(await self._list())
+
+    async def _note_unlinked(self, tokens: list[Token]) -> None:
         prefix, unlinked = f"{self._identities.method}-account-", dict[str, dict[str, list[str]]]()
-        for token in await self._list():
+        for token in tokens:
             await checkpoint()
             if not any(link["Name"].startswith(prefix) for link in token.get("Policies") or ()):
                 pod, _ = _claimed_proxy(token)
@@ -66,7 +69,9 @@ class PodTokens:
         services that belong to another namespace now.
         """
         in_use: set[tuple[str, ...]] = set()
-        for token in sorted(await self._list(), key=lambda token: int(token["CreateIndex"]), reverse=True):
+        tokens = await self._list()
+        await self._note_unlinked(tokens)
+        for token in sorted(tokens, key=lambda token: int(token["CreateIndex"]), reverse=True):
             await checkpoint()
             pod, number = _claimed_proxy(token)
             if pod is None:

@@ -14,8 +14,16 @@ from kubernetes_controller.pods.injection import INBOUND_PORT
 from kubernetes_controller.services.memberships import Membership
 from mesh.naming import service_label
 from mesh.proxy_code import UNPRIVILEGED, is_raw_setting
-from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, WORKLOAD, metadata_key
-from mesh.services.metadata import MAX_PAIRS
+from mesh.services.labels import (
+    ACCOUNT,
+    CONTAINER_PORTS,
+    KUBERNETES_NAMESPACE,
+    MAIN_SERVICE,
+    POD_UID,
+    WORKLOAD,
+    metadata_key,
+)
+from mesh.services.metadata import MAX_PAIRS, pairs_problem
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
 SYNTHETIC = "synthetic-node"
@@ -55,10 +63,17 @@ def label_problem(pod: Pod, settings: PodSettings) -> str:
         other = labels.setdefault(metadata_key(label), label)
         if pod.metadata.labels[other] != value:
             return f"its labels {other} and {label} differ, but are one key in the catalog, so policies could miss it"
-    excess = len({*labels, *settings.meta, *origin_metadata("", pod), MAIN_SERVICE}) - MAX_PAIRS
+    excess = len({*labels, *settings.meta, *origin_metadata("", pod), MAIN_SERVICE, CONTAINER_PORTS}) - MAX_PAIRS
     if excess > 0:
         return f"it has {excess} more labels and service-meta annotations than fit into the catalog for policies to see"
+    if pairs_problem({CONTAINER_PORTS: _container_ports(pod)}):
+        return "its containers have more named ports than fit into the catalog for policies to see"
     return ""
+
+
+def _container_ports(pod: Pod) -> str:
+    ports = (port for container in pod.spec.containers for port in container.ports)
+    return ",".join(f"{port.name}={port.container_port}" for port in ports if port.name)
 
 
 def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -> Registrations:
@@ -70,6 +85,9 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
     labels = {metadata_key(label): value for label, value in pod.metadata.labels.items()}
     meta = {**labels, **settings.meta, **origin_metadata(membership.kubernetes_service or name, pod)}
     meta.pop(MAIN_SERVICE, None)
+    meta.pop(CONTAINER_PORTS, None)
+    if named_ports := _container_ports(pod):
+        meta[CONTAINER_PORTS] = named_ports
     service_id, proxy_name = f"{pod.metadata.name}-{name}", f"{name}-sidecar-proxy"
     common: dict[str, Any] = {"Address": pod.status.pod_ip, "Meta": meta, "Tags": list(settings.tags)}
     proxy: dict[str, Any] = {

@@ -139,6 +139,7 @@ class ServiceSync:
                 await informer.replay(handler)
             await self._catalog.read()
             await self._policies.refresh()
+            await self._policies.tokens.find_unlinked()
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.pods.queue.run())
                 tasks.create_task(self._queue.run())

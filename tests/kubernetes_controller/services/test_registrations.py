@@ -120,6 +120,7 @@ def test_a_pod_is_a_service_and_its_proxy_as_consul_k8s_has_them() -> None:
             "k8s-workload": "web-1",
             "k8s-service-name": "web",
             "k8s-namespace": "shop",
+            "k8s-ports": "http=8080",
             "k8s-service-account": "web",
             "managed-by": "consul-k8s-endpoints-controller",
             "synthetic-node": "true",
@@ -179,7 +180,7 @@ def test_a_pod_whose_labels_do_not_fit_is_refused() -> None:
         pod = Pod(Metadata("p", "shop", labels=labels))
         return label_problem(pod, parse_annotations(pod))
 
-    labels = {f"l{number}": "" for number in range(55)}
+    labels = {f"l{number}": "" for number in range(54)}
     assert not problem(labels) and not any(
         metadata_problem(body["Service"]["Meta"]) for body in made(labels=labels).values()
     )
