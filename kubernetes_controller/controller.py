@@ -31,6 +31,7 @@ from kubernetes_controller.client.objects import (
     WebhookConfiguration,
 )
 from kubernetes_controller.documents.owners import parse_trusted
+from kubernetes_controller.documents.protocols import ProtocolSync
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
@@ -298,6 +299,20 @@ class Controller:
             installed,
         )
         documents, coverage = Documents(self._api), Coverage(replacement, lambda: entries.trigger())
+        protocols = ProtocolSync(
+            self._cluster,
+            self._events,
+            services,
+            self._sources.pods,
+            self._namespaces,
+            self._namespace_map,
+            meshed,
+            identities.owner_of,
+            kubernetes,
+            lambda service: entries.protocol_changed(service),
+        )
+        meshed.on_update.append(lambda key: protocols.trigger(key[0]))
+        self._namespace_map.on_change.append(protocols.trigger)
         entries = ConfigEntrySync(
             documents,
             self._cluster,
@@ -311,6 +326,7 @@ class Controller:
             self._sources.pods,
             identities.grants,
             has_acls=bool(method),
+            pinned=protocols.refused,
             list_trusted=self._list_trusted,
             remarks=coverage.describe,
             namespaces=self._namespace_map,
@@ -339,6 +355,7 @@ class Controller:
                 "keeping their defaults", lambda: keep_defaults(self._cluster, replacement.entry, replacement.meshes)
             )
         tasks.keep("keeping configuration entries up to date", entries.run)
+        tasks.keep("keeping the protocols of services up to date", protocols.run)
         if method:
             tasks.keep("keeping the permissions of gateways up to date", lambda: installed.run(meshed.synced))
         peerings = PeeringSync(self._api, self._cluster, documents, kubernetes, self._settings.peering)

@@ -107,16 +107,22 @@ def find_protocol_defaults(lookup: Lookup, service: str, namespace: str = "") ->
 
 
 def protocol_of(lookup: Lookup, service: str, port: str = "", namespace: str = "") -> str:
-    """Return the protocol of a service, or of one of its named ports: its own, that of all proxies, or tcp."""
+    """Return the protocol of a service or of a named port: its own, that of all proxies, the declared one, or tcp."""
     defaults = find_protocol_defaults(lookup, service, namespace)
     if defaults is not None:
         port_protocols = (item.protocol for item in defaults.ports or () if port and item.name.lower() == port.lower())
         if protocol := next(port_protocols, defaults.protocol):
             return protocol
-    return common_protocol(lookup)
+    return common_protocol(lookup, declared_protocol(defaults, port) or DEFAULT_PROTOCOL)
 
 
-def common_protocol(lookup: Lookup) -> str:
+def declared_protocol(defaults: ServiceConfigEntry | None, port: str = "") -> str:
+    """Return the request-based protocol that a platform declares for a port of a service; "" if there is none."""
+    protocol = defaults.declared.protocol_at(port) if defaults is not None and defaults.declared is not None else ""
+    return protocol if protocol in L7_PROTOCOLS else ""
+
+
+def common_protocol(lookup: Lookup, default: str = DEFAULT_PROTOCOL) -> str:
     """Return the protocol of services that do not define one."""
     common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     if isinstance(common, ProxyConfigEntry):
@@ -125,7 +131,7 @@ def common_protocol(lookup: Lookup) -> str:
             protocol = int(protocol)
         if isinstance(protocol, str | int | float) and protocol != "":
             return str(protocol)
-    return DEFAULT_PROTOCOL
+    return default
 
 
 def compile_chain(
@@ -450,12 +456,21 @@ class _Compiler:
             resolver=DiscoveryResolver(
                 connect_timeout=target.connect_timeout,
                 request_timeout=entry.request_timeout if entry is not None else 0,
+                declared=self.is_declared(destination),
                 default=entry is None and failover is None,
                 target=target_id,
                 failover=failover,
             ),
         )
         return key
+
+    def is_declared(self, destination: _Destination) -> bool:
+        """Return whether a destination has the protocol that its platform declares."""
+        defaults = self.entry(EntryKind.SERVICE_DEFAULTS, destination.service) if not destination.peer else None
+        if not isinstance(defaults, ServiceConfigEntry) or defaults.declared is None:
+            return False
+        port = self.port if destination.port is None else destination.port
+        return declared_protocol(defaults, port) == protocol_of(self.lookup, defaults.name, port, defaults.namespace)
 
     def follow_redirects(self, destination: _Destination) -> tuple[_Destination, ServiceResolverConfigEntry | None]:
         """Follow redirects and fill in the default subset; returns the destination and its service-resolver."""

@@ -7,12 +7,14 @@ from kubernetes_controller.client.informer import Key, Objects
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.documents.moves import Moves
 from kubernetes_controller.documents.owners import Owners
+from kubernetes_controller.documents.protocols import port_protocol
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
 from kubernetes_controller.gateways.service_ports import resolve_port
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.workloads import Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.names import Callers, Names, Place, Port, Selection, catalog_service
+from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.state import MADE_OF
 from mesh.lookup import bind_lookup
@@ -38,10 +40,11 @@ class ClusterNames(Names):
         workloads: Workloads | None = None,
         providers: Container[Key] = (),
         former_owner: Callable[[str], str] = lambda name: "",
+        consulted: set[str] | None = None,
     ) -> None:
         """`deleted` are Services that may be recreated; policies keep applying to them in the meantime.
 
-        `providers` are consul-k8s' JWTProviders.
+        `providers` are consul-k8s' JWTProviders. `consulted` gets the services whose protocols are looked up.
         """
         self._services = services
         self._selectable: dict[str, list[Service]] = {}
@@ -59,6 +62,7 @@ class ClusterNames(Names):
         self._moves = Moves(namespaces, former_owner)
         self._destinations = destinations
         self._providers = providers
+        self._consulted = set() if consulted is None else consulted
 
     def namespace(self, namespace: str) -> str:
         """Return lictor's namespace for a Kubernetes namespace."""
@@ -149,6 +153,12 @@ class ClusterNames(Names):
         keys = (service.metadata.key for group in groups for service in group)
         return sorted(key for key in keys if self._mesh_services.name(key))
 
+    def is_tcp_port(self, namespace: str, name: str, number: int) -> bool:
+        """Return whether a Service of a mirrored namespace declares that a port does not speak HTTP."""
+        service = self._services.get((namespace, name)) if self.is_mirrored(namespace) else None
+        ports = service.spec.ports if service is not None else ()
+        return any(port.port == number and port_protocol(port) == "tcp" for port in ports)
+
     def is_applied(self) -> bool:
         """Return True: Kubernetes has accepted its documents."""
         return True
@@ -233,4 +243,9 @@ class ClusterNames(Names):
 
     def protocol(self, service: str, port: str = "") -> str:
         """Return a service's protocol according to its entries. TCP implies nothing about its other ports."""
-        return configured_protocol(bind_lookup(self._entries.get), service, port)
+
+        def find(key: EntryKey) -> Any:
+            self._consulted.add(label_of(key))
+            return self._entries.get(key)
+
+        return configured_protocol(bind_lookup(find), service, port)

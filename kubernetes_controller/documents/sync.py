@@ -44,6 +44,7 @@ from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio import security
 from mesh.documents.linkerd.annotations import traffic_annotations
+from mesh.documents.namespaces import label_of
 from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
 from mesh.entries.plan import key_of
 from mesh.naming import split_label
@@ -97,6 +98,7 @@ class ConfigEntrySync:
         list_trusted: Callable[[], Collection[str]] = tuple,
         former_owner: Callable[[str], str] = lambda name: "",
         warn_move: Callable[[str, str], Awaitable[object]] | None = None,
+        pinned: Collection[str] = (),
         remarks: Remarks = lambda resource: (),
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
@@ -105,6 +107,7 @@ class ConfigEntrySync:
         `ensure_namespace` creates lictor's namespace for one of Kubernetes, and returns why it cannot, or "".
         `list_trusted` returns further namespaces that may have consul-k8s' documents for the whole mesh.
         `former_owner` is `Moves.owner`, and `warn_move` reports what a namespace's move needs from the operator.
+        `pinned` is `ProtocolSync.refused`.
         """
         self._documents = documents
         self._cluster = cluster
@@ -138,6 +141,9 @@ class ConfigEntrySync:
         """The addresses assigned to services without Pods."""
         self._statuses = StatusWriter(documents, events, services, remarks, gateways is not None)
         self._list_trusted = list_trusted
+        self._pinned = pinned
+        self._subjects: set[str] = set()
+        """The services whose entries mattered to the last translation."""
         self._inherited: frozenset[Reference] | None = None
         """The documents for the whole mesh that were in force when this controller began."""
 
@@ -206,6 +212,20 @@ class ConfigEntrySync:
         self._entries = entries
         return {key_of(entry): entry for entry in entries.values()}
 
+    def _list_versions(self, entries: dict[EntryKey, Any]) -> list[tuple[EntryKey, int]]:
+        """Return the versions of the entries that the result of a submission depends on."""
+        return sorted(
+            (key, entry.modify_index)
+            for key, entry in entries.items()
+            if key.kind != EntryKind.BOUND_API_GATEWAY
+            and (getattr(entry, "declared", None) is None or label_of(key) in self._subjects)
+        )
+
+    def protocol_changed(self, service: str) -> None:
+        """Sync again if documents depend on the declared protocols of a service."""
+        if service in self._subjects:
+            self.trigger()
+
     async def _sync(self, has_changed: bool) -> bool:
         """Compare everything once; returns whether nothing has to be retried. Without `has_changed`, it stops
         early when the entries are the same as before.
@@ -214,9 +234,7 @@ class ConfigEntrySync:
         if not self._documents.is_synced:
             self._changed.set()  # A kind changed its version: its documents were not deleted.
             return False
-        versions = sorted(
-            (key, entry.modify_index) for key, entry in entries.items() if key.kind != EntryKind.BOUND_API_GATEWAY
-        )
+        versions = self._list_versions(entries)
         now = asyncio.get_running_loop().time()
         if not has_changed and versions == self._last_sync[0] and now < self._last_sync[1] + RESYNC_INTERVAL:
             return False
@@ -237,10 +255,13 @@ class ConfigEntrySync:
             deleted,
             has_acls=self._has_acls,
             former_owner=self._moves.owner,
+            pinned=frozenset(self._pinned),
             trust=Trust(self._list_trusted(), await self._find_inherited(entries)),
         )
         draft = await asyncio.to_thread(self._translate, cluster, present)
         resources, translation, binding = draft.resources, draft.translation, draft.binding
+        self._subjects = translation.subjects.union(cluster.pinned)
+        versions = self._list_versions(entries)
         if self._gateways is not None:
             await self._gateways.backends.require_ports(translation.ports)
         obstacles = {name: await self._ensure_namespace(name) for name in sorted(translation.namespaces)}

@@ -1,6 +1,6 @@
 """Translates all documents of a Kubernetes cluster, with the names that they have there. Pure."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kubernetes_controller.client.informer import Objects
@@ -22,14 +22,18 @@ from mesh.documents.names import Names
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import OTHER_SIDE, RecordingNames
 from mesh.documents.translation import (
+    Entry,
     SourceDocument,
     Translation,
     read_reference,
     translate_all,
     translated_annotations,
 )
+from mesh.entries.references import chained_services
+from mesh.naming import service_label, split_label
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
+from model.namespaces import qualified
 
 
 class Cluster(NamedTuple):
@@ -50,6 +54,8 @@ class Cluster(NamedTuple):
     trust: Trust = Trust()
     former_owner: Callable[[str], str] = lambda name: ""
     """See `Moves.owner`."""
+    pinned: Collection[str] = ()
+    """The services that cannot get the protocols that their Services declare."""
 
 
 class ClusterTranslation(NamedTuple):
@@ -66,6 +72,8 @@ class ClusterTranslation(NamedTuple):
     """The Kubernetes namespaces whose namespaces of lictor get entries."""
     effective: set[Reference]
     """The documents that generate entries."""
+    subjects: set[str]
+    """The services whose entries matter to the documents."""
     names: Names
     owners: Owners
 
@@ -83,6 +91,7 @@ def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> Cluste
             own, others = document.names, names.get(read_reference(document.value))
             if isinstance(own, RecordingNames) and isinstance(others, RecordingNames):
                 own.results[OTHER_SIDE] = others.results
+        result.subjects.update(other.subjects)
     return result
 
 
@@ -93,8 +102,10 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         binding, backends = cluster.gateways
         destinations, running = Destinations(cluster.services, backends, binding.istio), binding.running
         documents += binding.documents
-    documents += service_documents(resources, cluster.services)
+    documents += service_documents(resources, cluster.services, cluster.namespaces.is_mirrored)
     providers = {item.metadata.key for item in resources if reference_to(item)[:2] == (consul.GROUP, "JWTProvider")}
+
+    consulted: set[str] = set()
 
     def names_for(owners: Owners) -> ClusterNames:
         services = [*cluster.deleted, *cluster.services]
@@ -109,6 +120,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
             Workloads(cluster.pods, services, cluster.grants, owners.shared_owner, running),
             providers,
             former_owner=cluster.former_owner,
+            consulted=consulted,
         )
 
     trust = cluster.trust if cluster.has_acls else None
@@ -118,12 +130,16 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
     if cluster.has_acls:
         owners = owners.with_documented_services(translation)
     foreign: list[Problem] = []
-    if owners.find_foreign_documents(translation):
+
+    def find_foreign(translation: Translation) -> dict[int, Problem]:
+        return dict(_find_pinning(translation, cluster)) | owners.find_foreign_documents(translation)
+
+    if find_foreign(translation):
         # Neither a policy nor a gateway route may mistake another namespace's service for a Service of the same name.
         names = names_for(owners)
         while True:
             written, translation = _survey(documents, names)
-            if not (problems := owners.find_foreign_documents(translation)):
+            if not (problems := find_foreign(translation)):
                 break
             foreign += problems.values()
             documents = [document for position, document in enumerate(documents) if position not in problems]
@@ -139,6 +155,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
             if entry.key.namespace and entry.key.namespace in cluster.namespaces.targets(document.namespace)
         },
         {document for entry in translation.entries for document in entry.documents},
+        consulted | {label for entry in translation.entries for label in _list_services(entry)},
         names,
         owners,
     )
@@ -148,6 +165,21 @@ def _survey(documents: Sequence[Any], names: Names) -> tuple[list[SourceDocument
     """Find what each document is about; each records the names that it looks up."""
     written = [SourceDocument(document, RecordingNames(names)) for document in documents]
     return written, translate_all(written, is_survey=True)
+
+
+def _list_services(entry: Entry) -> list[str]:
+    """Return the label of an entry, and those of the services that it leads to."""
+    return [label_of(entry.key), *(service_label(item.name, item.namespace) for item in chained_services(entry.entry))]
+
+
+def _find_pinning(translation: Translation, cluster: Cluster) -> Iterator[tuple[int, Problem]]:
+    """Yield the documents whose routes may keep another namespace's service from changing its protocol."""
+    for entry in translation.entries if cluster.pinned else ():
+        for name, namespace in (split_label(label) for label in _list_services(entry)[1:] if label in cluster.pinned):
+            reason = f"leads to {qualified(name, namespace)}, whose protocol is changing"
+            for document, position in zip(entry.documents, entry.positions, strict=True):
+                if namespace not in cluster.namespaces.targets(document.namespace):
+                    yield position, Problem(document, "", reason, refused=True)
 
 
 def _routed_addresses(translation: Translation, cluster: Cluster, names: Names) -> dict[str, str]:

@@ -1,6 +1,6 @@
 """The ports of Services as routes between services name them. Pure."""
 
-from collections.abc import Iterable, Set
+from collections.abc import Callable, Iterable, Set
 from typing import Any
 
 from kubernetes_controller.client.informer import Objects
@@ -19,8 +19,7 @@ def resolve_port(service: Service, wanted: int | str, named: Set[str]) -> Port:
     Transparent proxies send all other port numbers to the default port.
     """
     ports = [port for port in service.spec.ports if port.protocol == "TCP"]
-    targets = {port.target_port or port.port: port.name for port in service.spec.ports if port.name in named}
-    names = {port.port: targets.get(port.target_port or port.port, "") for port in ports}
+    names = {port.port: port.name if port.name in named else "" for port in ports}
     number = next((port.port for port in ports if wanted in (port.port, port.name)), None)
     if number is None:
         raise Unresolved(NOT_FOUND, f"is not a port of the Service {service.metadata.name}")
@@ -31,16 +30,19 @@ def resolve_port(service: Service, wanted: int | str, named: Set[str]) -> Port:
     return default._replace(named=tuple(sorted(named)))
 
 
-def service_documents(resources: Iterable[Resource], services: Objects[Service]) -> list[dict[str, Any]]:
+def service_documents(
+    resources: Iterable[Resource], services: Objects[Service], is_mirrored: Callable[[str], bool]
+) -> list[dict[str, Any]]:
     """Return documents for the Services that consumers have routes for, and for those with Linkerd's annotations.
 
-    A consumer may not set the protocol of another namespace's service; the Service does, if it declares one.
+    A consumer may not set the protocol of another namespace's service; the Service does, if it declares one. In a
+    mirrored namespace it does so without a document.
     """
     annotated = {x.metadata.key: found for x in services if (found := traffic_annotations(x.metadata.annotations))}
     ports: dict[Key, dict[int, str]] = {key: {} for key in annotated}
     for key, wanted in (item for resource in resources for item in _consumed_ports(resource)):
         service = services.get(key)
-        candidates = service.spec.ports if service is not None else []
+        candidates = service.spec.ports if service is not None and not is_mirrored(key[0]) else []
         port = next((item for item in candidates if wanted in (None, item.port, item.name)), None)
         if port is not None and port.app_protocol in APP_PROTOCOLS:
             ports.setdefault(key, {})[port.port] = port.app_protocol

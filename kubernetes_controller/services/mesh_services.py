@@ -28,6 +28,8 @@ class MeshServices:
         """None for Pods that are not ready."""
         self._ready: dict[Key, Counter[_Instance]] = {}
         self._services: dict[Key, _Instance] = {}
+        self.on_update: list[Callable[[Key], None]] = []
+        """Called with a Service whose name or ports have changed."""
         self.synced = asyncio.Event()
         """Set once all Services have been registered."""
 
@@ -51,6 +53,8 @@ class MeshServices:
             self._services.pop(key, None)
         if self._services.get(key) != before:
             self._on_change()
+            for callback in self.on_update:
+                callback(key)
 
     def name(self, key: Key) -> str:
         """Return the mesh name of a Service; "" if it is not in the mesh."""

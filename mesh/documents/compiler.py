@@ -36,6 +36,7 @@ from mesh.documents.state import (
     find_removed_documents,
 )
 from mesh.documents.translation import Entry
+from mesh.entries.defaults import keep_declared
 from mesh.entries.plan import (
     Change,
     PlanError,
@@ -176,7 +177,7 @@ class _Compilation:
                 and strip_server_fields(entry) != self._comparable(present)
             ):
                 self._add_problem([None], f"{key} was applied with -owner={theirs}; -force takes it over")
-            by_hand[key] = entry
+            by_hand[key] = keep_declared(entry, present)
         if submission.owner:
             for key in [key for key, entry in by_hand.items() if self._is_own(entry) and key not in submission.entries]:
                 if submission.prune:

@@ -113,6 +113,7 @@ class SharedState:
     tls_modes: dict[str, list[TlsMode]] = field(default_factory=dict)
     main_services: dict[str, str] = field(default_factory=dict)
     sole_routers: dict[str, Document] = field(default_factory=dict)
+    explicit: set[EntryKey] = field(default_factory=set)
     fallbacks: list[tuple[Document, ServiceConfigEntry]] = field(default_factory=list)
     default_ports: list[tuple[Document, str, str, Sequence[str]]] = field(default_factory=list)
 
@@ -130,6 +131,9 @@ class Draft:
         """The document that defines all routes of a service."""
         self._default_ports = state.default_ports
         """The arguments of `require_default_protocol`."""
+        self._baseline = state.baseline
+        self._explicit = state.explicit
+        """The service-defaults whose protocol a document sets for all ports."""
         self._fallbacks = state.fallbacks
         """The protocols that routes need at other namespaces' ports outside the mesh; their owners come first."""
         self._rules = state.rules
@@ -170,6 +174,12 @@ class Draft:
             key = key_of(entry)
             if key.kind in SERVICE_ENTRY_KINDS and not self.owns(document, key.name) and not self._is_survey:
                 raise document.refuse("", f"is about the service {key.name!r}, which belongs to another namespace")
+            if (
+                document.reference.kind == "ServiceDefaults"
+                and isinstance(entry, ServiceConfigEntry)
+                and entry.protocol
+            ):
+                self._explicit.add(key)
             existing = self.parts.get(key)
             if existing is None:
                 merged[key] = Part(entry, (document,))
@@ -252,6 +262,7 @@ class Draft:
     def finish(self) -> None:
         """Compose the protocols and routes that several documents may define for one service."""
         self._finish_default_ports()
+        self._keep_declared_ports()
         for document, entry in self._fallbacks:
             if (protocol := self.documented_protocol(entry.name)) in ("", entry.protocol):
                 self.add(document, entry)
@@ -346,6 +357,23 @@ class Draft:
     def require_default_protocol(self, document: Document, service: str, protocol: str, named: Sequence[str]) -> None:
         """Require a protocol for the default port only: the `named` ports that use TCP keep it."""
         self._default_ports.append((document, self.main_service(service), protocol, named))
+
+    def _keep_declared_ports(self) -> None:
+        """Keep the declared protocols of named ports, which would inherit one that a route or a policy requires."""
+        common = EntryKey(EntryKind.PROXY_DEFAULTS, "global")
+        defaults = (self._baseline.entries.get(common), self.parts[common].entry if common in self.parts else None)
+        if any(entry is not None and (entry.config or {}).get("protocol") for entry in defaults):
+            return
+        for key, part in self.parts.items():
+            is_required = key.kind == EntryKind.SERVICE_DEFAULTS and part.entry.protocol and key not in self._explicit
+            manual = self._baseline.entries.get(key) if is_required else None
+            if manual is not None and manual.declared is not None and not manual.protocol:
+                named = {port.name for port in (*(part.entry.ports or ()), *(manual.ports or ()))}
+                ports = [
+                    *(part.entry.ports or ()),
+                    *(port for port in manual.declared.ports or () if port.name not in named),
+                ]
+                self.parts[key] = part._replace(entry=msgspec.structs.replace(part.entry, ports=ports or None))
 
     def _finish_default_ports(self) -> None:
         """Add these protocols last, when it is known whether other documents set one for all ports of a service."""

@@ -9,7 +9,7 @@ from mesh.documents.access import origin_of
 from mesh.documents.namespaces import with_relative_sources
 from mesh.intentions import decide, destination_of, intentions_of, source_of
 from model.codec.wire import Wire
-from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.config_entries import DeclaredProtocols, ServiceConfigEntry, ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 
 _REQUIREMENTS = ("protocol", "ports")
@@ -29,9 +29,14 @@ def extract_manual_part(before: Any | None, made: Any | None, present: Any) -> A
         return before
     identity = identity_of(present)
     manual = msgspec.structs.replace(_extract(*map(with_relative_sources, (before, made, present))), **identity)
-    if getattr(present, "protocol", ""):  # Its author may rely on it, even without the route.
+    # Its author may rely on the protocol, even without the route; a platform that declares protocols does not.
+    if getattr(present, "protocol", "") and _without_declared(present) != _without_declared(made):
         manual = msgspec.structs.replace(manual, protocol=present.protocol)
     return None if manual == type(present)(**identity) else manual
+
+
+def _without_declared(entry: Any) -> Any:
+    return msgspec.structs.replace(entry, declared=None) if isinstance(entry, ServiceConfigEntry) else entry
 
 
 def identity_of(entry: Any) -> dict[str, str]:
@@ -69,7 +74,7 @@ def find_revoked(
 def _extract(before: Any, made: Any, present: Any) -> Any:
     if present == made:
         return before
-    if isinstance(present, Wire) and type(made) is type(present):
+    if isinstance(present, Wire) and not isinstance(present, DeclaredProtocols) and type(made) is type(present):
         before = before or type(present)()
         return msgspec.structs.replace(
             present,

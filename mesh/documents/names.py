@@ -152,6 +152,10 @@ class Names:
         """Return the namespaces and names of the mesh's Kubernetes Services in a namespace, or in all for ""."""
         return ()
 
+    def is_tcp_port(self, namespace: str, name: str, number: int) -> bool:
+        """Return whether a Kubernetes Service declares that a port does not speak HTTP."""
+        return False
+
     def istio_gateway(self, namespace: str, name: str) -> str:
         """Return the name of an Istio Gateway's entry if Kubernetes' controller runs it; else ""."""
         return ""

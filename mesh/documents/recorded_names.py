@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.chains import L7_PROTOCOLS, find_protocol_defaults, protocol_of
+from mesh.chains import L7_PROTOCOLS, declared_protocol, find_protocol_defaults, protocol_of
 from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
 from mesh.lookup import Lookup
 from mesh.naming import split_label
@@ -36,6 +36,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "locate": str,
     "caller_namespaces": list[str],
     "owns": bool,
+    "is_tcp_port": bool,
     "has_service": bool,
     "jwt_provider": str,
 }
@@ -115,6 +116,9 @@ class _QueriedNames(Names):
         is_owner: bool | None = self._query("owns", namespace, service)
         is_inside = split_label(service)[1] == self.namespace(namespace)
         return is_inside if is_owner is None else is_owner
+
+    def is_tcp_port(self, namespace: str, name: str, number: int) -> bool:
+        return bool(self._query("is_tcp_port", namespace, name, number))
 
     def has_service(self, namespace: str, name: str) -> bool:
         return bool(self._query("has_service", namespace, name))
@@ -256,6 +260,8 @@ def configured_protocol(lookup: Lookup, service: str, port: str = "") -> str:
     default_protocol = getattr(defaults, "protocol", "") or str(
         (getattr(proxy_defaults, "config", None) or {}).get("protocol", "")
     )
+    if not default_protocol:
+        return ports.get(port.lower(), "") or declared_protocol(defaults, port)
     return ports.get(port.lower(), "") or ("" if port and default_protocol not in L7_PROTOCOLS else default_protocol)
 
 

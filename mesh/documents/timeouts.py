@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.chains import declared_protocol
 from mesh.documents.consul import GROUP, NATIVE_GROUP
 from mesh.documents.document import Document
 from mesh.documents.draft import Draft, SharedState
@@ -134,8 +135,14 @@ class Timeouts:
         own = [entry.local_request_timeout_ms for entry in self._find_entries(EntryKind.SERVICE_DEFAULTS, service)]
         configs = (entry.config or {} for entry in self._find_entries(EntryKind.PROXY_DEFAULTS, "global"))
         common = (Settings(config, "", lambda _: None).milliseconds("local_request_timeout_ms") for config in configs)
-        seconds = [*(value / 1000 for value in own if value), *(value for value in common if value is not None)]
-        return round(seconds[0] * SECOND) if seconds else None
+        seconds: list[float] = [
+            *(value / 1000 for value in own if value),
+            *(value for value in common if value is not None),
+        ]
+        if seconds:
+            return round(seconds[0] * SECOND)
+        declared = map(declared_protocol, self._find_entries(EntryKind.SERVICE_DEFAULTS, service))
+        return 0 if self._draft.protocol(service) in declared else None
 
 
 def _is_istio(document: Document) -> bool:

@@ -5,6 +5,7 @@ Source: error texts as recorded from Consul 1.14 where there are recordings, all
 
 import ipaddress
 import re
+from typing import Any
 
 import msgspec
 
@@ -25,6 +26,7 @@ from model.kinds import EntryKind
 from model.namespaces import partition_problem
 from model.structs.catalog import AccessLogsConfig, ExposePath
 from model.structs.config_entries import (
+    DeclaredProtocols,
     DestinationConfig,
     ExportedServicesConfigEntry,
     MeshConfigEntry,
@@ -97,8 +99,33 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
             raise RpcError("error in upstream override for *: Wildcard name is not supported")
         _check_upstream(f"error in upstream override for {override.name}", override)
     return msgspec.structs.replace(
-        entry, kind=EntryKind.SERVICE_DEFAULTS, protocol=entry.protocol.lower(), ports=ports or None
+        entry,
+        kind=EntryKind.SERVICE_DEFAULTS,
+        protocol=entry.protocol.lower(),
+        ports=ports or None,
+        declared=_normalize_declared(entry.declared),
     )
+
+
+def _normalize_declared(declared: DeclaredProtocols | None) -> DeclaredProtocols | None:
+    if declared is None or declared == DeclaredProtocols():
+        return None
+    if declared.protocol not in _PORT_PROTOCOLS:
+        raise RpcError(f'Declared.Protocol "{declared.protocol}" is not one of {", ".join(_PORT_PROTOCOLS)}')
+    if len(declared.ports or ()) > MAX_PORTS:
+        raise RpcError(f"Declared.Ports may have at most {MAX_PORTS} ports")
+    try:
+        ports = [_normalize_port(number, port) for number, port in enumerate(declared.ports or ())]
+    except RpcError as error:
+        raise error.prefixed("Declared.") from None
+    return msgspec.structs.replace(declared, ports=ports or None)
+
+
+def keep_declared(entry: Any, present: Any | None) -> Any:
+    """Return an entry with the declared protocols of the one that it replaces, unless it has that field."""
+    if isinstance(entry, ServiceConfigEntry) and entry.declared is None and present is not None and present.declared:
+        return msgspec.structs.replace(entry, declared=present.declared)
+    return entry
 
 
 def _normalize_port(number: int, port: PortConfig) -> PortConfig:

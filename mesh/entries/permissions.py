@@ -76,7 +76,9 @@ def check_protocol(lookup: Lookup, service: ServiceRef) -> None:
     protocol = protocol_of(lookup, name, namespace=namespace)
     defaults = lookup(EntryKind.SERVICE_DEFAULTS, name, namespace)
     ports = (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ()
-    if not {protocol, *(port.protocol for port in ports)} & L7_PROTOCOLS:
+    declared = (defaults.declared.ports or ()) if isinstance(defaults, ServiceConfigEntry) and defaults.declared else ()
+    at_declared = (protocol_of(lookup, name, port.name, namespace) for port in declared)
+    if not {protocol, *(port.protocol for port in ports), *at_declared} & L7_PROTOCOLS:
         raise RpcError(
             f'service "{qualified(name, namespace)}" has protocol "{protocol}", which is incompatible with L7 '
             "intentions permissions"

@@ -180,6 +180,8 @@ def plan_changes(
         if key not in current or strip_server_fields(current[key]) != strip_server_fields(desired[key])
     ]
     pending += [Change(key, current[key], None) for key in sorted(obsolete, key=write_sort_key, reverse=True)]
+    if not pending:
+        return []
     state = dict(current)
     related = _group_related([*current.values(), *desired.values()])
     steps: list[Change] = []

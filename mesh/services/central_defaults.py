@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.chains import find_protocol_defaults
+from mesh.chains import declared_protocol, find_protocol_defaults
 from mesh.lookup import Lookup
 from mesh.proxy_code import is_marked, mark_service
 from model.go.json import to_json
@@ -32,6 +32,9 @@ ENVOY_EXTENSIONS = "envoy_extensions"
 """The upstream setting that holds the extensions from the called service's defaults."""
 PORT_PROTOCOLS = "port_protocols"
 """The proxy setting that holds the protocols of its service's named ports."""
+DECLARED_PROTOCOLS = "declared_protocols"
+"""The proxy setting that holds its service's declared protocols: by named port, and under `OTHER_PORTS`."""
+OTHER_PORTS = "*"
 UPSTREAM_ROUTERS = "upstream_routers"
 """The proxy setting that holds the `Routers` from its service's defaults."""
 _PEER_SEPARATOR = "?peer="
@@ -83,7 +86,7 @@ def resolve_defaults(
         }
     return ServiceConfigResponse(
         access_logs=common.access_logs,
-        proxy_config={**(common.config or {}), **_proxy_settings(service_defaults)} or None,
+        proxy_config={**(common.config or {}), **_proxy_settings(service_defaults, common)} or None,
         mesh_gateway=gateway,
         expose=service_defaults.expose if service_defaults.expose != ExposeConfig() else common.expose,
         mode=service_defaults.mode or common.mode,
@@ -105,11 +108,16 @@ def resolve_defaults(
     )
 
 
-def _proxy_settings(entry: ServiceConfigEntry) -> dict[str, Any]:
+def _proxy_settings(entry: ServiceConfigEntry, common: ProxyConfigEntry) -> dict[str, Any]:
     """Return the service's defaults as settings of its proxies."""
+    declared, protocol, ports = entry.declared, entry.protocol, entry.ports or []
+    if declared is not None and not protocol and not (common.config or {}).get("protocol"):
+        protocol, ports = declared.protocol, [*(declared.ports or ()), *ports]
     settings = {
-        "protocol": entry.protocol,
-        PORT_PROTOCOLS: {port.name: port.protocol for port in entry.ports or ()},
+        "protocol": protocol,
+        PORT_PROTOCOLS: {port.name: port.protocol for port in ports},
+        DECLARED_PROTOCOLS: declared
+        and {OTHER_PORTS: declared.protocol, **{port.name: port.protocol for port in declared.ports or ()}},
         UPSTREAM_ROUTERS: entry.upstream_config and entry.upstream_config.routers,
         "max_inbound_connections": entry.max_inbound_connections,
         "max_request_headers_kb": entry.max_request_headers_kb,
@@ -135,7 +143,7 @@ def _upstream_defaults(
     protocol_entry = find_protocol_defaults(lookup, name, key.namespace) if not peer else None
     if protocol_entry is not None and protocol_entry.protocol:
         protocol = protocol_entry.protocol
-    if protocol:
+    if protocol := protocol or declared_protocol(protocol_entry):
         settings_found["protocol"] = protocol
     if isinstance(target, ServiceConfigEntry) and target.envoy_extensions:
         settings_found[ENVOY_EXTENSIONS] = [to_json(item) for item in target.envoy_extensions]

@@ -136,7 +136,7 @@ class RouteComposer:
         rewrite = service_filters.url_rewrite or filters.url_rewrite or URLRewrite()
         timeouts = service_filters.timeout_filter or filters.timeout_filter
         retries = service_filters.retry_filter or filters.retry_filter
-        timeout = first.timeout
+        timeout, declared_idle = first.timeout, 0 if first.idle_timeout == 0 else None
         if timeouts is not None and (timeouts.request_timeout or not timeouts.idle_timeout):
             timeout = max(timeouts.request_timeout, 0) / SECOND
         return requests.Route(
@@ -149,7 +149,9 @@ class RouteComposer:
                 compose_mirrors(self._draft, filters.mirrors or (), namespace, self._trust_domain, self._certificate)
             ),
             timeout=timeout,
-            idle_timeout=timeout_seconds(timeouts.idle_timeout) if timeouts is not None else None,
+            idle_timeout=timeout_seconds(timeouts.idle_timeout)
+            if timeouts is not None and timeouts.idle_timeout
+            else declared_idle,
             retry=(retry_policy(retries.destination) if retries is not None else None) or first.retry,
             request_headers=_merge_header_changes((filters,)),
             response_headers=responses,

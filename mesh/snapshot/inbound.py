@@ -12,7 +12,7 @@ from mesh.entries.headers import MAX_HEADERS_KB
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.policies.selection import mutual_tls_mode
-from mesh.services.central_defaults import PORT_PROTOCOLS
+from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS
 from mesh.snapshot.authorization import (
     OTHER_PORT,
     compose_authorization,
@@ -172,6 +172,12 @@ def _local_endpoint(draft: Draft, number: int) -> Endpoint:
     return Endpoint(address, number, alternative=own if has_alternative and is_ip_address(own) else "")
 
 
+def _is_declared(draft: Draft, port: str, protocol: AppProtocol) -> bool:
+    """Return whether a port has the protocol that its platform declares; see `DeclaredProtocols`."""
+    declared = draft.settings.section(DECLARED_PROTOCOLS)
+    return protocol != "tcp" and protocol == ((port and declared.string(port)) or declared.string(OTHER_PORTS))
+
+
 def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtocol) -> None:
     proxy, settings = draft.service.proxy, draft.settings
     own_host, colon, own_port = settings.string("local_service_address").rpartition(":")
@@ -187,7 +193,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
             proxy.destination_service_name,
             "static",
             (local,),
-            protocol=protocol,
+            protocol="downstream" if protocol == "http" and _is_declared(draft, port, protocol) else protocol,
             connect_timeout=settings.milliseconds("local_connect_timeout_ms") or 5.0,
             custom="" if port else settings.string("envoy_local_cluster_json"),
             namespace=draft.namespace,
@@ -201,6 +207,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
     max_connections = settings.count("max_inbound_connections") or 0
     destination = (WeightedCluster(draft.local_cluster_name(port)),)
     number = draft.clusters[draft.local_cluster_name(port)].endpoints[0].port
+    is_declared = _is_declared(draft, port, protocol)
     handler: TcpProxy | HttpProxy
     if protocol == "tcp":
         handler = TcpProxy(
@@ -218,18 +225,19 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             min(settings.count("max_request_headers_kb") or 0, MAX_HEADERS_KB),
             service=naming.service_label(authorization_rules.service, draft.namespace),
         )
+        timeout, idle_timeout = map(settings.milliseconds, ("local_request_timeout_ms", "local_idle_timeout_ms"))
         route = Route(
             destination,
             RequestMatch(path_prefix="/"),
-            timeout=settings.milliseconds("local_request_timeout_ms"),
-            idle_timeout=settings.milliseconds("local_idle_timeout_ms"),
+            timeout=0 if timeout is None and is_declared else timeout,
+            idle_timeout=0 if idle_timeout is None and is_declared else idle_timeout,
         )
         at_port = for_port(authorization_rules, number)
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.peers)
     tls = ServerTls(
         peers=peers,
-        alpn=alpn_protocols(protocol),
+        alpn=() if is_declared and protocol == "http" else alpn_protocols(protocol),  # Callers use either version.
         versions=draft.tls_versions(incoming=True),
         handshake_timeout=settings.milliseconds("handshake_timeout_ms"),
     )

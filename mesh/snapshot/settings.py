@@ -21,7 +21,7 @@ PROXY_KEYS = (
     *("protocol", "port_protocols", "bind_address", "bind_port", "local_service_address", "handshake_timeout_ms"),
     *("local_connect_timeout_ms", "local_request_timeout_ms", "local_idle_timeout_ms", "connect_timeout_ms"),
     *("max_inbound_connections", "balance_inbound_connections", "xds_fetch_timeout_ms", "envoy_dns_discovery_type"),
-    *("max_request_headers_kb", "upstream_routers", ACCEPT_PROXY_PROTOCOL, UNPRIVILEGED),
+    *("max_request_headers_kb", "upstream_routers", "declared_protocols", ACCEPT_PROXY_PROTOCOL, UNPRIVILEGED),
     *("envoy_public_listener_json", "envoy_local_cluster_json", "envoy_listener_tracing_json", "envoy_tracing_json"),
     *("envoy_statsd_url", "envoy_dogstatsd_url", "envoy_prometheus_bind_addr", "envoy_stats_bind_addr"),
     *("envoy_ready_bind_addr", "envoy_stats_tags", "envoy_stats_flush_interval", "envoy_stats_config_json"),

@@ -56,7 +56,7 @@ from mesh.snapshot.route_filters import (
 )
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from model.go.durations import SECOND
-from model.kinds import ServiceKind
+from model.kinds import CONNECT_PROXY, ServiceKind
 from model.namespaces import resolve, stored
 from model.structs.api_gateway import HTTPHeaderFilter
 from model.structs.catalog import EnvoyExtension, Upstream
@@ -295,7 +295,7 @@ class _ChainTranslator:
                 cors=compose_cors(destination.cors),
                 fault=compose_fault(destination.fault),
             )
-        balancer = self._nodes[next_key].load_balancer
+        balancer, has_no_default = self._nodes[next_key].load_balancer, _leads_to_declared(self._nodes, next_key)
         return Route(
             clusters=self._clusters_behind(next_key),
             match=request_match(match.http),
@@ -310,7 +310,9 @@ class _ChainTranslator:
                 )
             ),
             timeout=route_timeout(destination, self._nodes, next_key),
-            idle_timeout=timeout_seconds(destination.idle_timeout),
+            idle_timeout=0
+            if has_no_default and not destination.idle_timeout
+            else timeout_seconds(destination.idle_timeout),
             retry=retry_policy(destination),
             request_headers=header_changes(destination.request_headers),
             response_headers=header_changes(destination.response_headers),
@@ -449,7 +451,7 @@ class _ChainTranslator:
         cluster = Cluster(
             name=name,
             service=target.service,
-            protocol=self._protocol,
+            protocol="downstream" if self._keeps_http_version(target) else self._protocol,
             tls=self._tls(target, instances),
             connect_timeout=timeout,
             limits=self._options.limits,
@@ -466,6 +468,12 @@ class _ChainTranslator:
             called = ExternalTarget(external, target, self._port_of(target), self._options.dialed)
             cluster = external_cluster(self._draft, cluster, called, self._trust_domain)
         self._draft.add_cluster(cluster, endpoints)
+
+    def _keeps_http_version(self, target: DiscoveryTarget) -> bool:
+        """Return whether a sidecar leaves the version to the caller: a port that is declared as HTTP may serve gRPC."""
+        key = f"resolver:{target.id}"
+        is_declared = key in self._nodes and _leads_to_declared(self._nodes, key)
+        return is_declared and self._protocol == "http" and self._draft.service.kind == CONNECT_PROXY
 
     def _tls(self, target: DiscoveryTarget, instances: Instances) -> ClientTls | None:
         port, alpn = self._port_of(target), alpn_protocols(self._protocol)[:1]
@@ -609,7 +617,14 @@ def route_timeout(
     targets = [node, *(nodes[split.next_node] for split in node.splits or ())]
     service_timeouts = [item.resolver.request_timeout for item in targets if item.resolver is not None]
     no_limit = next((timeout for timeout in service_timeouts if timeout < 0), 0)
-    return timeout_seconds(destination.request_timeout or no_limit or max(service_timeouts, default=0))
+    timeout = timeout_seconds(destination.request_timeout or no_limit or max(service_timeouts, default=0))
+    return 0 if timeout is None and _leads_to_declared(nodes, next_key) else timeout
+
+
+def _leads_to_declared(nodes: Mapping[str, DiscoveryGraphNode], key: str) -> bool:
+    """Return whether a node leads to a service whose requests have no default timeouts."""
+    targets = (nodes[key], *(nodes[split.next_node] for split in nodes[key].splits or ()))
+    return any(item.resolver is not None and item.resolver.declared for item in targets)
 
 
 def timeout_seconds(nanoseconds: int) -> float | None:

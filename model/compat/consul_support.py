@@ -98,7 +98,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     config_entries.PassiveHealthCheck: dict.fromkeys(
         ("consecutive_5xx", "consecutive_gateway_failure", "enforcing_consecutive_gateway_failure"), FEATURE
     ),
-    config_entries.ServiceConfigEntry: {"max_request_headers_kb": FEATURE, "ports": FEATURE},
+    config_entries.ServiceConfigEntry: {"declared": FEATURE, "max_request_headers_kb": FEATURE, "ports": FEATURE},
     config_entries.UpstreamConfiguration: {"routers": FEATURE},
     intentions.IntentionHTTPHeaderPermission: {"contains": RESTRICTION, "ignore_case": RESTRICTION},
     jwt.RemoteJWKS: {"use_sni": FEATURE},

@@ -105,6 +105,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         APIGatewayConfigEntry: ("client_address",),
         IngressGatewayConfigEntry: ("client_address",),
         LinkedService: ("external",),
+        ServiceConfigEntry: ("declared",),
         MeshConfigEntry: ("client_address",),
         HTTPCors: ("forward_preflights", "origin_patterns"),
         HTTPFault: ("grpc_status",),

@@ -87,10 +87,27 @@ class PortConfig(Wire, frozen=True):
     protocol: str = ""
 
 
+class DeclaredProtocols(Wire, frozen=True):
+    """The protocols that a platform such as Kubernetes declares; they apply where no entry sets one.
+
+    Such ports were plain TCP until then, so their requests have no default timeouts, and keep their version of HTTP.
+    `source` identifies the writer. A write of the entry without this field keeps it; an empty one removes it.
+    """
+
+    ports: Annotated[list[PortConfig] | None, OMIT] = None
+    protocol: Annotated[str, OMIT] = ""
+    source: Annotated[str, OMIT] = ""
+
+    def protocol_at(self, port: str) -> str:
+        """Return the protocol of a named port, or for "" of the default one."""
+        return next((item.protocol for item in self.ports or () if item.name == port.lower()), self.protocol)
+
+
 class ServiceConfigEntry(Wire, frozen=True):
     """service-defaults: the protocol of a service and defaults of its proxies."""
 
     balance_inbound_connections: Annotated[str, OMIT] = ""
+    declared: Annotated[DeclaredProtocols | None, OMIT, WIRE_OMIT] = None
     destination: Annotated[DestinationConfig | None, OMIT] = None
     envoy_extensions: Annotated[list[EnvoyExtension] | None, OMIT, WIRE_OMIT] = None
     expose: ExposeConfig = ExposeConfig()

@@ -24,9 +24,10 @@ class DiscoveryFailover(Wire, frozen=True):
 
 
 class DiscoveryResolver(Wire, frozen=True):
-    """The end of a chain: a target and its failover."""
+    """The end of a chain: a target and its failover. `declared`: it has the protocol in its defaults' `Declared`."""
 
     connect_timeout: ReadableDuration = 0
+    declared: Annotated[bool, OMIT, WIRE_OMIT] = False
     default: Annotated[bool, OMIT] = False
     failover: Annotated[DiscoveryFailover | None, OMIT] = None
     request_timeout: Annotated[Duration, OMIT, WIRE_OMIT] = 0

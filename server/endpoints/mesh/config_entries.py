@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries.defaults import check_proxy_defaults_name
+from mesh.entries.defaults import check_proxy_defaults_name, keep_declared
 from mesh.entries.references import Conflict
 from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
@@ -56,6 +56,7 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
         raise RpcError("missing config entry")
     store = context.fsm.store
     entry, authz = _place_entry(context, args)
+    entry = keep_declared(entry, store.config_entries.rows.get(entry_key(entry)))
     entry = authorize_entry(store, authz, normalize_entry(entry, store.namespaces.enabled))
     if store.namespaces.enabled:
         check_sources_unqualified(entry)

@@ -35,7 +35,8 @@ class SimulatedCluster:
         self.namespaces = NamespaceMap(Mirroring(is_mirrored))
         self.trusted: list[str] = []
         self.remarks: dict[str, list[str]] = {}
-        self.patches = 0
+        self.pinned: set[str] = set()
+        self.patches = self.submissions = 0
         self.blocked: set[str] = set()
         """The namespaces that cannot be created."""
         self.conditions: dict[str, dict[str, Any]] = {}
@@ -56,6 +57,7 @@ class SimulatedCluster:
             "lictor",
             grants=self._owners.grants,
             namespaces=self.namespaces,
+            pinned=self.pinned,
             list_trusted=lambda: self.trusted,
             remarks=lambda resource: self.remarks.get("/".join(resource.metadata.key), ()),
             ensure_namespace=self._ensure_namespace,
@@ -176,6 +178,7 @@ class SimulatedCluster:
     async def put(self, path: str, body: Any, **params: Any) -> Any:
         if path != "/v1/config-documents":
             return {"Found": True}
+        self.submissions += 1
         parsed = parse_submission(bytes(body))
         outcome = self.servers.submit(parsed.submission)
         positioned = [

@@ -252,3 +252,31 @@ async def test_an_upstream_in_another_partition_does_not_lead_to_its_namesake(wo
     snapshot = await world.compose(proxy)  # As from an agent's configuration.
     assert [item.port for item in snapshot.listeners if item.upstream] == [2]
     assert snapshot.problems == ('upstream db: admin partitions are not supported: "east" must be "default"',)
+
+
+async def test_requests_to_a_declared_protocol_have_no_default_timeouts_and_keep_their_version(world: World) -> None:
+    caller, callee = await world.sidecar("prod/web", Upstreams=[upstream(1)]), await world.sidecar("prod/db")
+    expected = {"": (0, 0, "downstream"), "http": (0, 0, "downstream"), "grpc": (None, None, "grpc")}
+    for protocol, (timeout, idle_timeout, version) in expected.items():
+        await world.write(
+            Kind="service-defaults", Name="db", Namespace="prod", Protocol=protocol, Declared={"Protocol": "http"}
+        )
+        for proxy, name in ((caller, "default/prod/db"), (callee, "public_listener")):
+            snapshot = await world.compose(proxy)
+            (route,) = table(snapshot, name).hosts[0].routes
+            assert (route.timeout, route.idle_timeout) == (timeout, idle_timeout)
+            assert cluster(snapshot, route.clusters[0].cluster).protocol == version
+
+
+async def test_a_caller_has_its_own_router_for_a_service_of_another_namespace(world: World) -> None:
+    await use_http(world)
+    routes = [{"Destination": {"Service": "db", "Namespace": "default"}}]
+    await world.write(Kind="service-router", Name="own", Namespace="prod", Routes=routes)
+    await world.write(
+        Kind="service-defaults", Name="web", Namespace="prod", UpstreamConfig={"Routers": {"staging/db": "own"}}
+    )
+    snapshot = await world.compose(await world.sidecar("prod/web", Upstreams=[upstream(1), upstream(2, "staging")]))
+    first = [
+        table(snapshot, f"default/{name}/db").hosts[0].routes[0].clusters[0].cluster for name in ("prod", "staging")
+    ]
+    assert first == [sni("prod"), sni("default")]

@@ -54,6 +54,8 @@ def port_protocol(draft: Draft, host: Host, number: int) -> str:
         protocol = next(item.protocol for item in draft.external.ports(host.service) if item.number == number)
     else:
         protocol = draft.declared_protocol(host.service, host.port_for(number))
+    if host.key is not None and draft.names.is_tcp_port(*host.key, number) and not protocol:
+        return "tcp"
     return "http" if protocol in L7_PROTOCOLS else protocol and "tcp"
 
 

@@ -1,0 +1,256 @@
+"""Gives the services of mirrored namespaces the protocols that their Services declare.
+
+These are no documents: each is the field `Declared` of one service-defaults entry, which applies where nothing else
+sets a protocol. So a change of a Service costs one write, however many there are.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any
+
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.objects import Namespace, Pod, Service, ServicePort
+from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.namespaces import NamespaceMap
+from kubernetes_controller.pods.identities import OwnerLookup
+from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.naming import service_label
+from mesh.services.ports import MAX_PORTS, is_port_name
+from model.errors import NamespacesDisabled
+from model.kinds import EntryKind
+from model.namespaces import spelled
+
+log = logging.getLogger("lictor.kubernetes")
+
+OPAQUE_PORTS = "config.linkerd.io/opaque-ports"
+RESYNC_INTERVAL = 60.0
+"""Seconds after which deleted entries are restored."""
+_PROTOCOLS = {
+    **dict.fromkeys(("http", "grpc-web", "kubernetes.io/ws"), "http"),
+    **dict.fromkeys(("http2", "kubernetes.io/h2c"), "http2"),
+    **dict.fromkeys(("grpc", "kubernetes.io/grpc"), "grpc"),
+}
+_OPAQUE = ("tcp", "tls", "https", "mongo", "mysql", "redis", "kubernetes.io/wss", "linkerd.io/opaque")
+_PATH = f"/v1/config/{EntryKind.SERVICE_DEFAULTS}"
+
+
+def port_protocol(port: ServicePort) -> str:
+    """Return the protocol of a port by Istio's rules: its `appProtocol`, or else the first word of its name.
+
+    Returns "" if neither names a protocol.
+    """
+    name = port.name.lower()
+    word = port.app_protocol.lower() or ("grpc-web" if name.startswith("grpc-web") else name.partition("-")[0])
+    return "tcp" if word in _OPAQUE else _PROTOCOLS.get(word, "")
+
+
+def is_listed(text: str, ports: Iterable[int | str]) -> bool:
+    """Return whether a list of ports such as `25,smtp,8000-8010` has one of `ports`."""
+    for item in filter(None, map(str.strip, text.split(","))):
+        first, _, last = item.partition("-")
+        bounds = [int(part) for part in (first, last or first) if part.isdecimal() and len(part) < 6]
+        is_range = len(bounds) == 2
+        if any(
+            isinstance(port, int) and bounds[0] <= port <= bounds[1] if is_range else port == item for port in ports
+        ):
+            return True
+    return False
+
+
+def declare_protocols(
+    service: Service, named: Collection[str], opaque: str = "", pods: Iterable[Pod] = ()
+) -> dict[str, Any]:
+    """Return the protocols of a Service as the field `Declared` has them; empty if all ports are plain TCP.
+
+    `named` are the ports that do not lead to the default one. Linkerd's opaque ports are TCP: those that the Service or
+    one of its `pods` lists, or else those in its namespace's list `opaque`.
+    """
+    opaque = service.metadata.annotations.get(OPAQUE_PORTS, opaque)
+    selected = [pod for pod in pods if service.spec.selector.items() <= pod.metadata.labels.items()]
+
+    def protocol_of(port: ServicePort) -> str:
+        target = port.target_port or port.port
+        lists = [(pod.metadata.annotations[OPAQUE_PORTS], [target, pod.resolve_port(str(target))]) for pod in selected]
+        is_opaque = is_listed(opaque, [port.port, port.name, target]) or any(is_listed(*item) for item in lists)
+        return "tcp" if is_opaque else port_protocol(port) or "tcp"
+
+    protocols = {port.name: protocol_of(port) for port in service.spec.ports if port.protocol == "TCP"}
+    if set(protocols.values()) <= {"tcp"}:
+        return {}
+    defaults = {protocol for name, protocol in protocols.items() if name not in named}
+    default = defaults.pop() if len(defaults) == 1 else "tcp"
+    names = sorted(filter(is_port_name, named))[:MAX_PORTS]
+    ports = [{"Name": name.lower(), "Protocol": protocols.get(name, "tcp")} for name in names]
+    return {"Protocol": default, **({"Ports": ports} if ports else {})}
+
+
+class ProtocolSync:
+    """Keeps the declared protocols up to date, one Kubernetes namespace at a time."""
+
+    def __init__(
+        self,
+        cluster: AsyncApiClient,
+        events: EventRecorder,
+        services: Informer[Service],
+        pods: Informer[Pod],
+        namespaces: Informer[Namespace],
+        namespace_map: NamespaceMap,
+        mesh_services: MeshServices,
+        owner_of: OwnerLookup,
+        kubernetes: str,
+        on_change: Callable[[str], None],
+    ) -> None:
+        """`kubernetes` identifies this cluster. `on_change` gets a service whose protocols changed, or cannot."""
+        self._cluster = cluster
+        self._events = events
+        self._services = services
+        self._pods = pods
+        self._namespaces = namespaces
+        self._map = namespace_map
+        self._mesh_services = mesh_services
+        self._owner_of = owner_of
+        self._kubernetes = kubernetes
+        self._on_change = on_change
+        self._queue = WorkQueue[str]("declaring the protocols in the namespace", self.sync)
+        self._by_namespace: dict[str, dict[str, Service]] = {}
+        self._opaque_pods: dict[str, dict[str, Pod]] = {}
+        self.refused: set[str] = set()
+        """The services whose protocols contradict other entries."""
+
+    async def run(self) -> None:
+        """Sync until cancelled."""
+        await self._mesh_services.synced.wait()
+        self._by_namespace, self._opaque_pods = {}, {}
+        with (
+            self._services.subscribe(self._service_changed),
+            self._pods.subscribe(self._pod_changed, present=False),
+            self._namespaces.subscribe(self._namespace_changed, present=False),
+        ):
+            await self._pods.replay(self._pod_changed)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._queue.run())
+                while True:
+                    await self._resync()
+                    await asyncio.sleep(RESYNC_INTERVAL)
+
+    def trigger(self, namespace: str) -> None:
+        """Sync a Kubernetes namespace again."""
+        if self._map.is_mirrored(namespace) or self._map.is_moving(namespace):
+            self._queue.add(namespace)
+
+    async def _resync(self) -> None:
+        """Sync all namespaces, including those whose Services were deleted while no controller was running."""
+        try:
+            listed = await self._cluster.get("/v1/namespaces") if self._map.mirroring.is_enabled else None
+        except ApiError as error:
+            if not isinstance(error.cause, NamespacesDisabled):
+                log.warning("cannot list the namespaces: error=%s", error)
+            listed = None
+        prefix = self._map.mirroring.prefix
+        mirrors = {row["Name"].removeprefix(prefix) for row in listed or () if row["Name"].startswith(prefix)}
+        for namespace in {*self._by_namespace, *self._map.steps, *mirrors}:
+            self.trigger(namespace)
+
+    def _service_changed(self, before: Service | None, after: Service | None) -> None:
+        namespace, _ = _index(self._by_namespace, before, after, after is not None and bool(after.spec.selector))
+        old, new = (item and (item.spec, item.metadata.annotations.get(OPAQUE_PORTS)) for item in (before, after))
+        if old != new:
+            self.trigger(namespace)
+
+    def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
+        old, new = (item and item.metadata.annotations.get(OPAQUE_PORTS) for item in (before, after))
+        if old or new:
+            namespace, _ = _index(self._opaque_pods, before, after, bool(new))
+            if old != new:
+                self.trigger(namespace)
+
+    def _namespace_changed(self, before: Namespace | None, after: Namespace | None) -> None:
+        if after is not None:
+            self.trigger(after.metadata.name)
+
+    async def sync(self, namespace: str) -> None:
+        """Write the differences for one Kubernetes namespace. Raises ApiError, also if a change is refused."""
+        target = self._map.mirror(namespace)
+        wanted = self._list_wanted(namespace)
+        try:
+            rows = await self._cluster.get(_PATH, ns=spelled(target)) or ()
+        except ApiError as error:
+            if isinstance(error.cause, NamespacesDisabled):
+                return
+            raise
+        present = {row["Name"]: row for row in rows}
+        # A namespace's other Services are declared too: routes may lead to them before they have Pods.
+        is_in_mesh = any(self._mesh_services.name(service.metadata.key) for service, _ in wanted.values())
+        refusals = []
+        for name in sorted(wanted.keys() | present.keys()):
+            (service, declared), row = wanted.get(name, (None, {})), present.get(name, {})
+            current = row.get("Declared") or {}
+            is_ours = current.get("Source") == self._kubernetes if current else is_in_mesh
+            declared = declared and {**declared, "Source": self._kubernetes}
+            label = service_label(name, target)
+            if not is_ours or declared == current:
+                self.refused.discard(label)
+                continue
+            try:
+                await self._write(name, target, row, declared)
+            except ApiError as error:
+                refusals.append(error)
+                if error.status and service is not None:
+                    text = f"cannot get the protocols that its ports declare: {error}"
+                    await self._events.warn("Service", "v1", service.metadata, "NotTranslated", text, is_lasting=True)
+                if not (error.status and current) or label in self.refused:
+                    continue
+                self.refused.add(label)
+            else:
+                self.refused.discard(label)
+            self._on_change(label)
+        if refusals:
+            raise refusals[0]
+
+    def _list_wanted(self, namespace: str) -> Mapping[str, tuple[Service, dict[str, Any]]]:
+        """Return a namespace's Services and their protocols, by the names of their services."""
+        resource = self._namespaces.get(("", namespace))
+        opaque = resource.metadata.annotations.get(OPAQUE_PORTS, "") if resource is not None else ""
+        pods = self._opaque_pods.get(namespace, {}).values()
+        is_shared = self._map.is_shared(self._map.mirror(namespace))
+        wanted = {}
+        for _, service in sorted(self._by_namespace.get(namespace, {}).items()):
+            key = service.metadata.key
+            name = self._mesh_services.name(key)
+            later = [port.name for port in service.spec.ports if port.protocol == "TCP"][1:]
+            named = self._mesh_services.ports(key) if name else later
+            if (name or key[1] not in wanted) and not (is_shared and self._owner_of(name or key[1], namespace)):
+                wanted[name or key[1]] = service, declare_protocols(service, named, opaque, pods)
+        return wanted
+
+    async def _write(self, name: str, target: str, row: Mapping[str, Any], declared: Mapping[str, Any]) -> None:
+        """Replace the declaration in an entry, which is deleted if nothing else is in it."""
+        params = {"ns": spelled(target), "cas": row.get("ModifyIndex", 0)}
+        if declared or any(value for key, value in row.items() if key not in _GENERAL_FIELDS):
+            entry = {**row, "Kind": EntryKind.SERVICE_DEFAULTS, "Name": name, "Declared": declared}
+            is_written = await self._cluster.put("/v1/config", entry, **params)
+        else:
+            is_written = await self._cluster.call("DELETE", f"{_PATH}/{name}", params)
+        if not is_written:
+            raise ApiError(f"the entry {EntryKind.SERVICE_DEFAULTS}/{name} was changed at the same time", 0)
+
+
+_GENERAL_FIELDS = ("Kind", "Name", "Namespace", "Partition", "Declared", "Hash", "CreateIndex", "ModifyIndex")
+
+
+def _index(
+    index: dict[str, dict[str, Any]], before: Service | Pod | None, after: Service | Pod | None, is_kept: bool
+) -> Key:
+    """Update an index by namespace and name after a change; returns the object's key."""
+    changed = after or before
+    assert changed is not None
+    namespace, name = changed.metadata.key
+    if is_kept:
+        index.setdefault(namespace, {})[name] = after
+    elif index.get(namespace, {}).pop(name, None) is not None and not index[namespace]:
+        del index[namespace]
+    return namespace, name
