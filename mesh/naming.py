@@ -504,6 +504,7 @@ UNLINKED_STATS = "terminating_gateway.default"
 UNKNOWN_STATS = "unknown"
 """Counts connections to an address that several services claim."""
 BARRED_STATS = "barred"
+FORBIDDEN_ROUTES = "forbidden"
 """Counts connections to the address of a service that the caller may not call."""
 
 

@@ -8,8 +8,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from mesh.intentions import EVERY_SERVICE, WILDCARD, decide, destination_side, for_destination, for_source
+from mesh.policies.calls import Call
+from mesh.policies.index import PolicyIndex
 from model.namespaces import ANY_NAMESPACE
-from model.structs.catalog import ServiceRef
+from model.structs.catalog import NodeService, ServiceRef
 from model.structs.catalog_rpc import IntentionDecisionSummary
 from model.structs.intentions import Intention
 
@@ -24,6 +26,7 @@ class CallGraph(NamedTuple):
 
     `services` are the plain services, `transparent` those of them with a transparent proxy; `calls` has, for each
     service or ingress gateway, the services that are registered as called by it. `intentions` are in order.
+    The `policies` see the `instances` of a service, and the `accounts` as which it calls; "" is none.
     """
 
     services: Sequence[ServiceRef]
@@ -31,6 +34,9 @@ class CallGraph(NamedTuple):
     calls: Mapping[ServiceRef, frozenset[ServiceRef]]
     intentions: Sequence[Intention]
     default_allow: bool
+    policies: PolicyIndex | None = None
+    instances: Mapping[ServiceRef, Sequence[NodeService]] = {}
+    accounts: Mapping[ServiceRef, Sequence[str]] = {}
 
 
 class Edges(NamedTuple):
@@ -41,13 +47,28 @@ class Edges(NamedTuple):
 
 
 def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: ServiceRef) -> IntentionDecisionSummary:
-    """Summarize the decision of intentions about calls from `source` to `destination`."""
+    """Summarize the decision about calls from `source` to `destination`.
+
+    Where policies allow only some of them, the summary is that of an intention with permissions.
+    """
     allowed, intention = decide(mesh.intentions, source, destination, mesh.default_allow)
+    is_partial = intention is not None and bool(intention.permissions)
+    if mesh.policies is not None:
+        instances = mesh.instances.get(destination) or [
+            NodeService(service=destination.name, namespace=destination.namespace)
+        ]
+        calls = [Call(source, account) for account in mesh.accounts.get(source) or ("",)]
+        outcomes = {
+            mesh.policies.decide(call, item, intention, mesh.default_allow).is_allowed
+            for call in calls
+            for item in instances
+        }
+        allowed, is_partial = outcomes == {True}, outcomes not in ({True}, {False})
     if intention is None:
-        return IntentionDecisionSummary(allowed=allowed, default_allow=mesh.default_allow)
+        return IntentionDecisionSummary(allowed=allowed, has_permissions=is_partial, default_allow=mesh.default_allow)
     return IntentionDecisionSummary(
         allowed=allowed,
-        has_permissions=bool(intention.permissions),
+        has_permissions=is_partial,
         external_source=(intention.meta or {}).get("external-source", ""),
         has_exact=WILDCARD not in (intention.source_name, intention.destination_name),
         default_allow=mesh.default_allow,

@@ -31,6 +31,7 @@ from model.parsers.config_entry_input import parse_entry
 from model.structs.catalog import CheckServiceNode, ServiceRef
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import Intention
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 T = TypeVar("T")
 W = TypeVar("W", bound=Wire)
@@ -193,12 +194,18 @@ class ApiCluster:
 
     def intentions(self, service: ServiceRef) -> Sequence[Intention] | Unknown:
         name = self._format(service)
-        response = self._fetch("/v1/connect/intentions/match", {"by": "destination", "name": name})
+        response = self._fetch(
+            "/v1/connect/intentions/match", {"by": "destination", "name": name, "enforces-policies": True}
+        )
         return _convert(response, lambda data: [_to_struct(Intention, item) for item in (data or {}).get(name) or ()])
 
     def _format(self, service: ServiceRef) -> str:
         """Return a service as the routes of intentions take it."""
         return f"{spelled(service.namespace)}/{service.name}" if self.has_namespaces else service.name
+
+    def policies(self, service: ServiceRef) -> Sequence[WorkloadPolicyConfigEntry] | Unknown:
+        response = self._fetch("/v1/connect/policies", {"destination": self._format(service)})
+        return _convert(response, lambda data: [_to_struct(WorkloadPolicyConfigEntry, item) for item in data or ()])
 
     def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         if undecided is not None:

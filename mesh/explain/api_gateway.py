@@ -3,10 +3,12 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.entries.api_gateways import hosts_of
 from mesh.explain.authorization import check_tokens
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown, service_of
 from mesh.explain.findings import Findings
+from mesh.explain.policies import check_gateway
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain
 from mesh.explain.timeouts import report_route_timeouts, report_timeout
@@ -153,6 +155,8 @@ def _follow(
     validation = listener.tls.client_validation
     if validation is not None and not validation.insecure_fallback:
         findings.note("client-certificate-required", f"{words} accepts only clients with a certificate that it trusts")
+    if not check_gateway(call, listener.port, listener.protocol in L7_PROTOCOLS, cluster, findings):
+        return
     tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, way.rule))))
     which = described if described == ALL_REQUESTS else f"requests with {described}"
     if not check_tokens(call, tokens, f"{words}, for {which},", cluster, findings):

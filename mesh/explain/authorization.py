@@ -18,8 +18,18 @@ from model.structs.intentions import Intention
 from model.structs.jwt import JWTProviderConfigEntry
 
 
-def check_intentions(call: Call, service: ServiceRef, cluster: Cluster, findings: Findings) -> bool:
-    """Report the decision of a service's intentions; returns whether it depends on request permissions."""
+def check_intentions(
+    call: Call,
+    service: ServiceRef,
+    cluster: Cluster,
+    findings: Findings,
+    default: bool | None = None,
+    denies_plain: bool = False,
+) -> bool:
+    """Report the decision of a service's intentions; returns whether it depends on request permissions.
+
+    `default` replaces the cluster's; it applies to callers without TLS only if it `denies_plain`.
+    """
     intentions = cluster.intentions(service)
     if isinstance(intentions, Unknown):
         if intentions.why != "unasked":
@@ -33,12 +43,13 @@ def check_intentions(call: Call, service: ServiceRef, cluster: Cluster, findings
         else decide(intentions, call.source, service, default_allow=False, peer=call.source_peer).by
     )
     names = {**call._replace(destination=service).placeholders(), "PEER": call.source_peer}
-    if intention is None and is_plain:
+    if intention is None and is_plain and not denies_plain:
         findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
         return False
     if intention is None:
         reason = f"No intention covers calls from {call.source} to {service}"
-        allowed = cluster.default_allow(None if call.source_peer else (call.source, service))
+        undecided = None if call.source_peer else (call.source, service)
+        allowed = cluster.default_allow(undecided) if default is None else default
         kind = "peer-source-denied" if call.source_peer else "default-denies"
         _check_default(reason, kind, allowed, findings, **names)
         if allowed is not False:
@@ -47,7 +58,9 @@ def check_intentions(call: Call, service: ServiceRef, cluster: Cluster, findings
     (rule,) = rules_of([intention])
     words = f"The intention {_describe_intention(intention)}"
     if rule.permissions:
-        _check_permissions(call, service, rule, words, cluster, findings)
+        _check_permissions(
+            call, service, rule, words, cluster, cluster.default_allow() if default is None else default, findings
+        )
     elif rule.action != "allow":
         kind = "peer-source-denied" if call.source_peer else "intention-denies"
         findings.fault(kind, f"{words} denies the call", **names)
@@ -75,7 +88,7 @@ def _report_narrow_denial(call: Call, service: ServiceRef, intentions: Sequence[
 
 
 def _check_permissions(
-    call: Call, service: ServiceRef, rule: Rule, words: str, cluster: Cluster, findings: Findings
+    call: Call, service: ServiceRef, rule: Rule, words: str, cluster: Cluster, default: bool | None, findings: Findings
 ) -> None:
     """Check the permissions for requests, by the protocol of the called service, as its proxy applies them."""
     chain = cluster.chain(service, CallPath())
@@ -83,9 +96,9 @@ def _check_permissions(
         text = f"{words} depends on requests, but {service} speaks {chain.protocol}, so it denies all connections"
         findings.fault("permissions-need-http", text)
     elif call.request is None:
-        _check_all_requests(rule, words, cluster, findings)
+        _check_all_requests(rule, words, default, findings)
     elif check_tokens(call, rule.jwt, words, cluster, findings):
-        _check_request(call, rule, words, cluster, findings)
+        _check_request(call, rule, words, cluster, default, findings)
 
 
 def _check_default(reason: str, fault_kind: str, allowed: bool | None, findings: Findings, **names: str) -> None:
@@ -97,7 +110,9 @@ def _check_default(reason: str, fault_kind: str, allowed: bool | None, findings:
         findings.fault(fault_kind, f"{reason}, and the default policy denies them", **names)
 
 
-def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, findings: Findings) -> None:
+def _check_request(
+    call: Call, rule: Rule, words: str, cluster: Cluster, default: bool | None, findings: Findings
+) -> None:
     """Report the first permission that matches the request. One with a JWT only matches requests with a token."""
     request = call.request
     assert request is not None
@@ -115,7 +130,7 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
         text = f"{words} denies {_describe_permission(applicable.pop(0))}, which only the proxy can check"
         findings.add(Level.PARTIAL, "permissions-decide", text)
     decisive = applicable[0] if applicable else None
-    allowed = decisive.action == "allow" if decisive is not None else cluster.default_allow()
+    allowed = decisive.action == "allow" if decisive is not None else default
     earlier = matching[: matching.index(decisive)] if decisive is not None else matching
     with_token = next((permission for permission in earlier if permission.action == "allow"), None)
     if allowed is False and with_token is not None:
@@ -142,11 +157,11 @@ def _meets_computed(permission: Permission, request: Request, cluster: Cluster) 
     return result
 
 
-def _check_all_requests(rule: Rule, words: str, cluster: Cluster, findings: Findings) -> None:
+def _check_all_requests(rule: Rule, words: str, default: bool | None, findings: Findings) -> None:
     """Report whether all requests have the same outcome, and the permissions if not."""
     outcomes = {permission.action for permission in rule.permissions}
     if not any(_describe_permission(permission) == ALL_REQUESTS for permission in rule.permissions):
-        outcomes.add("allow" if cluster.default_allow() else "deny")
+        outcomes.add("allow" if default else "deny")
     listed = "; ".join(f"{permission.action} {_describe_permission(permission)}" for permission in rule.permissions)
     if outcomes == {"allow"}:
         findings.note("allowed", f"{words} allows all requests")

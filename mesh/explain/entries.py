@@ -7,6 +7,7 @@ from mesh.chains import Overrides, compile_chain
 from mesh.explain.facts import CallPath, InstanceQuery, ProxyReport, Unknown
 from mesh.intentions import for_destination, intentions_of
 from mesh.lookup import bind_lookup
+from mesh.policies.selection import may_select
 from mesh.sameness import expand_intentions, find_default_group
 from model.errors import RpcError
 from model.names import EntryKey
@@ -14,6 +15,7 @@ from model.structs.catalog import CheckServiceNode, ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import Intention
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 _NOT_QUERIED = Unknown("unasked")
 
@@ -47,6 +49,10 @@ class EntriesOnly:
         entries: Iterable[Any] = self.entries.values()
         written = [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
         return for_destination(intentions_of(expand_intentions(entry, self.lookup) for entry in written), service)
+
+    def policies(self, service: ServiceRef) -> Sequence[WorkloadPolicyConfigEntry] | Unknown:
+        written = (entry for entry in self.entries.values() if isinstance(entry, WorkloadPolicyConfigEntry))
+        return [entry for entry in written if may_select(entry, service.name, service.namespace)]
 
     def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         return None

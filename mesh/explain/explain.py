@@ -7,7 +7,6 @@ import msgspec
 
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.explain.api_gateway import list_gateway_branches
-from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
 from mesh.explain.external_hosts import check_egress, check_external_target, resolve_host
@@ -15,6 +14,7 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyRepo
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.pods import check_shared_port, find_deciding_service
+from mesh.explain.policies import check_access
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.redelivery import InstanceFindings, Redelivery
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
@@ -203,15 +203,16 @@ class _Destination(NamedTuple):
     def _check_intentions(
         self, call: Call, service: ServiceRef, rows: Rows, reports: Sequence[ProxyReport] | Unknown, findings: Findings
     ) -> bool:
-        """Like `check_intentions`, but with those of the other services of the first instance, if that is a Pod."""
-        proxy = rows[0].service if rows else None
+        """Like `check_access`, but with the intentions of the first instance's other services, if it is a Pod."""
+        instances = [row.service for row in rows if row.service is not None]
+        proxy = instances[0] if instances else None
         if proxy is None or isinstance(reports, Unknown):
-            return check_intentions(call, service, self.cluster, findings)
+            return check_access(call, service, service, instances, self.way.port, self.cluster, findings)
         pod = next((report.pod_services for report in reports if report.id == proxy.id), None) or ()
         deciding = find_deciding_service(service, pod, self.cluster, findings)
         port = find_port_number(proxy.proxy.local_service_ports, self.way.port) or proxy.proxy.local_service_port
         check_shared_port(call, deciding, port, pod, self.cluster, findings)
-        return check_intentions(call, deciding, self.cluster, findings)
+        return check_access(call, service, deciding, instances, self.way.port, self.cluster, findings)
 
     def _check_instances(
         self, target: DiscoveryTarget, rows: Rows, reports: Sequence[ProxyReport] | Unknown, authorizes_requests: bool

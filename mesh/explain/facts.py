@@ -11,6 +11,7 @@ from model.namespaces import check_name, partition_problem, resolve, spelled, st
 from model.structs.catalog import CheckServiceNode, Locality, ServiceRef
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
 from model.structs.intentions import Intention
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 
 class Call(NamedTuple):
@@ -214,6 +215,9 @@ class Cluster(Protocol):
 
     def intentions(self, service: ServiceRef) -> Sequence[Intention] | Unknown:
         """Return the intentions about calls to a service, by precedence."""
+
+    def policies(self, service: ServiceRef) -> Sequence[WorkloadPolicyConfigEntry] | Unknown:
+        """Return the workload policies that may select instances of a service or gateway."""
 
     def default_allow(self, undecided: tuple[ServiceRef, ServiceRef] | None = None) -> bool | None:
         """Return whether services may call each other where no intention matches; None: unknown.

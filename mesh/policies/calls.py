@@ -11,10 +11,13 @@ from mesh.policies import conditions as keys
 from mesh.policies.decision import Evaluator, IntentionResult, PolicyResult, evaluate, find_denials
 from mesh.policies.formulas import UNKNOWN, Formula, any_of
 from mesh.policies.identities import matches, matches_peer, name_patterns
+from mesh.policies.rules import compile_policies, named_ports, port_numbers
+from mesh.policies.selection import Policies, default_action, select, workload_of
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE
 from mesh.snapshot.requests import Condition, Policy
 from model.budget import charge
 from model.namespaces import spelled
-from model.structs.catalog import ServiceRef
+from model.structs.catalog import NodeService, ServiceRef
 
 PLAIN = ServiceRef(PLAIN_CALLERS)
 """The source of calls without a certificate."""
@@ -66,6 +69,12 @@ class Call(NamedTuple):
         return UNKNOWN if self.account is None else patterns.match(*self.account.split("/", 1))
 
 
+def call_from(source: ServiceRef, instance: NodeService) -> Call:
+    """Return a call from an instance or its proxy. That of a Pod has the Pod's account."""
+    namespace, account = ((instance.meta or {}).get(key) for key in (KUBERNETES_NAMESPACE, ACCOUNT))
+    return Call(source, f"{namespace}/{account}" if namespace and account else "")
+
+
 def _matches_text(attribute: str, value: str, actual: str) -> Formula:
     if attribute in keys.ADDRESS_KEYS:
         try:
@@ -86,9 +95,8 @@ def intention_result(intention: IntentionLike | None, default_allow: bool, is_ht
     """Return the result of the intention that decides about a caller; None if there is none."""
     if intention is None:
         return IntentionResult(default_allow)
-    needs_requests = bool(intention.permissions) or (
-        intention.action == "allow" and bool(getattr(intention, "jwt", None))
-    )
+    needs_token = intention.action == "allow" and bool(getattr(intention, "jwt", None))
+    needs_requests = bool(intention.permissions) or (needs_token and not is_http)
     is_allowed: Formula = (UNKNOWN if is_http else False) if needs_requests else intention.action == "allow"
     return IntentionResult(
         is_allowed,
@@ -103,9 +111,20 @@ def find_connection_denial(policies: Sequence[Policy], port: int, call: Call, in
     return next((reason for reason, _ in find_denials(result, intentions)), "")
 
 
-def evaluate_possible(policies: Sequence[Policy], call: Call, port: int = 0, is_http: bool = True) -> PolicyResult:
-    """Evaluate policies as an Envoy may: what depends on the unknown, or on an authorization service, stays open."""
-    return evaluate(policies, Evaluator(call.matches, port, is_http, lambda policy: UNKNOWN, UNKNOWN))
+def find_instance_denial(
+    entries: Policies, instance: NodeService, call: Call, intention: IntentionLike | None, default_allow: bool
+) -> str:
+    """Like `find_connection_denial`, for a connection to any port of an instance that some of the entries select."""
+    selected = select(entries, workload_of(instance))
+    action, policies = default_action(selected), compile_policies(selected, named_ports(instance))
+    intentions = intention_result(intention, action == "allow" if action else default_allow)
+    denials = (find_connection_denial(policies, port, call, intentions) for port in port_numbers(instance))
+    return next(filter(None, denials), "")
+
+
+def possible_evaluator(call: Call, port: int = 0, is_http: bool = True) -> Evaluator:
+    """Return an evaluator for which stays open what depends on the unknown, or on an authorization service."""
+    return Evaluator(call.matches, port, is_http, lambda policy: UNKNOWN, UNKNOWN)
 
 
 def is_allowed(policies: PolicyResult, intentions: IntentionResult) -> bool | None:

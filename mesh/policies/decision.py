@@ -9,7 +9,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.policies.conditions import HTTP_KEYS, PORT, is_known
+from mesh.policies.conditions import HTTP_KEYS, IDENTITY_KEYS, PORT, is_known
 from mesh.policies.formulas import UNKNOWN, Formula, all_of, any_of, negate
 from mesh.snapshot.requests import Condition, Policy, PolicyMatch
 
@@ -134,3 +134,14 @@ def find_denials(policies: PolicyResult, intentions: IntentionResult) -> Iterato
     )
     unmatched = all_of((is_restricted, negate(policies.is_granted), negate(intentions.is_named)))
     yield from (item for item in ((INTENTIONS, by_intentions), (NO_ALLOWANCE, unmatched)) if item[1] is not False)
+
+
+def required_identities(rule: PolicyMatch) -> Iterator[list[Condition]]:
+    """Yield sets of conditions on the caller's identity, of each of which a call must meet one."""
+    for alternatives in rule.groups:
+        firsts = [
+            next((item for item in conditions if item.attribute in IDENTITY_KEYS and item.values), None)
+            for conditions in alternatives
+        ]
+        if None not in firsts:
+            yield list(filter(None, firsts))

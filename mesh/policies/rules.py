@@ -46,6 +46,15 @@ def named_ports(service: NodeService) -> dict[str, int]:
     }
 
 
+def port_numbers(service: NodeService) -> tuple[int, ...]:
+    """Return the numbers of the ports that callers in the mesh reach, given an instance or its proxy."""
+    proxy = service.proxy
+    default, others = (
+        (proxy.local_service_port, proxy.local_service_ports) if service.kind else (service.port, service.ports)
+    )
+    return tuple(sorted({default, *(item.port for item in others or ())}))
+
+
 def _compile_rule(rule: PolicyRule, allows: bool) -> PolicyMatch:
     groups = [[item.conditions for item in group] for group in (rule.sources, rule.operations) if group]
     groups += [[rule.conditions]] if rule.conditions else []

@@ -529,6 +529,7 @@ class AllowedUpstreams(Part, frozen=True):
 
     services: tuple[ServiceRef, ...] = ()
     barred: tuple[str, ...] = ()
+    forbidden: tuple[str, ...] = ()
 
 
 class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
@@ -542,7 +543,7 @@ class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
         return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter)
 
     def extract(self, reply: IndexedServiceList) -> AllowedUpstreams:
-        return AllowedUpstreams(tuple(reply.services or ()), tuple(reply.barred or ()))
+        return AllowedUpstreams(tuple(reply.services or ()), tuple(reply.barred or ()), tuple(reply.forbidden or ()))
 
 
 class ImportedServices(Dependency[tuple[tuple[ServiceRef, str], ...]], frozen=True):

@@ -364,8 +364,6 @@ class Authorization(Part, frozen=True):
     policy_providers: tuple[str, ...] = ()
     default_action: str = ""
     foreign: bool = False
-    is_direct: bool = False
-    """Whether `remote.ip` is `source.ip`, as no proxy in front is trusted to name the client."""
 
     @property
     def has_policies(self) -> bool:

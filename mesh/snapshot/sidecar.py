@@ -41,6 +41,7 @@ from mesh.snapshot.parts import (
     port_protocol,
 )
 from mesh.snapshot.pod.listener import add_pod_listener
+from mesh.snapshot.policies.forbidden import forbidden_chains
 from mesh.snapshot.requests import WeightedCluster
 from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
@@ -144,6 +145,9 @@ class _TransparentListener:
         egress = EgressChains(draft, self._trust_domain, self._scope).compose(mesh_ports)
         passthrough = passthrough_chain(draft) if self._scope.passes_through else None
         used_addresses = {address for chain in chains for address in chain.addresses}
+        refusing = forbidden_chains(draft, [item for item in permitted.forbidden if item not in used_addresses])
+        chains += refusing
+        used_addresses.update(*(chain.addresses for chain in refusing))
         barred = tuple(item for item in permitted.barred if item not in used_addresses and is_ip_address(item))
         if barred and (egress or passthrough is not None):
             chains.append(FilterChain(TcpProxy(()), BARRED_STATS, addresses=barred))

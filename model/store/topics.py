@@ -176,6 +176,11 @@ MESH_WIDE_POLICIES: Topic = ("mesh-wide-policies",)
 """The workload policies that select proxies of all namespaces."""
 
 
+def policies_inviting(key: str) -> Topic:
+    """Return the topic of the workload policies that may open something to the callers with a key."""
+    return "policies-inviting", key
+
+
 def intentions_from(stored: str) -> Topic:
     """Return the topic of the intentions whose source is in a namespace, or for "*" is `*/*`."""
     return "intentions-from", stored

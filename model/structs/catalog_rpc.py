@@ -161,9 +161,11 @@ class IndexedServiceList(Meta, frozen=True):
     `Internal.IntentionUpstreamsDestination`.
 
     `barred` are addresses of services that must not be called, but accept connections from outside the mesh.
+    `forbidden` are those of HTTP services that policies deny: barred ones, and those in the caller's namespace.
     """
 
     barred: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    forbidden: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
     services: list[ServiceRef] | None = None
 
 

@@ -172,7 +172,7 @@ class IntentionQueryRequest(Query, frozen=True):
     """Arguments of `Intention.Check`, `Intention.Get`, `Intention.Match`, `Internal.GatewayIntentions`.
 
     A caller of `Intention.Match` that `enforces_policies` gets the workload policies of the destinations, except those
-    for Pods of another `kubernetes_namespace`.
+    for Pods of another `kubernetes_namespace`. For any other, all callers are denied if a policy may deny one.
     """
 
     check: IntentionQueryCheck | None = None

@@ -14,6 +14,7 @@ _MODULES = {
         "federation_states",
         "intentions",
         "topology",
+        "upstreams",
         "virtual_ips",
     ),
     "namespaces": ("definitions", "obstacles", "status"),

@@ -4,7 +4,7 @@ The leader checks that an entry is consistent with the others, before the log (`
 """
 
 import heapq
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from hashlib import blake2b
 from typing import Any, TypeVar
 
@@ -14,6 +14,7 @@ from mesh.entries.references import chained_services
 from mesh.intention_changes import apply_change, skip_check
 from mesh.intentions import WILDCARD, source_of
 from mesh.lookup import Lookup, WithoutNamespaces, bind_lookup
+from mesh.policies.index import invited_namespaces
 from model.budget import charge
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
@@ -38,6 +39,7 @@ from server.state.namespaces import Namespaces
 INDEX = "config-entries"
 """The index of the entries in `default`, and of the intentions for all namespaces."""
 _INDEX_OF_OTHERS = namespace_prefix(ANY_NAMESPACE) + INDEX
+_INVITING_INDEX = "workload-policies"
 EVERY_DESTINATION = EntryKey(EntryKind.SERVICE_INTENTIONS, WILDCARD, ANY_NAMESPACE)
 """The intentions to all services of all namespaces: the only entry that is not in one namespace."""
 MANY_INTENTIONS = 100
@@ -94,6 +96,10 @@ def _is_mesh_wide(entry: Any) -> bool:
     return isinstance(entry, WorkloadPolicyConfigEntry) and entry.selector.all_namespaces
 
 
+def _invited_namespaces(entry: Any) -> Collection[str]:
+    return invited_namespaces(entry) if isinstance(entry, WorkloadPolicyConfigEntry) else ()
+
+
 def _source_index(namespace: str) -> str:
     """Return the name of the index of the intentions from a namespace to those other than `default`."""
     return f"{namespace_prefix(spelled(namespace))}intentions-from"
@@ -133,6 +139,7 @@ class ConfigEntries:
         self._by_chained_service = self.rows.add_index(chained_services)
         self._by_served_namespace = self.rows.add_index(_served_namespaces)
         self._mesh_wide = self.rows.add_index(lambda row: (True,) if _is_mesh_wide(row) else ())
+        self._by_invited_namespace = self.rows.add_index(_invited_namespaces)
         self._by_intention_id = self.rows.add_index(
             _index_intentions(lambda row: {source.legacy_id for source in row.sources or ()} - {""})
         )
@@ -282,6 +289,15 @@ class ConfigEntries:
             watch.track(topics.MESH_WIDE_POLICIES)
         return [*own, *self._mesh_wide.find(True)]
 
+    def policies_inviting(
+        self, keys: Collection[str], watch: Watch | None
+    ) -> tuple[list[WorkloadPolicyConfigEntry], int]:
+        """Return the workload policies that may open something to a caller (`caller_keys`), and their index."""
+        if watch is not None:
+            watch.track(*map(topics.policies_inviting, keys))
+        entries = [entry for key in keys for entry in self._by_invited_namespace.find(key)]
+        return entries, self._indexes.get(_INVITING_INDEX)
+
     def leading_to(self, service: ServiceRef) -> list[Any]:
         """Return the routers, splitters, resolvers and ingress gateways that lead to a service, directly or not."""
         keys: set[EntryKey] = set()
@@ -415,5 +431,8 @@ class ConfigEntries:
                 self._journal.touch(*map(topics.intentions_from, _source_namespaces(entry)))
         if any(map(_is_mesh_wide, versions)):
             self._journal.touch(topics.MESH_WIDE_POLICIES)
+        if invited := {name for entry in versions for name in _invited_namespaces(entry)}:
+            self._indexes.set(index, _INVITING_INDEX)
+            self._journal.touch(*map(topics.policies_inviting, invited))
         for hook in self.on_change:
             hook(index, key)

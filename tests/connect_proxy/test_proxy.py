@@ -17,6 +17,7 @@ from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import ProxyCollector
 from mesh.naming import ServiceIdentity, parse_identity
+from mesh.policies.rules import compile_policies
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -28,6 +29,7 @@ from mesh.snapshot.parts import (
 )
 from mesh.snapshot.requests import Rule, WeightedCluster
 from tests.connect_proxy.mesh import DOMAIN, Authority, Mesh, echo, public, snapshot_of
+from tests.mesh.policies.entries import decoded, policy, rule
 
 
 async def test_traffic_flows_and_a_dead_endpoint_is_skipped(mesh: Mesh) -> None:
@@ -75,6 +77,19 @@ async def test_intentions_decide_about_new_connections_and_open_ones(mesh: Mesh)
     assert await mesh.call() == b""
     await mesh.change_web(listeners=(public(Rule("api", action="allow"), Rule("*", action="deny")),))
     assert await mesh.call() == b"hello"
+
+
+async def test_policies_decide_by_what_is_known_of_a_connection(mesh: Mesh) -> None:
+    async def is_served(action: str, conditions: dict[str, str]) -> bool:
+        policies = compile_policies([decoded(policy("p", action, rule(conditions)))], {})
+        await mesh.change_web(listeners=(public(policies=policies, default_allow=action == "deny"),))
+        return await mesh.call() == b"hello"
+
+    assert await is_served("allow", {"source.principal": "*/ns/default/sa/api", "source.ip": "127.0.0.0/8"})
+    assert not await is_served("allow", {"source.namespace": "shop"})
+    assert not await is_served("allow", {"request.method": "*"})
+    assert await is_served("deny", {"source.namespace": "shop", "request.method": "PUT"})
+    assert not await is_served("deny", {"request.method": "PUT"})
 
 
 async def test_a_renewed_identity_drops_nothing(mesh: Mesh) -> None:

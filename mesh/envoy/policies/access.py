@@ -2,7 +2,7 @@
 
 import functools
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from envoy.config.rbac.v3 import rbac_pb2
 
@@ -13,10 +13,9 @@ from mesh.envoy.messages import Message
 from mesh.envoy.policies.conditions import identity_expressions, is_of_peer, match_values
 from mesh.envoy.policies.formulas import denying_rules, from_message
 from mesh.intentions import WILDCARD
-from mesh.policies.conditions import IDENTITY_KEYS
-from mesh.policies.decision import Evaluator, IntentionResult, evaluate, find_denials
+from mesh.policies.decision import Evaluator, IntentionResult, evaluate, find_denials, required_identities
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
-from mesh.snapshot.requests import Authorization, Authorizer, Condition, JwtRequirement, Policy, PolicyMatch
+from mesh.snapshot.requests import Authorization, Authorizer, JwtRequirement, Policy
 
 NETWORK_RBAC = "envoy.filters.network.rbac"
 
@@ -96,18 +95,7 @@ def admitted_identities(authorization: Authorization) -> tuple[str, ...]:
         for rule in policy.rules:
             if evaluator.is_matched(Policy(policy.name, policy.action, (rule,), policy.ports)) is False:
                 continue
-            if (conditions := next(_required_identities(rule), None)) is None:
+            if (conditions := next(required_identities(rule), None)) is None:
                 return ()
             expressions += (item for condition in conditions for item in identity_expressions(authorization, condition))
     return tuple(dict.fromkeys(expressions)) or (rbac.NOBODY,)
-
-
-def _required_identities(rule: PolicyMatch) -> Iterator[list[Condition]]:
-    """Yield sets of conditions on the caller's identity, of each of which a call must meet one."""
-    for alternatives in rule.groups:
-        firsts = [
-            next((item for item in conditions if item.attribute in IDENTITY_KEYS and item.values), None)
-            for conditions in alternatives
-        ]
-        if None not in firsts:
-            yield list(filter(None, firsts))

@@ -37,8 +37,6 @@ def match_values(authorization: Authorization, condition: Condition, values: Seq
         return _match_identity(authorization, attribute, values)
     if attribute in keys.TOKEN_KEYS:
         return any_of(_match_token(provider, condition, values) for provider in authorization.policy_providers)
-    if attribute == keys.REMOTE_IP and authorization.is_direct:
-        condition = Condition(keys.SOURCE_IP)
     return any_of(Term(_matcher(condition, value)) for value in values)
 
 

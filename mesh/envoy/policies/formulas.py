@@ -1,7 +1,7 @@
 """Translates formulas into the policies of Envoy's access control.
 
-A policy is a condition of the type `Principal` and one of the type `Permission`. Only the first knows the caller, and
-only the second the destination. So a formula with both kinds of terms is multiplied out into several policies.
+A policy there is a pair of conditions: a principal and a permission. Only the first knows the caller, and only the
+second the destination. So a formula with both kinds of terms is multiplied out into several policies.
 """
 
 import itertools

@@ -38,7 +38,6 @@ def _enforce(draft: Draft, chain: FilterChain, authorization: Authorization) -> 
         proxy = msgspec.structs.replace(proxy, authorization=authorization)
     elif isinstance(proxy, HttpProxy):
         table = draft.routes[proxy.routes]
-        authorization = msgspec.structs.replace(authorization, is_direct=True)
         if table.authorization is None or authorization.plain:  # Of the chains that share it, one may verify no caller.
             draft.routes[table.name] = msgspec.structs.replace(table, authorization=authorization)
         normalization = draft.normalization(matches_paths=True) if authorization.matches_paths else proxy.normalization

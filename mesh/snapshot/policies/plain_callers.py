@@ -3,7 +3,8 @@
 import msgspec
 
 from mesh import naming
-from mesh.policies.calls import PLAIN, Call, evaluate_possible, intention_result, is_allowed
+from mesh.policies.calls import PLAIN, Call, intention_result, is_allowed, possible_evaluator
+from mesh.policies.decision import evaluate
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import HttpProxy, TcpProxy
 from mesh.snapshot.requests import Authorization
@@ -20,7 +21,7 @@ def checking_plain_proxy(
         )
         return msgspec.structs.replace(secure, routes=name, client_certificate="drop")
     intentions = intention_result(next(iter(authorization.rules), None), authorization.default_allow)
-    result = evaluate_possible(authorization.policies, Call(PLAIN), authorization.port, is_http=False)
+    result = evaluate(authorization.policies, possible_evaluator(Call(PLAIN), authorization.port, is_http=False))
     allowed = is_allowed(result, intentions)
     # Envoy decides only at the caller's first byte, so a refusal that is known here leads to no cluster at all.
     if allowed is not False and authorization.policies and draft.registration.reads_http:

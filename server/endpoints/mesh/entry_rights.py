@@ -6,8 +6,8 @@ Outside `default` they also need the permission for a service of their name, so 
 
 from typing import Any
 
-from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.references import WILDCARD, find_references, refers_to_entry
+from mesh.policies.index import admits_plain_callers
 from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
@@ -100,9 +100,8 @@ def _require_policy(authz: Authorizer, entry: WorkloadPolicyConfigEntry) -> None
 
 def _require_permissive(store: Store, authz: Authorizer, entry: WorkloadPolicyConfigEntry) -> None:
     """Raise RpcError if a policy admits callers without TLS, unless the mesh allows that or the token could let it."""
-    tls, (mesh, _) = entry.mutual_tls, store.config_entries.get(EntryKind.MESH, "mesh")
-    is_permissive = tls is not None and PERMISSIVE in (tls.mode, *(tls.ports or {}).values())
-    if is_permissive and not (mesh is not None and mesh.allow_enabling_permissive_mutual_tls):
+    mesh, _ = store.config_entries.get(EntryKind.MESH, "mesh")
+    if admits_plain_callers(entry) and not (mesh is not None and mesh.allow_enabling_permissive_mutual_tls):
         authz.within("").require("mesh", "write")
 
 

@@ -7,7 +7,8 @@ import msgspec
 
 from mesh import intentions as logic
 from mesh.intention_changes import check_unqualified, find
-from mesh.policies.selection import ANY_POD, may_select
+from mesh.policies.index import PolicyIndex
+from mesh.policies.selection import ANY_POD
 from mesh.sameness import expand_intentions
 from model.budget import charge
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
@@ -33,6 +34,7 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
+from server.endpoints.mesh.policies import calls_from, instances_of, policies_of, substitute_denials
 from server.query.authorizer import Authorizer, Scope, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read, write
@@ -58,13 +60,6 @@ def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) ->
     """Return the intentions that can apply to calls to a service, in order, and the index to wait from."""
     entries = store.config_entries.intentions_to((destination.name,), watch, destination.namespace)
     return _expand(store, entries, watch), store.config_entries.index_in(destination.namespace)
-
-
-def policies_of(store: Store, service: ServiceRef, watch: Watch | None) -> list[WorkloadPolicyConfigEntry]:
-    """Return the workload policies that may select instances of a service; their index is that of `intentions_to`."""
-    entries = store.config_entries.policies_in(service.namespace, watch)
-    charge(len(entries) / 5)
-    return [entry for entry in entries if may_select(entry, service.name, service.namespace)]
 
 
 def intentions_from(store: Store, source: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
@@ -194,9 +189,13 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
             matches.append(_visible_from(intentions, service, authz))
         else:
             intentions, changed = intentions_to(store, service, watch)
-            matches.append(logic.for_destination(intentions, service))
+            denials: list[Intention] = []
             if args.enforces_policies:
                 policies += _narrow(policies_of(store, service, watch), args.kubernetes_namespace)
+            else:
+                denials, registered = substitute_denials(store, service, watch)
+                changed = max(changed, registered)
+            matches.append(denials or logic.for_destination(intentions, service))
         index = max(index, changed)
     default, _ = store.namespaces.get("", None if store.namespaces.enabled else watch)
     enabled_at = default.create_index if default is not None else 0
@@ -227,15 +226,24 @@ def _visible_from(intentions: Iterable[Intention], source: ServiceRef, authz: Au
 
 @read("Intention.Check")
 def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IntentionQueryCheckResponse:
-    """Return whether a source may call a destination."""
+    """Return whether a source may make every call to a destination."""
     if args.check is None:
         raise RpcError("Check must be specified on args")
     source, destination = _resolve_sides(context, args, args.check)
     authorizer(context, args).within(destination.namespace).require("service", "read", destination.name)
-    intentions, _ = intentions_to(context.fsm.store, destination, watch)
+    store, default_allow = context.fsm.store, context.acl.settings.allows_connections
+    intentions, _ = intentions_to(store, destination, watch)
     relevant = logic.for_destination(intentions, destination)
-    decision = logic.decide(relevant, source, destination, context.acl.settings.allows_connections)
-    return IntentionQueryCheckResponse(allowed=decision.allowed)
+    decision = logic.decide(relevant, source, destination, default_allow)
+    if not (entries := policies_of(store, destination, watch)):
+        return IntentionQueryCheckResponse(allowed=decision.allowed)
+    policies, instances = PolicyIndex(entries), instances_of(store, destination, watch)[0]
+    verdicts = (
+        policies.decide(call, instance, decision.by, default_allow)
+        for call in calls_from(store, source, watch)
+        for instance in instances
+    )
+    return IntentionQueryCheckResponse(allowed=all(verdict.is_allowed for verdict in verdicts))
 
 
 @write("Intention.Apply")

@@ -8,11 +8,12 @@ from typing import TypeVar
 from mesh import topology
 from mesh.chains import compile_chain, protocol_of
 from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side, sort_key
-from mesh.lookup import referred_namespace
+from mesh.policies.calls import call_from
+from mesh.policies.index import PolicyIndex
+from mesh.policies.selection import EDGE_KINDS
 from mesh.services.central_defaults import TRANSPARENT
-from mesh.snapshot.endpoints import CLUSTER
 from model.errors import RpcError
-from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
+from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, ServiceKind
 from model.names import SERVERS_SERVICE
 from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
 from model.store.watches import Watch
@@ -23,7 +24,6 @@ from model.structs.catalog_rpc import (
     IndexedMeshCalls,
     IndexedPeeredServiceList,
     IndexedServiceDump,
-    IndexedServiceList,
     IndexedServiceTopology,
     MeshCall,
     PartitionSpecificRequest,
@@ -33,11 +33,10 @@ from model.structs.catalog_rpc import (
 from model.structs.intentions import IndexedIntentions, IntentionQueryRequest
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import services_behind
-from server.endpoints.mesh.intentions import all_intentions, intentions_from, intentions_to
+from server.endpoints.mesh.intentions import all_intentions, intentions_to
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
-from server.state.catalog_tables import is_plain_proxy
 from server.state.store import Store
 
 T = TypeVar("T")
@@ -72,7 +71,7 @@ def _build_mesh(
             links, latest_index = services_behind(store, service.service, watch, namespace)
             calls.setdefault(ServiceRef(service.service, namespace), set()).update(link.service for link in links)
             index = max(index, latest_index)
-        elif _is_plain_service(service):
+        elif is_plain_service(service):
             services.add((service.service, namespace))
     intentions, latest_index = all_intentions(store, watch)
     mesh = topology.CallGraph(
@@ -82,14 +81,33 @@ def _build_mesh(
         intentions=intentions,
         default_allow=default_allow,
     )
+    if policies := store.config_entries.policies_in(ANY_NAMESPACE, watch):
+        proxies = group_proxies(row.service for row in instances)
+        accounts = {
+            name: list({call_from(name, item).account or "" for item in items}) for name, items in proxies.items()
+        }
+        mesh = mesh._replace(policies=PolicyIndex(policies), instances=proxies, accounts=accounts)
     return mesh, max(index, latest_index)
 
 
-def _is_plain_service(service: NodeService) -> bool:
+def group_proxies(instances: Iterable[NodeService]) -> dict[ServiceRef, list[NodeService]]:
+    """Return what policies select of each service or ingress gateway: its sidecars, or without any its instances."""
+    sidecars: dict[tuple[str, str], list[NodeService]] = {}
+    others: dict[tuple[str, str], list[NodeService]] = {}
+    for item in instances:
+        if item.kind == CONNECT_PROXY:
+            sidecars.setdefault((item.proxy.destination_service_name, item.namespace), []).append(item)
+        elif not item.kind or item.kind in EDGE_KINDS:
+            others.setdefault((item.service, item.namespace), []).append(item)
+    return {ServiceRef(*key): items for key, items in (others | sidecars).items()}
+
+
+def is_plain_service(service: NodeService) -> bool:
+    """Return whether an instance is neither a proxy nor a server."""
     return not service.kind and bool(service.namespace or service.service != SERVERS_SERVICE)
 
 
-def _subject(context: Context, args: ServiceSpecificRequest) -> tuple[ServiceRef, Authorizer]:
+def find_subject(context: Context, args: ServiceSpecificRequest) -> tuple[ServiceRef, Authorizer]:
     """Return the service that a query is about, and the caller's permissions. Raises RpcError unless it is readable."""
     namespace, authz = scope(context, args, args.namespace)
     if not args.service_name:
@@ -98,7 +116,8 @@ def _subject(context: Context, args: ServiceSpecificRequest) -> tuple[ServiceRef
     return ServiceRef(args.service_name, namespace), authz
 
 
-def _can_read(authz: Authorizer, service: ServiceRef) -> bool:
+def can_read(authz: Authorizer, service: ServiceRef) -> bool:
+    """Return whether a service of any namespace may be read."""
     return authz.within(service.namespace).service_read(service.name)
 
 
@@ -137,7 +156,7 @@ def _instances(store: Store, names: Iterable[ServiceRef], authz: Authorizer) -> 
 @read("Internal.ServiceTopology")
 def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceTopology:
     """Return the upstreams and downstreams of a service, with their instances and the decisions of intentions."""
-    store, (service, authz) = context.fsm.store, _subject(context, args)
+    store, (service, authz) = context.fsm.store, find_subject(context, args)
     mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections)
     called = topology.upstreams(mesh, service)
     callers = topology.downstreams(_with_routed_callers(context, mesh, service, watch), service)
@@ -149,7 +168,7 @@ def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watc
         return {
             str(end): value
             for end, value in edges.items()
-            if end.namespace == service.namespace or _can_read(authz, end)
+            if end.namespace == service.namespace or can_read(authz, end)
         }
 
     result = ServiceTopology(
@@ -177,9 +196,9 @@ def mesh_calls(context: Context, args: DCSpecificRequest, watch: Watch | None) -
         for caller, called in mesh.calls.items()
     }
     seen = {
-        caller: frozenset(item for item in called if _can_read(authz, item))
+        caller: frozenset(item for item in called if can_read(authz, item))
         for caller, called in calls.items()
-        if _can_read(authz, caller)
+        if can_read(authz, caller)
     }
     shown = spelled if store.namespaces.enabled else stored
     visible_calls = [
@@ -208,90 +227,6 @@ def _service_protocol(store: Store, service: ServiceRef, kind: str, watch: Watch
     return protocol_of(lookup, service.name, namespace=service.namespace)
 
 
-@read("Internal.IntentionUpstreams")
-def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceList:
-    """Return the services of all namespaces that intentions allow a service to call, for its transparent proxy.
-
-    This includes the service itself, and services without instances that have manual addresses, as in Kubernetes.
-    """
-    store, (caller, authz) = context.fsm.store, _subject(context, args)
-    mesh, namespaces, index = _open_calls_of(context, caller, watch)
-    instances, routed = list[NodeService](), list[ServiceRef]()
-    for namespace in namespaces:
-        rows, changed = store.catalog.within(namespace).all_instances(watch)
-        services, assigned = store.virtual_ips.services_with_manual_ips(watch, namespace)
-        instances += (row.service for row in rows)
-        routed += services
-        index = max(index, changed, assigned)
-    plain = {(item.service, item.namespace) for item in instances if _is_plain_service(item)}
-    mesh = mesh._replace(services=[ServiceRef(*service) for service in plain])
-    reachable = dict.fromkeys(topology.upstreams(mesh, caller).sources)
-    lookup = store.config_entries.lookup(watch)
-    for service in (caller, *routed):
-        resolver, target = lookup(EntryKind.SERVICE_RESOLVER, service.name, service.namespace), service
-        if resolver is not None and (redirect := resolver.redirect) is not None:  # The intentions of its target apply.
-            namespace = referred_namespace(lookup, redirect.namespace, service.namespace)
-            target = ServiceRef(redirect.service or service.name, namespace)
-        if topology.allows_some_calls(topology.summarize_decision(mesh, caller, target)):
-            reachable[service] = None
-    names = [service for service in reachable if _can_read(authz, service)]
-    if store.namespaces.enabled and ANY_NAMESPACE not in namespaces:
-        rows, changed = store.catalog.plain_proxies(watch)
-        instances += (row.service for row in rows)
-        index = max(index, changed)
-    return IndexedServiceList(services=names, barred=_unreachable_addresses(instances, reachable, authz), index=index)
-
-
-def _open_calls_of(
-    context: Context, caller: ServiceRef, watch: Watch | None
-) -> tuple[topology.CallGraph, list[str], int]:
-    """Return a transparent proxy's graph without services, the namespaces to find them in, and the index of entries."""
-    store, default_allow = context.fsm.store, context.acl.settings.allows_connections
-    intentions, index = intentions_from(store, caller, watch)
-    namespaces = topology.callable_namespaces(caller, intentions, default_allow)
-    mesh = topology.CallGraph((), frozenset((caller,)), {}, intentions, default_allow)
-    return mesh, namespaces, max(index, store.config_entries.index_in(*namespaces))
-
-
-def _unreachable_addresses(
-    instances: Iterable[NodeService], reachable: Collection[ServiceRef], authz: Authorizer
-) -> list[str] | None:
-    """Return the cluster addresses of services that must not be called, but whose Pods accept plain connections,
-    too.
-
-    A transparent proxy without this list would forward such calls, bypassing the mesh and its intentions.
-    """
-    plain_addresses: set[str] = set()
-    allowed: set[str] = set()
-    for service in instances:
-        address = (service.tagged_addresses or {}).get(CLUSTER)
-        if service.kind != CONNECT_PROXY or address is None:
-            continue
-        name = ServiceRef(service.proxy.destination_service_name, service.namespace)
-        if name in reachable:
-            allowed.add(address.address)
-        elif is_plain_proxy(service) and _can_read(authz, name):
-            plain_addresses.add(address.address)
-    return sorted(plain_addresses - allowed) or None
-
-
-@read("Internal.IntentionUpstreamsDestination")
-def intention_upstreams_destination(
-    context: Context, args: ServiceSpecificRequest, watch: Watch | None
-) -> IndexedServiceList:
-    """Like `intention_upstreams`, for services that represent addresses outside the mesh."""
-    store, (caller, authz) = context.fsm.store, _subject(context, args)
-    mesh, namespaces, index = _open_calls_of(context, caller, watch)
-    entries = (
-        entry
-        for namespace in namespaces
-        for entry in store.config_entries.list_kind(EntryKind.SERVICE_DEFAULTS, watch, namespace)[0]
-    )
-    outside = (ServiceRef(entry.name, entry.namespace) for entry in entries if entry.destination is not None)
-    mesh = mesh._replace(services=[service for service in outside if _can_read(authz, service)])
-    return IndexedServiceList(services=list(topology.upstreams(mesh, caller).sources), index=index)
-
-
 @read("Internal.PeeredUpstreams")
 def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Watch | None) -> IndexedPeeredServiceList:
     """Return the services of peers for transparent proxies: all, in all namespaces, as only the peer's intentions
@@ -299,7 +234,7 @@ def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Wa
     """
     store, authz = context.fsm.store, authorizer(context, args)
     names, index = store.virtual_ips.services_of_peers(watch)
-    seen = [name for name in names if _can_read(authz, name.service_name)]
+    seen = [name for name in names if can_read(authz, name.service_name)]
     return IndexedPeeredServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(names))
 
 
@@ -343,7 +278,7 @@ def gateway_service_dump(context: Context, args: ServiceSpecificRequest, watch: 
             ServiceInfo(node=instance.node, service=instance.service, checks=instance.checks, gateway_service=link)
             for instance in instances
         )
-        if not rows and _can_read(authz, link.service):
+        if not rows and can_read(authz, link.service):
             dump.append(ServiceInfo(gateway_service=link))
     return IndexedServiceDump(dump=dump, index=index)
 
@@ -357,7 +292,7 @@ def gateway_intentions(context: Context, args: IntentionQueryRequest, watch: Wat
         raise RpcError("Expected exactly one gateway name")
     authz.require("service", "read", names[0].name)
     links, index = services_behind(store, names[0].name, watch, namespace)
-    services = [link.service for link in links if _can_read(authz, link.service)]
+    services = [link.service for link in links if can_read(authz, link.service)]
     destinations = {side for item in services for side in (item, ServiceRef(WILDCARD, item.namespace))}
     matches, index = [], max(index, store.config_entries.index_in())
     for within in {item.namespace for item in services}:

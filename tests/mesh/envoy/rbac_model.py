@@ -1,16 +1,22 @@
 """Evaluates an RBAC message as Envoy does; it fails for any field that it does not know."""
 
+import ipaddress
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 
 class Attributes(NamedTuple):
-    """What Envoy knows of a request: the caller's URI, headers and pseudo-headers, and the JWT filter's metadata."""
+    """What Envoy knows of a request: the caller's URI, headers and pseudo-headers, and the JWT filter's metadata.
+
+    `names` are further URIs of its certificate, and `connection` has addresses and the server name by Envoy's fields.
+    """
 
     identity: str
     headers: Mapping[str, str]
     metadata: Mapping[str, Any]
+    names: tuple[str, ...] = ()
+    connection: Mapping[str, str] = {}
 
 
 def is_allowed(rules: Any, request: Attributes) -> bool:
@@ -25,13 +31,18 @@ def is_allowed(rules: Any, request: Attributes) -> bool:
 
 def _holds(condition: Any, request: Attributes) -> bool:
     ((field, value),) = condition.ListFields()
-    if field.name in ("and_ids", "and_rules", "or_rules"):
+    if field.name in ("and_ids", "and_rules", "or_ids", "or_rules"):
         ((_, items),) = value.ListFields()
-        return (any if field.name == "or_rules" else all)(_holds(item, request) for item in items)
+        return (any if field.name.startswith("or") else all)(_holds(item, request) for item in items)
     if field.name in ("not_id", "not_rule"):
         return not _holds(value, request)
     if field.name == "authenticated":
-        return _matches(value.principal_name, request.identity)
+        return any(_matches(value.principal_name, name) for name in (request.identity, *request.names))
+    if field.name in ("direct_remote_ip", "remote_ip", "destination_ip"):
+        block = ipaddress.ip_network((value.address_prefix, value.prefix_len.value))
+        return ipaddress.ip_address(request.connection[field.name]) in block
+    if field.name == "requested_server_name":
+        return _matches(value, request.connection[field.name])
     if field.name == "url_path":
         return _matches(value.path, request.headers[":path"].partition("?")[0])
     if field.name == "header":

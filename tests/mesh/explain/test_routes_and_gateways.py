@@ -44,6 +44,13 @@ def through(world: World, path: str = "", destination: str = "db", **headers: st
     return explanation.works, problems(explanation)
 
 
+def test_a_gateways_policies_apply_to_outside_calls(world: World) -> None:
+    gateway(world, rule("/"))
+    denial = {"Action": "deny", "Rules": [{"Conditions": [{"Key": "request.path", "Values": ["/admin"]}]}]}
+    world.write(Kind="workload-policy", Name="p", Selector={"Gateways": ["edge"]}, Authorization=denial)
+    assert (through(world, "/"), through(world, "/admin")) == (("yes", set()), ("no", {"policy-denies"}))
+
+
 def test_the_matching_gateway_rule_decides(world: World) -> None:
     tea = rule("/tea", Fault={"Status": 418})
     gateway(world, rule("/"), rule("/admin", JWT=OKTA), rule("/gone", JWT={"Providers": [{"Name": "gone"}]}), tea)

@@ -212,7 +212,7 @@ def match(flags: Flags) -> int:
     by = "source" if flags["source"] else "destination"
     api = create_client(flags)
     name = _parse_service(api, flags.arguments[0])
-    intentions = api.get("/v1/connect/intentions/match", by=by, name=name)
+    intentions = api.get("/v1/connect/intentions/match", by=by, name=name, **{"enforces-policies": True})
     for intention in intentions.get(name) or []:
         number = len(intention.get("Permissions") or ())
         action = intention.get("Action") or f"{number} permission{'' if number == 1 else 's'}"

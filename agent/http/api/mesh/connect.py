@@ -15,6 +15,8 @@ from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from mesh.explain.facts import ProxyState
 from mesh.intentions import caller_of, decide
 from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
+from mesh.policies.calls import Call, find_instance_denial
+from mesh.policies.decision import INTENTIONS
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
@@ -23,7 +25,7 @@ from model.go.json import encode_json, to_json
 from model.load import USAGE
 from model.namespaces import spelled, stored
 from model.scoped_ids import ScopedID
-from model.structs.catalog import ServiceRef
+from model.structs.catalog import NodeService, ServiceRef
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
@@ -147,7 +149,9 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     authz.require("service", "write", body.target)
     entry = IntentionMatchEntry(name=body.target, namespace=spelled(namespace))
     args = IntentionQueryRequest(
-        match=IntentionQueryMatch(type="destination", entries=[entry]), datacenter=request.agent.config.datacenter
+        match=IntentionQueryMatch(type="destination", entries=[entry]),
+        datacenter=request.agent.config.datacenter,
+        enforces_policies=True,
     )
     if (usage := USAGE.get()) is not None:  # Called by proxies: counts as the caller's load, but is never limited.
         usage.name("Intention.Match", "", request.token)
@@ -157,8 +161,25 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     caller = caller_of(identity, reply.has_namespaces, default_allow)
     allowed, intention = decide(intentions, caller, ServiceRef(body.target, namespace), default_allow)
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
+    if reply.policies:
+        call = Call(ServiceRef(identity.service, stored(identity.namespace)))
+        instances = _local_instances(request, ServiceRef(body.target, namespace))
+        denials = (find_instance_denial(reply.policies, item, call, intention, default_allow) for item in instances)
+        denial = next(filter(None, denials), "")
+        if denial not in ("", INTENTIONS) or allowed == bool(denial):
+            allowed, reason = not denial, f"Decided by workload policies: {denial or 'allowed'}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
+
+
+def _local_instances(request: ApiRequest, service: ServiceRef) -> list[NodeService]:
+    """Return the instances of a service on this agent, or a stand-in without metadata."""
+    instances = [
+        item
+        for item in request.agent.local.services.values()
+        if not item.kind and (item.service.lower(), item.namespace) == (service.name.lower(), service.namespace)
+    ]
+    return instances or [NodeService(service=service.name, namespace=service.namespace)]
 
 
 def _format_intention(one: Intention) -> str:

@@ -27,12 +27,18 @@ from model.structs.intentions import (
     IntentionQueryRequest,
     IntentionRequest,
 )
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 _FORMS = "`SERVICE`, `NAMESPACE/SERVICE`, `NAMESPACE/*` or `*/*`"
 SOURCE = Param("source", f"The source service: {_FORMS}.", required=True)
 DESTINATION = Param("destination", f"The destination service: {_FORMS}.", required=True)
 BY = Param("by", "Whether the names are sources or destinations.", required=True, choice=("source", "destination"))
 NAMES = Param("name", f"A service: {_FORMS}.", many=True, required=True)
+POLICIES = Param(
+    "enforces-policies",
+    "The client enforces workload policies, or only shows intentions. Otherwise it gets denials where one applies.",
+    "flag",
+)
 
 
 class Side(NamedTuple):
@@ -201,7 +207,7 @@ async def delete_exact(request: ApiRequest) -> bool:
 @route(
     "GET",
     "/v1/connect/intentions/match",
-    Operation(query=(*READ, CACHED, BY, NAMES), answer=dict[str, list[Intention] | None]),
+    Operation(query=(*READ, CACHED, BY, NAMES, POLICIES), answer=dict[str, list[Intention] | None]),
 )
 async def match(request: ApiRequest) -> ApiResponse:
     """The intentions that apply to each name."""
@@ -221,8 +227,27 @@ async def match(request: ApiRequest) -> ApiResponse:
         matches = [intentions or None for intentions in reply.matches or ()]
         return request.json(dict(zip(names, matches, strict=False)), reply)
 
-    args = IntentionQueryRequest(match=query, **request.query_options())
+    args = IntentionQueryRequest(match=query, enforces_policies=request.has(POLICIES.name), **request.query_options())
     return await request.answer("Intention.Match", args, respond, cached=True)
+
+
+@route(
+    "GET",
+    "/v1/connect/policies",
+    Operation(query=(*READ, DESTINATION), answer=list[WorkloadPolicyConfigEntry]),
+)
+async def policies(request: ApiRequest) -> ApiResponse:
+    """The workload policies that may select instances of a service or gateway, including those for all namespaces."""
+    one_name(request, "destination")
+    side = own_name(request.param("destination"), "destination")
+    entry = IntentionMatchEntry(name=side.name, namespace=side.queried_namespace)
+    query = IntentionQueryMatch(type="destination", entries=[entry])
+
+    def respond(reply: IndexedIntentionMatches) -> ApiResponse:
+        return request.json(reply.policies or [], reply)
+
+    args = IntentionQueryRequest(match=query, enforces_policies=True, **request.query_options())
+    return await request.answer("Intention.Match", args, respond)
 
 
 @route(

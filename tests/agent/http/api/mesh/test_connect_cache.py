@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.mesh.policies.entries import policy, rule
 from tests.support.process import Agent, dev_agent
 
 
@@ -45,6 +46,21 @@ def test_authorization_decisions_are_refreshed(agent: Agent) -> None:
     agent.json("PUT", "/v1/config", body)
     denied = "Matched L7 intention: default/web => default/db (Precedence: 9, Permissions: 1)"
     agent.until(lambda: decision() == ("HIT", {"Authorized": False, "Reason": denied}))
+
+
+def test_native_clients_get_the_decisions_of_policies(agent: Agent) -> None:
+    def decide(source: str) -> Any:
+        question = {"Target": "vault", "ClientCertURI": f"spiffe://x.consul/ns/default/dc/dc1/svc/{source}"}
+        return ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]
+
+    rules = rule({"source.service": "default/web"}), rule({"source.serviceAccount": "default/cart"})
+    agent.json("PUT", "/v1/config", policy("vault", "allow", *rules, Selector={"Services": ["vault"]}))
+    assert decide("web")["Authorized"]
+    assert decide("cart") == {"Authorized": False, "Reason": "Decided by workload policies: no-allow-policy-matches"}
+    assert [entry["Name"] for entry in agent.json("GET", "/v1/connect/policies?destination=vault")] == ["vault"]
+    match = "/v1/connect/intentions/match?by=destination&name=vault"
+    assert [item["Action"] for item in agent.json("GET", match)["vault"]] == ["deny"]
+    assert agent.json("GET", f"{match}&enforces-policies") == {"vault": None}
 
 
 @pytest.mark.parametrize("path", ["/v1/agent/connect/ca/roots", "/v1/agent/connect/ca/leaf/cached"])

@@ -1,0 +1,210 @@
+"""Evaluates many policies for many services, in time that grows with their sum.
+
+A policy is found by a label or a name that it requires, and evaluated once for each caller. Instances that no
+selector distinguishes share one result.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from mesh.entries.defaults import PERMISSIVE
+from mesh.intentions import IntentionLike
+from mesh.policies.calls import Call, intention_result, is_allowed, possible_evaluator
+from mesh.policies.conditions import PORT
+from mesh.policies.decision import PolicyResult, evaluate_regular, required_identities, with_fallbacks
+from mesh.policies.formulas import UNKNOWN, any_of
+from mesh.policies.identities import name_patterns
+from mesh.policies.rules import compile_policies, named_ports, port_numbers
+from mesh.policies.selection import ANY_POD, Workload, default_action, select, selects, workload_of
+from mesh.services.labels import KUBERNETES_NAMESPACE
+from mesh.snapshot.requests import Policy
+from model.budget import charge
+from model.namespaces import ANY_NAMESPACE, spelled
+from model.structs.catalog import NodeService
+from model.structs.workload_policy import WorkloadPolicyConfigEntry as Entry
+
+
+def admits_plain_callers(entry: Entry) -> bool:
+    """Return whether a policy makes some port permissive."""
+    tls = entry.mutual_tls
+    return tls is not None and PERMISSIVE in (tls.mode, *(tls.ports or {}).values())
+
+
+def invited_namespaces(entry: Entry) -> set[str]:
+    """Return the `caller_keys` of which a caller must have one for a policy to open something to it."""
+    if entry.default_action == "allow" or admits_plain_callers(entry):
+        return {ANY_NAMESPACE}
+    keys = set()
+    allowing = (item for item in compile_policies([entry], {}) if item.action == "allow" and not item.dry_run)
+    for rule in (rule for policy in allowing for rule in policy.rules):
+        if (conditions := next(required_identities(rule), None)) is None:
+            return {ANY_NAMESPACE}
+        for item in filter(None, (name_patterns(one.attribute, value) for one in conditions for value in one.values)):
+            keys.add(ANY_NAMESPACE if "[^/]" in item.namespace else item.namespace)
+    return keys
+
+
+def caller_keys(call: Call) -> set[str]:
+    """Return the keys of a caller's namespaces; see `invited_namespaces`."""
+    assert call.source is not None
+    namespaces = spelled(call.source.namespace), (call.account or "").partition("/")[0]
+    return {ANY_NAMESPACE, *map(re.escape, filter(None, namespaces))}
+
+
+class _Group:
+    """The policies that may select instances in one namespace, from one Kubernetes namespace or from none."""
+
+    def __init__(self, entries: Iterable[Entry], bare: Workload) -> None:
+        self.common: list[Entry] = []
+        """Those that select all of the instances."""
+        self.by_key: dict[tuple[str, str] | str | None, list[Entry]] = {}
+        """The others by one of their labels, by the names in them, or else under None."""
+        self.labels: set[str] = set()
+        self.has_names = self.has_ports = False
+        for entry in entries:
+            self._add(entry, bare)
+        self.common = select(self.common, bare)
+        first_default = next((entry for entry in self.common if entry.default_action), None)
+        self.ranked = [entry for entry in self.common if entry is first_default or _is_fallback(entry)]
+        """Those of `common` whose effect depends on their rank."""
+        self.has_authorizations = any(entry.authorization for entry in self.common)
+        self.is_permissive = any(map(admits_plain_callers, self.common))
+
+    def _add(self, entry: Entry, bare: Workload) -> None:
+        selector, ports = entry.selector, (entry.authorization and entry.authorization.ports) or ()
+        names = [*(selector.services or ()), *(host.partition("/")[2] for host in selector.hosts or ())]
+        self.has_ports = self.has_ports or bool(ports) or _has_port_condition(entry)
+        self.has_names = self.has_names or bool(names)
+        self.labels.update(selector.labels or (), (item.key for item in selector.expressions or ()))
+        keys: list[tuple[str, str] | str | None] = [name.lower() for name in names if name != "*"]
+        is_for_all_hosts = "*" in names and not bare.kubernetes_namespace
+        if selector.labels and not is_for_all_hosts:
+            keys.append(min(selector.labels.items()))
+        elif selector.expressions or is_for_all_hosts or not all(map(str.isdigit, ports)):
+            keys.append(None)
+        elif selects(entry, bare):
+            self.common.append(entry)
+            return
+        for key in keys:
+            self.by_key.setdefault(key, []).append(entry)
+
+    def find_specific(self, workload: Workload) -> Iterable[Entry]:
+        keys = (None, workload.name.lower(), *((label, workload.label(label) or "") for label in self.labels))
+        return {id(entry): entry for key in keys for entry in self.by_key.get(key, ())}.values()
+
+
+def _is_fallback(entry: Entry) -> bool:
+    return entry.authorization is not None and entry.authorization.is_fallback
+
+
+def _has_port_condition(entry: Entry) -> bool:
+    rules = (entry.authorization and entry.authorization.rules) or ()
+    holders: Iterator[Any] = (
+        item for rule in rules for item in (rule, *(rule.sources or ()), *(rule.operations or ()))
+    )
+    return any(condition.key == PORT for holder in holders for condition in holder.conditions or ())
+
+
+class Verdict(NamedTuple):
+    """Whether calls to an instance are allowed, None for only some; and what the policies that select it have."""
+
+    is_allowed: bool | None
+    has_authorization: bool = False
+    is_permissive: bool = False
+
+
+class PolicyIndex:
+    """Some policies, and their results so far."""
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        self._entries: dict[tuple[str, str], list[Entry]] = {}
+        """By the namespace and the Kubernetes namespace that they select; "*" for all."""
+        for entry in {id(entry): entry for entry in entries}.values():
+            selector = entry.selector
+            namespace = ANY_NAMESPACE if selector.all_namespaces else entry.namespace
+            places = {selector.kubernetes_namespace or ANY_POD, *([""] if selector.hosts else [])}
+            for place in places:
+                self._entries.setdefault((namespace, place), []).append(entry)
+        charge(5 * sum(map(len, self._entries.values())))
+        self._groups: dict[tuple[str, str], _Group] = {}
+        self._policies: dict[object, tuple[Policy, ...]] = {}
+        self._results: dict[object, PolicyResult] = {}
+        self._verdicts: dict[object, Verdict] = {}
+
+    def decide(
+        self, call: Call, instance: NodeService, intention: IntentionLike | None, default_allow: bool
+    ) -> Verdict:
+        """Decide about a caller's calls to any port of an instance, given the intention that matches, if any."""
+        if (workload := workload_of(instance)) is None:
+            return Verdict(default_allow)
+        group = self._group(workload.namespace, workload.kubernetes_namespace)
+        names = named_ports(instance) if group.has_ports else {}
+        ports = port_numbers(instance) if group.has_ports else (0,)
+        labels = tuple(map(workload.label, group.labels))
+        key = (call[:3], id(group), id(intention), labels, group.has_names and workload.name, ports, *names.items())
+        charge(2 + len(labels))
+        if (verdict := self._verdicts.get(key)) is None:
+            specific = select(group.find_specific(workload), workload)
+            charge(30 * (1 + len(specific)) * len(ports))
+            ranked = select((*specific, *group.ranked), workload)
+            action = default_action(ranked)
+            intentions = intention_result(intention, action == "allow" if action else default_allow, is_http=True)
+            fallbacks = [policy for entry in filter(_is_fallback, ranked) for policy in self._compile(entry, names)]
+            outcomes = set()
+            for port in ports:
+                parts = [
+                    self._evaluate_common(call, group, port),
+                    *(self._evaluate(call, entry, port, names) for entry in specific),
+                ]
+                result = with_fallbacks(_merge(parts), fallbacks, possible_evaluator(call, port))
+                outcomes.add(is_allowed(result, intentions))
+            verdict = self._verdicts[key] = Verdict(
+                outcomes.pop() if len(outcomes) == 1 else None,
+                action == "deny" or group.has_authorizations or any(entry.authorization for entry in specific),
+                group.is_permissive or any(map(admits_plain_callers, specific)),
+            )
+        return verdict
+
+    def _group(self, namespace: str, place: str) -> _Group:
+        if (group := self._groups.get((namespace, place))) is None:
+            keys = {(outer, inner) for outer in (namespace, ANY_NAMESPACE) for inner in (place, ANY_POD)}
+            entries = {id(entry): entry for key in keys for entry in self._entries.get(key, ())}
+            charge(15 * (1 + len(entries)))
+            bare = Workload("", namespace, {KUBERNETES_NAMESPACE: place} if place else {})
+            group = self._groups[namespace, place] = _Group(entries.values(), bare)
+        return group
+
+    def _compile(self, entry: Entry, names: dict[str, int]) -> tuple[Policy, ...]:
+        key = id(entry), _numbers_of(entry, names)
+        if key not in self._policies:
+            self._policies[key] = compile_policies([entry], names)
+        return self._policies[key]
+
+    def _evaluate(self, call: Call, entry: Entry, port: int, names: dict[str, int]) -> PolicyResult:
+        key = call[:3], id(entry), port, _numbers_of(entry, names)
+        if key not in self._results:
+            self._results[key] = _merge([evaluate_regular(self._compile(entry, names), possible_evaluator(call, port))])
+        return self._results[key]
+
+    def _evaluate_common(self, call: Call, group: _Group, port: int) -> PolicyResult:
+        key = call[:3], id(group), port
+        if key not in self._results:
+            charge(2 * len(group.common))
+            self._results[key] = _merge([self._evaluate(call, entry, port, {}) for entry in group.common])
+        return self._results[key]
+
+
+def _numbers_of(entry: Entry, names: dict[str, int]) -> tuple[int | None, ...]:
+    return tuple(names.get(port.lower()) for port in (entry.authorization and entry.authorization.ports) or ())
+
+
+def _merge(results: Sequence[PolicyResult]) -> PolicyResult:
+    """Return the result of the policies of several results, in constant size."""
+    formulas = (
+        any_of(condition for result in results for _, condition in result.denials),
+        any_of(result.is_restricted for result in results),
+        any_of(result.is_granted for result in results),
+    )
+    is_denied, is_restricted, is_granted = (item if isinstance(item, bool) else UNKNOWN for item in formulas)
+    return PolicyResult((("", is_denied),), is_restricted, is_granted)

@@ -1,0 +1,81 @@
+"""What workload policies mean for the answers to callers that do not evaluate them: older agents, and the API."""
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from mesh.intentions import WILDCARD, precedence
+from mesh.policies.calls import Call, call_from, may_deny
+from mesh.policies.rules import compile_policies, named_ports
+from mesh.policies.selection import default_action, may_select, select, workload_of
+from model.budget import charge
+from model.namespaces import ANY_NAMESPACE, spelled
+from model.store.watches import Watch
+from model.structs.catalog import NodeService, ServiceRef
+from model.structs.intentions import Intention
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
+from server.state.store import Store
+
+NOT_ENFORCED = "A workload-policy applies to this service, and the client has not said that it enforces those."
+
+
+def policies_of(store: Store, service: ServiceRef, watch: Watch | None) -> list[WorkloadPolicyConfigEntry]:
+    """Return the workload policies that may select instances of a service; their index is that of `intentions_to`."""
+    entries = store.config_entries.policies_in(service.namespace, watch)
+    charge(len(entries))
+    return [entry for entry in entries if may_select(entry, service.name, service.namespace)]
+
+
+def instances_of(store: Store, service: ServiceRef, watch: Watch | None) -> tuple[list[NodeService], int]:
+    """Return the proxies and native instances of a service, or a stand-in without metadata, and their index."""
+    rows, index = store.catalog.within(service.namespace).connect_instances(service.name, watch)
+    return [row.service for row in rows if workload_of(row.service)] or [_stand_in(service)], index
+
+
+def _stand_in(service: ServiceRef) -> NodeService:
+    return NodeService(service=service.name, namespace=service.namespace)
+
+
+def calls_from(store: Store, source: ServiceRef, watch: Watch | None) -> list[Call]:
+    """Return one call for each account that the instances of a service have."""
+    calls = (call_from(source, instance) for instance in instances_of(store, source, watch)[0])
+    return list({call.account: call for call in calls}.values())
+
+
+def substitute_denials(store: Store, service: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
+    """Return intentions that deny all callers if a policy may deny calls to a service, else none; and their index."""
+    entries = [
+        entry
+        for entry in policies_of(store, service, watch)
+        if entry.authorization is not None or entry.default_action == "deny"
+    ]
+    if not entries or service.name == WILDCARD:
+        return [], 0
+    instances, index = instances_of(store, service, watch)
+    # An agent may serve a proxy that is not in the catalog yet.
+    if not any(_is_restricted(entries, instance) for instance in (_stand_in(service), *instances)):
+        return [], index
+    peerings, changed = store.peerings.list_all(watch)
+    peers = ("", *(row.name for row in peerings))
+    return list(_deny_all(service, peers, store.namespaces.enabled)), max(index, changed)
+
+
+def _is_restricted(entries: Sequence[WorkloadPolicyConfigEntry], instance: NodeService) -> bool:
+    charge(3 * len(entries))
+    selected = select(entries, workload_of(instance))
+    return default_action(selected) == "deny" or may_deny(compile_policies(selected, named_ports(instance)))
+
+
+def _deny_all(service: ServiceRef, peers: Sequence[str], has_namespaces: bool) -> Iterator[Intention]:
+    denial = Intention(
+        action="deny",
+        description=NOT_ENFORCED,
+        destination_name=service.name,
+        destination_ns=spelled(service.namespace),
+        source_name=WILDCARD,
+        source_type="consul",
+    )
+    for namespace in ("", ANY_NAMESPACE) if has_namespaces else ("",):
+        rank = precedence(ServiceRef(WILDCARD, namespace), service)
+        for peer in peers:
+            yield msgspec.structs.replace(denial, source_ns=spelled(namespace), source_peer=peer, precedence=rank)

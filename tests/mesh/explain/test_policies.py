@@ -1,0 +1,41 @@
+"""Explanations of what workload policies decide."""
+
+from tests.mesh.explain.world import World, problems, said
+from tests.mesh.policies.entries import policy, rule
+
+FROM_CLIENT = {"source.principal": "cluster.local/ns/default/sa/client"}
+
+
+def test_an_allow_policy_decides_instead_of_the_default() -> None:
+    world = World()
+    world.default = False
+    world.write(**policy("other", "allow", rule({"source.namespace": "shop"})))
+    assert "default/other" in said(world.explain(), "no-policy-allows").text
+    world.write(**policy("client", "allow", rule(FROM_CLIENT)))
+    assert said(found := world.explain(), "allowed").text == "The policy default/client allows the call"
+    assert found.works == "yes"
+    world.write(Kind="service-intentions", Name="db", Sources=[{"Name": "*", "Action": "deny"}])
+    assert problems(world.explain()) == {"intention-overrides"}
+
+
+def test_a_pod_calls_as_its_account() -> None:
+    world = World()
+    world.write(**policy("p", "allow", rule({"source.serviceAccount": "shop/buyer"})))
+    world.change("client-1", meta={"k8s-namespace": "shop", "k8s-service-account": "buyer"})
+    assert world.explain().works == "yes"
+
+
+def test_a_deny_policy_depends_on_the_request_where_the_port_has_requests() -> None:
+    world = World()
+    world.default = False
+    world.write(**policy("admin", "deny", rule({"request.path": "/admin*"}), DefaultAction="allow"))
+    assert problems(world.explain()) == {"policy-denies"}
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    assert [world.explain(path).works for path in ("", "/", "/x/../admin")] == ["partly", "yes", "no"]
+
+
+def test_a_policy_for_some_instances_fails_some_calls() -> None:
+    world = World()
+    world.sidecar("db", 2, meta={"version": "v2"})
+    world.write(**policy("v2", "deny", rule(), Selector={"Labels": {"version": "v2"}}))
+    assert world.explain().works == "partly"
