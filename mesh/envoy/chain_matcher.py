@@ -4,13 +4,15 @@ Envoy's own order is the reverse: a chain with a port hides all chains without o
 for every port number of any other.
 """
 
+import ipaddress
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from envoy.extensions.matching.common_inputs.network.v3 import network_inputs_pb2
+from envoy.extensions.matching.input_matchers.ip.v3 import ip_pb2
 from google.protobuf import wrappers_pb2
-from xds.type.matcher.v3 import ip_pb2, matcher_pb2
+from xds.type.matcher.v3 import matcher_pb2
 
 from mesh.envoy.messages import Message, named_config
 from mesh.snapshot.parts import FilterChain
@@ -65,19 +67,33 @@ def _nest(matcher: dict[str, Any], otherwise: _OnMatch) -> _OnMatch:
     return {"matcher": {**matcher, "on_no_match": otherwise} if otherwise else matcher}
 
 
+def _by_value(source: dict[str, Any], choices: Mapping[str, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
+    tree = {"input": source, "exact_match_map": {"map": choices}}
+    return _nest({"matcher_tree": tree}, otherwise) if choices else otherwise
+
+
+def _first_of(choices: Sequence[tuple[dict[str, Any], _OnMatch]], otherwise: _OnMatch) -> _OnMatch:
+    matchers = [{"predicate": {"single_predicate": condition}, "on_match": choice} for condition, choice in choices]
+    return _nest({"matcher_list": {"matchers": matchers}}, otherwise) if choices else otherwise
+
+
 def _by_port(choices: Mapping[int, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
-    if not choices:
-        return otherwise
-    by_text = {str(port): choice for port, choice in choices.items()}
-    return _nest({"matcher_tree": {"input": _PORT, "exact_match_map": {"map": by_text}}}, otherwise)
+    return _by_value(_PORT, {str(port): choice for port, choice in choices.items()}, otherwise)
 
 
 def _by_address(choices: Mapping[tuple[str, ...], _OnMatch], otherwise: _OnMatch) -> _OnMatch:
-    if not choices:
-        return otherwise
-    ranges = [{"ranges": list(map(cidr_range, blocks)), "on_match": choice} for blocks, choice in choices.items()]
-    trie = named_config("ip", ip_pb2.IPMatcher(range_matchers=ranges))
-    return _nest({"matcher_tree": {"input": _ADDRESS, "custom_match": trie}}, otherwise)
+    """Choose by the longest prefix. Envoy has a tree for that, but logs a warning for each of its branches."""
+    pairs = [(text, choice) for addresses, choice in choices.items() for text in addresses]
+    single = {str(ipaddress.ip_address(text)) if ":" in text else text: item for text, item in pairs if "/" not in text}
+    blocks = []
+    for text, choice in sorted((pair for pair in pairs if "/" in pair[0]), key=lambda pair: -_prefix_length(pair[0])):
+        within = named_config("ip", ip_pb2.Ip(cidr_ranges=[cidr_range(text)], stat_prefix="destination_blocks"))
+        blocks.append(({"input": _ADDRESS, "custom_match": within}, choice))
+    return _by_value(_ADDRESS, single, _first_of(blocks, otherwise))
+
+
+def _prefix_length(block: str) -> int:
+    return int(block.partition("/")[2])
 
 
 def _within_port(chains: Sequence[FilterChain]) -> _OnMatch:
@@ -88,9 +104,8 @@ def _within_port(chains: Sequence[FilterChain]) -> _OnMatch:
 def _by_server_name(chains: Sequence[FilterChain], otherwise: _OnMatch) -> _OnMatch:
     choice = next((_choose(chain) for chain in chains if not chain.server_names), otherwise)
     names = {name: chain for chain in chains for name in chain.server_names}
-    matchers = []
+    by_name = []
     for name in sorted(names, key=lambda name: (name.startswith("*"), -len(name))):
         text = {"suffix": name[1:]} if name.startswith("*") else {"exact": name}
-        condition = {"input": _SERVER_NAME, "value_match": {**text, "ignore_case": True}}
-        matchers.append({"predicate": {"single_predicate": condition}, "on_match": _choose(names[name])})
-    return _nest({"matcher_list": {"matchers": matchers}}, choice) if matchers else choice
+        by_name.append(({"input": _SERVER_NAME, "value_match": {**text, "ignore_case": True}}, _choose(names[name])))
+    return _first_of(by_name, choice)

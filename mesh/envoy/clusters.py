@@ -142,7 +142,7 @@ def _set_limits(message: Message, cluster: Cluster) -> None:
         "max_requests": limits.requests,
     }
     thresholds = {field: {"value": value} for field, value in values.items() if value is not None}
-    if cluster.discovery not in ("static", "original-destination"):
+    if cluster.is_external or cluster.discovery not in ("static", "original-destination"):
         thresholds["max_retries"] = {"value": _MAX_RETRIES}
     if thresholds:
         message.circuit_breakers.thresholds.add(**thresholds)

@@ -218,6 +218,8 @@ class Cluster(Part, frozen=True):
     extensions: tuple[UpstreamExtension, ...] = ()
     port: int = 0
     """For "original-destination": the port to connect to instead of the original one."""
+    is_external: bool = False
+    """Whether it leads to an external host."""
 
     @property
     def service_label(self) -> str:

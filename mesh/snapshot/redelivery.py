@@ -44,7 +44,8 @@ def _list_targets(shares: Iterable[WeightedCluster], clusters: Mapping[str, Clus
     return [
         [clusters[name] for name in cluster.failover] or [cluster]
         for cluster in reached
-        if cluster.service and cluster.discovery not in ("static", "original-destination")
+        if cluster.service and cluster.discovery != "original-destination"
+        if cluster.is_external or cluster.discovery != "static"
     ]
 
 

@@ -142,13 +142,13 @@ class _TransparentListener:
                 chains += self._direct_chains(service, instances)
         self._add_name_servers(instances_by_service)
         mesh_ports = {chain.port for chain in chains} | {item.default_port for item in instances_by_service.values()}
-        egress = EgressChains(draft, self._trust_domain, self._scope).compose(mesh_ports)
-        passthrough = passthrough_chain(draft) if self._scope.passes_through else None
         used_addresses = {address for chain in chains for address in chain.addresses}
         refusing = forbidden_chains(draft, [item for item in permitted.forbidden if item not in used_addresses])
         chains += refusing
         used_addresses.update(*(chain.addresses for chain in refusing))
         barred = tuple(item for item in permitted.barred if item not in used_addresses and is_ip_address(item))
+        egress = EgressChains(draft, self._trust_domain, self._scope, used_addresses.union(barred)).compose(mesh_ports)
+        passthrough = passthrough_chain(draft) if self._scope.passes_through else None
         if barred and (egress or passthrough is not None):
             chains.append(FilterChain(TcpProxy(()), BARRED_STATS, addresses=barred))
         chains += egress

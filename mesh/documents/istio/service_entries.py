@@ -6,6 +6,7 @@ That gateway need not run: each transparent sidecar reads the entry, and calls t
 
 import re
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 import msgspec
 
@@ -256,15 +257,12 @@ def _merge(document: Document, earlier: ExternalHost | None, external: ExternalH
     ports = {port.number: port for port in earlier.ports or ()}
     for port in external.ports or ():
         first = ports.setdefault(port.number, port)
-        merged = (
-            {
-                field: [*(ours or ()), *(item for item in theirs or () if item not in (ours or ()))] or None
-                for field in ("addresses", "endpoints")
-                for ours, theirs in [(getattr(first, field), getattr(port, field))]
-            }
-            if first is not port
-            else {}
-        )
+        if first is port:
+            continue
+        merged: dict[str, Any] = {
+            "addresses": list(dict.fromkeys((*(first.addresses or ()), *(port.addresses or ())))) or None,
+            "endpoints": [*(first.endpoints or ()), *(port.endpoints or ())] or None,
+        }
         if msgspec.structs.replace(first, **merged) == msgspec.structs.replace(port, **merged):
             ports[port.number] = msgspec.structs.replace(first, **merged)
         else:

@@ -9,7 +9,7 @@ from mesh.documents.names import ISTIO_ROOT
 from mesh.entries.external_hosts import covers, is_host_name
 from mesh.policies.selection import ALLOW_ANY, ANY_POD, REGISTRY_ONLY
 from model.kinds import EntryKind
-from model.namespaces import spelled
+from model.namespaces import DEFAULT_NAMESPACE, spelled, stored
 from model.structs.workload_policy import PolicyEgress, WorkloadPolicyConfigEntry, WorkloadSelector
 
 _MODES = {"ALLOW_ANY": ALLOW_ANY, "REGISTRY_ONLY": REGISTRY_ONLY}
@@ -37,15 +37,25 @@ def translate_sidecar(document: Document, draft: Draft) -> None:
         hosts=list(dict.fromkeys(services)) or ([_NOTHING] if listeners else None),
         outbound_policy=_read_outbound_policy(spec),
     )
-    pods = (ANY_POD if is_default else namespace) if draft.names.in_kubernetes else ""
     entry = WorkloadPolicyConfigEntry(
         kind=EntryKind.WORKLOAD_POLICY,
         name=f"sidecar.{name}.{namespace}",
         namespace="" if is_default else draft.names.namespace(namespace),
-        selector=WorkloadSelector(all_namespaces=is_default, kubernetes_namespace=pods, labels=labels or None),
+        selector=_select(draft, namespace, labels),
         egress=egress,
     )
     draft.add(document, entry)
+
+
+def _select(draft: Draft, namespace: str, labels: dict[str, str]) -> WorkloadSelector:
+    in_kubernetes = draft.names.in_kubernetes
+    if namespace == ISTIO_ROOT and not labels:
+        return WorkloadSelector(all_namespaces=True, kubernetes_namespace=ANY_POD if in_kubernetes else "")
+    if in_kubernetes:
+        return WorkloadSelector(kubernetes_namespace=namespace, labels=labels or None)
+    if labels or namespace == DEFAULT_NAMESPACE:
+        return WorkloadSelector(labels=labels or None)
+    return WorkloadSelector(all_namespaces=True, kubernetes_namespace=namespace)  # Only Pods have that namespace.
 
 
 def add_outbound_default(document: Document, draft: Draft, settings: Fields) -> None:
@@ -54,7 +64,7 @@ def add_outbound_default(document: Document, draft: Draft, settings: Fields) -> 
         entry = WorkloadPolicyConfigEntry(
             kind=EntryKind.WORKLOAD_POLICY,
             name=f"outbound.{document.reference.name}.{document.reference.kind.lower()}",
-            selector=WorkloadSelector(all_namespaces=True, kubernetes_namespace=ANY_POD * draft.names.in_kubernetes),
+            selector=_select(draft, ISTIO_ROOT, {}),
             is_default=True,
             egress=PolicyEgress(outbound_policy=REGISTRY_ONLY),
         )
@@ -98,8 +108,8 @@ def _service_patterns(draft: Draft, owner: str, host: str, excludes: bool) -> It
     target = draft.names.namespace(namespace)
     if name != "*":
         labels = [draft.names.service(namespace, name)]
-    elif not draft.names.in_kubernetes:  # Namespaces do not distinguish services.
-        labels = [] if excludes else ["*"]
+    elif not draft.names.in_kubernetes:  # Those of hosts are all in `default`, and Pods may be mirrored.
+        labels = [naming.service_label("*", stored(namespace)), *([] if excludes else ["*"])]
     elif draft.names.is_mirrored(namespace):
         labels = [naming.service_label("*", target)]
     else:  # Its services are among those of other namespaces.

@@ -89,7 +89,9 @@ class _Port:
 class EgressChains:
     """Composes the chains. Those of the catalog's services take precedence over all of them."""
 
-    def __init__(self, draft: Draft, trust_domain: str, scope: Scope) -> None:
+    def __init__(self, draft: Draft, trust_domain: str, scope: Scope, mesh_addresses: Set[str]) -> None:
+        """`mesh_addresses` are those of the catalog's services."""
+        self._mesh_addresses = mesh_addresses
         self._draft = draft
         self._trust_domain = trust_domain
         self._scope = scope
@@ -219,12 +221,15 @@ class EgressChains:
 
     def _finish(self, port: _Port) -> Iterator[FilterChain]:
         """Yield the chains of a port. For HTTP, unknown hosts are passed through if any connection is."""
-        yield from port.chains
+        for chain in port.chains:
+            addresses = tuple(address for address in chain.addresses if address not in self._mesh_addresses)
+            if addresses or chain.server_names:
+                yield msgspec.structs.replace(chain, addresses=addresses)
         if port.fallback is not None:
             yield port.fallback
         elif port.hosts:
-            others = [VirtualHost(PASSTHROUGH_CLUSTER, ("*",), ())] if self._scope.passes_through else []
-            others = [msgspec.structs.replace(host, routes=_passthrough_routes(self._draft)) for host in others]
+            routes = _passthrough_routes(self._draft) if self._scope.passes_through else ()
+            others = [VirtualHost(PASSTHROUGH_CLUSTER, ("*",), routes)] if routes else []
             table = naming.destination_routes(port.number)
             self._draft.routes[table] = RouteTable(table, (*port.hosts, *others))
             proxy = with_filters(HttpProxy(table, "http"), [route for host in port.hosts for route in host.routes])

@@ -106,7 +106,7 @@ def external_cluster(draft: Draft, cluster: Cluster, called: ExternalTarget, tru
         return msgspec.structs.replace(cluster, discovery="static", tls=None)
     found = found or ports[0]
     tls = _client_tls(draft, external, found, target, cluster, trust_domain)
-    cluster = msgspec.structs.replace(cluster, tls=tls, last_resort=True)
+    cluster = msgspec.structs.replace(cluster, tls=tls, last_resort=True, is_external=True)
     number = found.target_port or found.number
     if found.resolution == NONE and dialed:
         other_port = number if number != dialed else 0

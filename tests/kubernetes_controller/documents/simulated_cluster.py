@@ -20,7 +20,14 @@ from tests.mesh.documents.fake_cluster import Written
 
 _GROUPS = {
     "security.istio.io": ("AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"),
-    "networking.istio.io": ("VirtualService", "DestinationRule", "ServiceEntry", "EnvoyFilter"),
+    "networking.istio.io": (
+        "VirtualService",
+        "DestinationRule",
+        "ServiceEntry",
+        "Sidecar",
+        "WorkloadEntry",
+        "EnvoyFilter",
+    ),
     "access.smi-spec.io": ("TrafficTarget",),
     "split.smi-spec.io": ("TrafficSplit",),
     "gateway.networking.k8s.io": ("HTTPRoute",),

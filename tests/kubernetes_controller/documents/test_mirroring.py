@@ -153,3 +153,18 @@ async def test_settings_for_the_whole_mesh_that_an_earlier_release_accepted_stay
     cluster.apply("Mesh", "team/mesh", "allowEnablingPermissiveMutualTLS: true")
     await cluster.sync()
     assert [item.config for item in cluster.servers.entries.values()] == [{"protocol": "grpc"}]
+
+
+async def test_only_the_hosts_of_lictors_and_istios_namespace_bind_others() -> None:
+    cluster = mirrored("prod/web")
+    spec = "hosts: [api.example], ports: [{number: 80, protocol: HTTP}], resolution: STATIC"
+    for namespace in ("prod", "lictor", "istio-system"):
+        cluster.apply("WorkloadEntry", f"{namespace}/vm", "{address: 192.0.2.1, labels: {app: vm}}")
+        cluster.apply("ServiceEntry", f"{namespace}/api", f"{{{spec}, workloadSelector: {{labels: {{app: vm}}}}}}")
+    cluster.apply("Sidecar", "prod/default", "egress: [{hosts: ['./*', 'data/db.data.svc.cluster.local']}]")
+    await cluster.sync()
+    assert not cluster.events
+    for namespace, is_binding in (("prod", False), ("lictor", True), ("istio-system", True)):
+        (link,) = entry(cluster, "terminating-gateway", f"{namespace}/api-example.{namespace}.external-egress").services
+        assert (link.external.owner, link.external.all_namespaces) == (namespace, is_binding)
+    assert entry(cluster, "workload-policy", "prod/sidecar.default.prod").egress.hosts == ["prod/*", "data/db"]

@@ -56,9 +56,12 @@ SNAPSHOT = parts.Snapshot(
         table("pets", cors=requests.CorsPolicy(("https://a.b",), ("GET",), ("a",), ("b",), max_age=9), tokens=(TOKEN,)),
         table("sticky", persistence=requests.Persistence(header="x-session")),
     ),
-    clusters=tuple(
-        parts.Cluster(policy, balancing=parts.Balancing(policy, hash_on=(requests.HashPolicy("header", "x-user"),)))
-        for policy in ("maglev", "ring_hash")
+    clusters=(
+        *(
+            parts.Cluster(policy, balancing=parts.Balancing(policy, hash_on=(requests.HashPolicy("header", "x-user"),)))
+            for policy in ("maglev", "ring_hash")
+        ),
+        parts.Cluster("dialed", discovery="original-destination", port=443),
     ),
     extensions=(
         parts.Extension("lictor/tracing", json.dumps({"OpenTelemetry": "127.0.0.1:4318", "ServiceName": "web"})),
@@ -97,6 +100,7 @@ def test_the_snapshot_has_every_field_of_later_releases() -> None:
     [
         ("CORS", 24),
         ("session persistence by a header", 24),
+        ("a target port without a resolution", 25),
         ("UDP between sidecars", 28),
         ("tracing with OpenTelemetry", 28),
         ("a subset's own hash policy", 35),

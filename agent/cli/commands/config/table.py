@@ -138,9 +138,10 @@ same kind and name in its namespace, which is its Namespace field or else -names
 the entry has changed, and the exit code is 1.
 
 The file may also contain documents from other meshes: Istio's VirtualService, DestinationRule, Gateway, ServiceEntry,
-AuthorizationPolicy, PeerAuthentication and RequestAuthentication; SMI's TrafficSplit, TrafficTarget and HTTPRouteGroup;
-the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the custom resources of consul-k8s. They are
-translated into entries with the same effect, and parts without a counterpart are reported.
+WorkloadEntry, WorkloadGroup, Sidecar, AuthorizationPolicy, PeerAuthentication and RequestAuthentication; SMI's
+TrafficSplit, TrafficTarget and HTTPRouteGroup; the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the
+custom resources of consul-k8s. They are translated into entries with the same effect, and parts without a counterpart
+are reported.
 
     $ lictor config write web.hcl
     $ lictor config write -cas -modify-index=26 web.hcl

@@ -422,6 +422,7 @@ shows no bodies, headers or query strings. The token must be allowed to write th
 Follows a call from the sidecar of SRC to the instances of DST, and reports what blocks it: a failing check, an
 intention, a missing upstream, an expired certificate, configuration that Envoy rejected, and so on. With -path, -method
 or -header it explains one HTTP request, otherwise all calls. NAMESPACE/SERVICE names a service in another namespace.
+DST may also be a host outside the mesh, such as api.example.com.
 
 Any agent can explain any call of its datacenter: the agents of both sides report whether their proxies are running, and
 complete a TLS handshake with them. It names the configured timeouts. Anything that cannot be checked from here is

@@ -58,6 +58,11 @@ def test_a_workload_entry_that_nothing_selects_is_reported_on_kubernetes() -> No
     assert "no ServiceEntry" in problem.reason
 
 
+def test_a_sidecar_from_a_file_stays_in_its_namespace() -> None:
+    policy = entry(translated("Sidecar", "egress: [{hosts: ['./*']}]"), "workload-policy")
+    assert (policy.selector.kubernetes_namespace, policy.egress.hosts) == ("team", ["team/*", "default/*"])
+
+
 def test_servers_of_a_gateway_pass_tls_through_or_stay_closed() -> None:
     servers = """servers: [
         {port: {number: 443, protocol: HTTPS}, hosts: [a.example], tls: {mode: PASSTHROUGH}},

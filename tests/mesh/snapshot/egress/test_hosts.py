@@ -106,6 +106,21 @@ async def test_another_namespace_takes_nothing_from_wildcards_and_blocks(world: 
     }
 
 
+async def test_no_entry_captures_the_address_of_a_service(world: World) -> None:
+    await world.sidecar("web", "10.0.0.2")
+    addresses = f"addresses: [{world.server.store.virtual_ips.address('web')}, 192.0.2.7]"
+    await world.write_documents(api("istio-system", f"{STATIC}, {addresses}", "{number: 9}"), OneNamespace())
+    assert list(outside_chains(await pod(world, "prod"))) == [(9, "192.0.2.7")]
+
+
+async def test_entries_for_one_host_add_up(world: World) -> None:
+    other = api("prod", "resolution: STATIC, endpoints: [{address: 192.0.2.2}]", f"{HTTP}, {TLS}", name="other")
+    await world.write_documents(api("prod") + other, OneNamespace())
+    found = await pod(world, "prod")
+    assert [item.address for item in called(found).endpoints] == ["192.0.2.1", "192.0.2.2"]
+    assert cluster(found, outside_chains(found)[443, "api.example"]).endpoints == (Endpoint("192.0.2.2", 443),)
+
+
 async def test_routes_for_a_shared_host_apply_to_their_own_namespace(world: World) -> None:
     route = "hosts: [api.example], http: [{timeout: 1s, route: [{destination: {host: api.example}}]}]"
     await world.write_documents(api("istio-system") + document("VirtualService", "team", route), OneNamespace())

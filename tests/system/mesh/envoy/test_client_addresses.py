@@ -14,6 +14,7 @@ from tests.support.process import free_ports
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
+GATEWAYS = "direct", "behind", "ingress"
 PROXY_LINE = b"PROXY TCP4 198.51.100.7 192.0.2.1 40000 80\r\n"
 
 
@@ -47,9 +48,15 @@ async def test_headers_and_logs_have_the_address_of_the_client(stand: Stand) -> 
     await stand.write(
         Kind="ingress-gateway", Name="ingress", Listeners=listeners, ClientAddress={"ProxyProtocol": True}
     )
+    conditions = [
+        {"Key": "remote.ip", "Values": ["203.0.113.0/24", "198.51.100.7"]},
+        {"Key": "request.path", "Values": ["/no"]},
+    ]
+    denial = {"Action": "deny", "Rules": [{"Conditions": conditions}]}
+    await stand.write(Kind="workload-policy", Name="p", Selector={"Gateways": list(GATEWAYS)}, Authorization=denial)
     await stand.bind()
     await stand.add("web", HttpApp("web"))
-    for name, port in zip(("direct", "behind", "ingress"), own, strict=True):
+    for name, port in zip(GATEWAYS, own, strict=True):
         await stand.start(name, "ingress-gateway" if name == "ingress" else "api-gateway", port, {})
 
     claimed = "203.0.113.1,203.0.113.2"
@@ -57,8 +64,9 @@ async def test_headers_and_logs_have_the_address_of_the_client(stand: Stand) -> 
     assert await stand.until(lambda: forwarded_for(behind, "/behind"), bool) == f"{claimed},127.0.0.9"
     assert await stand.until(lambda: forwarded_for(ingress, "/ingress", PROXY_LINE), bool) == f"{claimed},198.51.100.7"
     assert (forwarded_for(ingress), forwarded_for(direct, first=PROXY_LINE)) == ("", "")
+    assert forwarded_for(direct, "/no")
+    assert (forwarded_for(behind, "/no"), forwarded_for(ingress, "/no", PROXY_LINE)) == ("", "")
     for process in stand.processes.values():  # They write their logs when they end.
         process.terminate()
     expected = {"/direct 127.0.0.9", "/behind 203.0.113.2", "/ingress 198.51.100.7"}
     until(lambda: expected <= set(log.read_text().splitlines()))
-    assert not [text for text in log.read_text().splitlines() if "203.0.113" in text and "/behind" not in text]

@@ -69,6 +69,38 @@ spec:
   ports: [{{number: 5432, name: db, protocol: TCP, targetPort: {db}}}]
   resolution: STATIC
   endpoints: [{{address: 127.0.0.1}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: inside}}
+spec:
+  hosts: [inside.example]
+  location: MESH_INTERNAL
+  ports: [{{number: 7000, name: tcp, protocol: TCP}}]
+  resolution: STATIC
+  workloadSelector: {{labels: {{app: inside}}}}
+---
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {{name: inside, labels: {{app: inside}}}}
+spec: {{address: 127.0.0.1, serviceAccount: mesh, ports: {{tcp: {sidecar}}}}}
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {{name: secure}}
+spec:
+  hosts: [secure.example, impostor.example]
+  ports: [{{number: 80, name: http, protocol: HTTP, targetPort: {secure}}}]
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: secure}}
+spec: {{host: secure.example, trafficPolicy: {{portLevelSettings: [{{port: {{number: 80}}, tls: {{mode: SIMPLE}}}}]}}}}
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {{name: impostor}}
+spec: {{host: impostor.example, trafficPolicy: {{tls: {{mode: SIMPLE}}}}}}
 """
 
 
@@ -121,9 +153,9 @@ async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, mo
     admin = stand.apps["admin"] = TcpApp("admin")
     mesh = TcpApp("mesh")
     ports = [{"Name": "main", "Port": mesh.port, "Default": True}, {"Name": "admin", "Port": admin.port}]
-    await stand.add("mesh", mesh, LocalServicePorts=ports)
+    sidecar = await stand.add("mesh", mesh, LocalServicePorts=ports)
     await stand.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
-    await stand.write_documents(DOCUMENTS.format(**{name: stand.apps[name].port for name in apps}))
+    await stand.write_documents(DOCUMENTS.format(sidecar=sidecar, **{name: stand.apps[name].port for name in apps}))
     await stand.add("client", Mode="transparent")
     await stand.until(lambda: get("api.example", 80), lambda found: found == "one")
 
@@ -134,6 +166,8 @@ async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, mo
     assert (get("www.example", 443, tls=True), get("other.example", 443, tls=True)) == ("secure", 0)
     assert (get("a.wild.example", secure.port, tls=True), get("wild.example", secure.port, tls=True)) == ("secure", 0)
     assert (greeting("127.5.1.1", 5432), greeting("127.6.1.1", 5432), greeting("127.5.1.1", 5433)) == ("db", "", "")
+    assert (get("secure.example", 80), get("impostor.example", 80)) == ("secure", 503)
+    await stand.until(lambda: greeting("127.7.7.7", 7000), lambda found: found == "mesh")
 
     # No port of a service's address leads anywhere else, though a block covers it.
     virtual = stand.server.store.virtual_ips.address("mesh", None, "")
@@ -142,4 +176,4 @@ async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, mo
 
     stand.apps["two"].delay = 5
     assert get("api.example", 80, "/two") == 504
-    assert not stand.plane.refused
+    assert not stand.plane.refused and "work-in-progress" not in stand.logs()
