@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from mesh.entries.external_hosts import covers
 from mesh.policies import selection
 from mesh.snapshot.egress.hosts import home_of
 from model.namespaces import spelled
@@ -25,8 +24,9 @@ class _Patterns:
         return not self._names or (self._has(False, namespace, name) and not self._has(True, namespace, name))
 
     def _has(self, excludes: bool, namespace: str, name: str) -> bool:
-        groups = (self._names.get((excludes, item), ()) for item in (namespace, "*"))
-        return any(name in group or any(covers(pattern, name) for pattern in group) for group in groups)
+        labels = name.split(".")
+        patterns = {name, "*", *(".".join(("*", *labels[start:])) for start in range(1, len(labels)))}
+        return any(self._names.get((excludes, item), set()) & patterns for item in (namespace, "*"))
 
 
 class Scope:
