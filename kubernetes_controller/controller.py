@@ -327,6 +327,8 @@ class Controller:
             identities.grants,
             has_acls=bool(method),
             pinned=protocols.refused,
+            namespace_objects=self._namespaces,
+            replaced=replacement.meshes,
             list_trusted=self._list_trusted,
             remarks=coverage.describe,
             namespaces=self._namespace_map,

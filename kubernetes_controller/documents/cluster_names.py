@@ -1,6 +1,7 @@
 """Resolves the names in documents for this cluster."""
 
 from collections.abc import Callable, Container, Mapping, Sequence
+from functools import cached_property
 from typing import Any
 
 from kubernetes_controller.client.informer import Key, Objects
@@ -11,16 +12,20 @@ from kubernetes_controller.documents.protocols import port_protocol
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
 from kubernetes_controller.gateways.service_ports import resolve_port
 from kubernetes_controller.namespaces import NamespaceMap
-from kubernetes_controller.pods.workloads import Workloads
+from kubernetes_controller.pods.workloads import RunningGateway, Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
-from mesh.documents.names import Callers, Names, Place, Port, Selection, catalog_service
+from mesh.documents.names import INGRESS_NAMESPACES, Callers, Names, Place, Port, Selection, catalog_service
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.state import MADE_OF
 from mesh.lookup import bind_lookup
 from mesh.naming import service_label
+from mesh.policies.selection import meets
 from model.kinds import EntryKind
 from model.names import EntryKey
+from model.structs.workload_policy import LabelRequirement
+
+_WAYPOINT = "istio.io/use-waypoint"
 
 
 class ClusterNames(Names):
@@ -41,10 +46,13 @@ class ClusterNames(Names):
         providers: Container[Key] = (),
         former_owner: Callable[[str], str] = lambda name: "",
         consulted: set[str] | None = None,
+        namespace_labels: Mapping[str, Mapping[str, str]] = {},
+        replaced: Container[str] = (),
     ) -> None:
         """`deleted` are Services that may be recreated; policies keep applying to them in the meantime.
 
-        `providers` are consul-k8s' JWTProviders. `consulted` gets the services whose protocols are looked up.
+        `providers` are consul-k8s' JWTProviders, and `replaced` the meshes whose place lictor has taken. `consulted`
+        gets the services whose protocols are looked up.
         """
         self._services = services
         self._selectable: dict[str, list[Service]] = {}
@@ -63,6 +71,8 @@ class ClusterNames(Names):
         self._destinations = destinations
         self._providers = providers
         self._consulted = set() if consulted is None else consulted
+        self._namespace_labels = namespace_labels
+        self._replaced = replaced
 
     def namespace(self, namespace: str) -> str:
         """Return lictor's namespace for a Kubernetes namespace."""
@@ -163,48 +173,81 @@ class ClusterNames(Names):
         """Return True: Kubernetes has accepted its documents."""
         return True
 
-    def selected(self, namespace: str, labels: Mapping[str, str]) -> list[str]:
+    def replaces(self, mesh: str) -> bool:
+        """Return whether the operator has put lictor in the place of another mesh."""
+        return mesh in self._replaced
+
+    def selected(
+        self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement] = ()
+    ) -> list[str]:
         """Return the namespace's own services that have Pods with these labels, or select such Pods."""
-        names = [
-            *(
-                item.metadata.name
-                for item in self._selectable.get(namespace, ())
-                if labels.items() <= item.spec.selector.items()
-            ),
-            *(
-                item.service
-                for item in self._workloads.by_namespace.get(namespace, ())
-                if labels.items() <= item.labels.items()
-            ),
-        ]
-        own = (name for name in set(names) if not self._owner_of(name, namespace))
+
+        def matches(actual: Mapping[str, str]) -> bool:
+            return labels.items() <= actual.items() and all(meets(item, actual.get(item.key)) for item in expressions)
+
+        names = {item.service for item in self._workloads.by_namespace.get(namespace, ()) if matches(item.labels)}
+        names |= {
+            item.metadata.name
+            for item in self._selectable.get(namespace, ())
+            if matches(item.spec.selector) and all(x.key in item.spec.selector for x in expressions)
+        }
+        own = (name for name in names if not self._owner_of(name, namespace))
         return sorted(service_label(name, self.namespace(namespace)) for name in own)
 
-    def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection:
+    def selection(
+        self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
+    ) -> Selection:
         """Return the services and gateways whose Pods have `labels`, in a namespace or `everywhere`."""
-        workloads = self._workloads.by_namespace
-        namespaces = {*self._selectable, *workloads} if everywhere else {namespace}
-        services = {service for item in namespaces for service in self.selected(item, labels)}
-        others = {
-            service_label(workload.service, self.namespace(item))
-            for item in namespaces
-            for workload in workloads.get(item, ())
-            if not labels.items() <= workload.labels.items()
+        services = {
+            service
+            for item in self._list_namespaces(namespace, everywhere)
+            for service in self.selected(item, labels, expressions)
         }
+
+        def is_inside(gateway: RunningGateway) -> bool:
+            """Istio's ingress gateway is no Pod of the namespace in which lictor runs it, unless it is asked for."""
+            is_home = bool(labels) or namespace in (gateway.identity[0], *INGRESS_NAMESPACES)
+            return everywhere or (is_home and namespace in gateway.namespaces)
+
         gateways = [
             gateway.service
             for gateway in self._workloads.gateways
-            if labels and (everywhere or namespace in gateway.namespaces) and labels.items() <= set(gateway.labels)
+            if not expressions and is_inside(gateway) and labels.items() <= set(gateway.labels)
         ]
-        return Selection(sorted(services), sorted(services & others), sorted(gateways))
+        return Selection(sorted(services), sorted(gateways))
+
+    def _list_namespaces(self, namespace: str, everywhere: bool) -> set[str]:
+        """Return a namespace, or all that are in the mesh: a mirrored one without Pods there may have no mirror."""
+        if not everywhere:
+            return {namespace}
+        return {*(item for item in self._selectable if not self.namespace(item)), *self._workloads.by_namespace}
 
     def targeted(self, namespace: str, name: str) -> Selection:
         """Return the namespace's own services that the Pods behind a Kubernetes Service belong to."""
         service = self._services.get((namespace, name))
         workloads = self._workloads.by_namespace.get(namespace, ())
         if service is not None and service.spec.selector and all(item.service != name for item in workloads):
-            return self.selection(namespace, service.spec.selector, False)._replace(gateways=())
-        return Selection(() if self._owner_of(name, namespace) else [self.service(namespace, name)])
+            return Selection(sorted({*self.selected(namespace, service.spec.selector), *self._own(namespace, name)}))
+        return Selection(self._own(namespace, name))
+
+    def _own(self, namespace: str, name: str) -> list[str]:
+        """Return the service of a Kubernetes Service, unless it belongs to another namespace."""
+        service = self.service(namespace, name)
+        return [service] if self.owns(namespace, service) else []
+
+    def waypoint_users(self, namespace: str, name: str, everywhere: bool) -> list[str]:
+        """Return the services that use a namespace's waypoint, or with `*` any waypoint, there or `everywhere`."""
+        users = set()
+        for place in self._list_namespaces(namespace, everywhere):
+            inherited = self._namespace_labels.get(place, {})
+            workloads = self._workloads.by_namespace.get(place, ())
+            declared = [(item.service, item.labels) for item in workloads if _WAYPOINT in item.labels]
+            declared += [(item.metadata.name, item.metadata.labels) for item in self._selectable.get(place, ())]
+            for service, labels in declared:
+                waypoint = labels.get(_WAYPOINT, inherited.get(_WAYPOINT, "none"))
+                if waypoint != "none" and name in ("*", waypoint):
+                    users.update(self._own(place, service))
+        return sorted(users)
 
     def callers(self, patterns: Sequence[str]) -> Callers:
         """Return the services of the identities that match any pattern."""
@@ -213,9 +256,20 @@ class ClusterNames(Names):
             self._callers[key] = self._workloads.find_callers(patterns)
         return self._callers[key]
 
-    def listening_ports(self, service: str) -> list[int] | None:
-        """Return the ports of a service's Pods; None without any."""
-        return sorted(self._workloads.ports.get(service, ())) or None
+    def is_opaque(self, service: str) -> bool:
+        """Return whether a service's Kubernetes Service declares a protocol other than HTTP for its default port."""
+        return service in self._opaque_services
+
+    @cached_property
+    def _opaque_services(self) -> set[str]:
+        return {
+            label
+            for services in self._selectable.values()
+            for service in services
+            for port in service.spec.ports[:1]
+            if port_protocol(port) == "tcp"
+            for label in self._own(*service.metadata.key)
+        }
 
     def provider(self, namespace: str, name: str) -> str:
         """Return a namespace-qualified provider name, unless an earlier release created the entry unqualified."""

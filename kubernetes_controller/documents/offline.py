@@ -68,6 +68,8 @@ def survey(
         home,
         pods=list(_Index(objects, Pod, problems)),
         gateways=gateways,
+        namespace_objects=list(namespaces),
+        replaced=("istio", "linkerd"),
         trust=Trust(parse_trusted(own.metadata.annotations if own is not None else {})),
     )
     translation = translate_cluster(cluster, resources)

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -21,7 +21,7 @@ from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Pod, Resource, Service
+from kubernetes_controller.client.objects import Namespace, Pod, Resource, Service
 from kubernetes_controller.documents.moves import Moves, copy_intentions
 from kubernetes_controller.documents.owners import MESH_KINDS, Trust
 from kubernetes_controller.documents.statuses import Remarks, StatusWriter
@@ -93,6 +93,8 @@ class ConfigEntrySync:
         grants: Callable[[], Collection[Grant] | None] = lambda: None,
         *,
         has_acls: bool = True,
+        namespace_objects: Iterable[Namespace] = (),
+        replaced: Collection[str] = (),
         namespaces: NamespaceMap | None = None,
         ensure_namespace: Callable[[str], Awaitable[str]] = _assume_namespace,
         list_trusted: Callable[[], Collection[str]] = tuple,
@@ -117,6 +119,8 @@ class ConfigEntrySync:
         self._mesh_services = mesh_services
         self._home = home
         self._has_acls = has_acls
+        self._namespace_objects = namespace_objects
+        self._replaced = replaced
         self._namespaces = namespaces or NamespaceMap()
         self._ensure_namespace = ensure_namespace
         self._moves = Moves(self._namespaces, former_owner)
@@ -154,7 +158,13 @@ class ConfigEntrySync:
         if before is not None and after is None:
             self._deleted[before.metadata.key] = asyncio.get_running_loop().time(), before
         old, new = (
-            service and (service.spec.selector, service.spec.ports, traffic_annotations(service.metadata.annotations))
+            service
+            and (
+                service.spec.selector,
+                service.spec.ports,
+                service.metadata.labels,
+                traffic_annotations(service.metadata.annotations),
+            )
             for service in (before, after)
         )
         if old != new:
@@ -256,6 +266,8 @@ class ConfigEntrySync:
             has_acls=self._has_acls,
             former_owner=self._moves.owner,
             pinned=frozenset(self._pinned),
+            namespace_objects=list(self._namespace_objects),
+            replaced=self._replaced,
             trust=Trust(self._list_trusted(), await self._find_inherited(entries)),
         )
         draft = await asyncio.to_thread(self._translate, cluster, present)

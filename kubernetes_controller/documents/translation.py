@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kubernetes_controller.client.informer import Objects
-from kubernetes_controller.client.objects import Pod, Resource, Service
+from kubernetes_controller.client.objects import Namespace, Pod, Resource, Service
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
@@ -51,6 +51,9 @@ class Cluster(NamedTuple):
     """Services that may be recreated; policies keep applying to them in the meantime."""
     gateways: tuple[Binding, Backends] | None = None
     has_acls: bool = True
+    namespace_objects: Sequence[Namespace] = ()
+    replaced: Collection[str] = ()
+    """The meshes whose place lictor has taken."""
     trust: Trust = Trust()
     former_owner: Callable[[str], str] = lambda name: ""
     """See `Moves.owner`."""
@@ -117,10 +120,12 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
             cluster.namespaces,
             destinations,
             cluster.deleted,
-            Workloads(cluster.pods, services, cluster.grants, owners.shared_owner, running),
+            Workloads(cluster.pods, services, cluster.grants, owners.shared_owner, running, cluster.namespaces),
             providers,
             former_owner=cluster.former_owner,
             consulted=consulted,
+            namespace_labels={item.metadata.name: item.metadata.labels for item in cluster.namespace_objects},
+            replaced=cluster.replaced,
         )
 
     trust = cluster.trust if cluster.has_acls else None
@@ -143,17 +148,15 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
                 break
             foreign += problems.values()
             documents = [document for position, document in enumerate(documents) if position not in problems]
+    filled = {entry.key.namespace for entry in translation.entries} - {""}
+    present = {item.metadata.namespace for item in cluster.pods}
+    present |= {document.namespace for entry in translation.entries for document in entry.documents}
     return ClusterTranslation(
         written,
         foreign,
         _routed_addresses(translation, cluster, names),
         destinations.ports if destinations is not None else {},
-        {
-            document.namespace
-            for entry in translation.entries
-            for document in entry.documents
-            if entry.key.namespace and entry.key.namespace in cluster.namespaces.targets(document.namespace)
-        },
+        {name for name in present if not filled.isdisjoint(cluster.namespaces.targets(name))},
         {document for entry in translation.entries for document in entry.documents},
         consulted | {label for entry in translation.entries for label in _list_services(entry)},
         names,

@@ -1,4 +1,4 @@
-"""The Pods of the mesh as policies see them: their labels, accounts, services and ports."""
+"""The Pods of the mesh as policies see them: their labels, accounts and services."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
@@ -7,10 +7,12 @@ from typing import NamedTuple
 
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Pod, Service
+from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.annotations import PREFIX, Defaults, parse_annotations
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
-from mesh.documents.names import ACCOUNT_PATTERN, Callers
+from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
+from mesh.naming import service_label
 
 
 class PodTemplates:
@@ -51,14 +53,11 @@ def _template_key(pod: Pod | None) -> object:
 
 
 class Workload(NamedTuple):
-    """A set of Pods as one of their services; `ports` includes at least those on which they accept calls."""
+    """A set of Pods as one of their services."""
 
     service: str
     account: str
     labels: Mapping[str, str]
-    ports: frozenset[int]
-    is_permitted: bool
-    """Whether their account may act as that service."""
 
 
 class RunningGateway(NamedTuple):
@@ -81,12 +80,14 @@ class Workloads:
         grants: Collection[Grant] | None = None,
         owner_of: OwnerLookup = lambda service, namespace: "",
         gateways: Sequence[RunningGateway] = (),
+        namespaces: NamespaceMap | None = None,
     ) -> None:
-        """Without `grants` there is no access control, and every account may act as any service."""
+        """Without `grants` there is no access control, so no certificate names an account."""
         self._pods = pods
         self._services = {service.metadata.key: service for service in services}
         self._grants = grants
         self._owner_of = owner_of
+        self._namespaces = namespaces or NamespaceMap()
         self.gateways = gateways
 
     @cached_property
@@ -107,72 +108,61 @@ class Workloads:
         if (own := self._services.get((namespace, account))) is not None and not own.spec.selector:
             services.append(own)  # Its endpoints are written by hand.
         names = [item.metadata.name for item in services if settings.kubernetes_service in ("", item.metadata.name)]
-        targets = (str(port.target_port or port.port) for service in services for port in service.spec.ports)
-        ports = {
-            settings.port,
-            *(settings.ports or map(pod.resolve_port, targets)),
-            *settings.additional_services.values(),
-        } - {0}
         for name in dict.fromkeys(
             item if item in settings.additional_services else settings.service or item for item in names or [account]
         ):
             if not self._owner_of(name, namespace):
-                is_permitted = (
-                    self._grants is None or name == account or Grant(namespace, account, name) in self._grants
-                )
-                yield Workload(name, account, pod.metadata.labels, frozenset(ports), is_permitted)
+                yield Workload(name, account, pod.metadata.labels)
+
+    def _may_lack_accounts(self, namespace: str) -> bool:
+        """Return whether a namespace's services may have certificates without accounts: from hosts, or older Pods."""
+        is_shared = self._namespaces.is_shared(self._namespaces.target(namespace))
+        return is_shared or self._grants is None or namespace in self._namespaces.steps
 
     @cached_property
-    def ports(self) -> dict[str, set[int]]:
-        """The ports of the services that have Pods."""
-        result: dict[str, set[int]] = {}
-        for workloads in self.by_namespace.values():
-            for workload in workloads:
-                result.setdefault(workload.service, set()).update(workload.ports)
-        return result
-
-    @cached_property
-    def _identities(self) -> dict[str, set[Key]]:
-        """The accounts that may act as each service. A service with none is assumed to have an account of its name."""
-        result: dict[str, set[Key]] = {}
-        for grant in self._grants or ():
-            result.setdefault(grant.service, set()).add((grant.namespace, grant.account))
+    def _accounts(self) -> dict[str, dict[str, set[str]]]:
+        """The accounts of the Pods of services that may lack them in certificates, by namespace and service."""
+        result: dict[str, dict[str, set[str]]] = {}
         for namespace, workloads in self.by_namespace.items():
             for workload in workloads:
-                if workload.is_permitted:
-                    result.setdefault(workload.service, set()).add((namespace, workload.account))
-        known = set(result)
-        for (namespace, name), service in self._services.items():
-            if service.spec.selector and name not in known and not self._owner_of(name, namespace):
-                result.setdefault(name, set()).add((namespace, name))
-        return result
-
-    @cached_property
-    def _services_by_account(self) -> dict[str, dict[str, list[str]]]:
-        """By namespace and name."""
-        result: dict[str, dict[str, list[str]]] = {}
-        for service, accounts in self._identities.items():
-            for namespace, account in accounts:
-                result.setdefault(namespace, {}).setdefault(account, []).append(service)
-        return result
+                result.setdefault(namespace, {}).setdefault(workload.service, set()).add(workload.account)
+        granted: dict[Key, set[str]] = {key: set() for key, item in self._services.items() if item.spec.selector}
+        for grant in self._grants or ():
+            granted.setdefault((grant.namespace, grant.service), set()).add(grant.account)
+        for (namespace, name), accounts in granted.items():
+            if not self._owner_of(name, namespace):
+                result.setdefault(namespace, {}).setdefault(name, accounts or {name})
+        return {namespace: services for namespace, services in result.items() if self._may_lack_accounts(namespace)}
 
     def find_callers(self, patterns: Sequence[str]) -> Callers:
-        """Return the services of the identities that match any pattern; see `Names.callers`."""
-        matching: dict[str, set[Key]] = {}
+        """Return the gateways and the services without accounts whose identities match any pattern.
+
+        A service also counts as the account of its own name, which a host's service is allowed by.
+        """
+        matching: dict[Key, set[str]] = {}
         for pattern in patterns:
             match = ACCOUNT_PATTERN.fullmatch(pattern)
-            for namespace in [match[1]] if match else self._services_by_account:
-                for account, services in self._services_by_account.get(namespace, {}).items():
-                    for service in services if fnmatchcase(f"/ns/{namespace}/sa/{account}", pattern) else ():
-                        matching.setdefault(service, set()).add((namespace, account))
-            if match and match[2] != "*" and not self._owner_of(match[2], match[1]):
-                matching.setdefault(match[2], set()).add((match[1], match[2]))  # It may run on VMs.
-        certain = [
-            service for service, accounts in matching.items() if accounts >= self._identities.get(service, set())
-        ]
-        gateways = [
-            gateway.service
-            for gateway in self.gateways
-            if any(fnmatchcase("/ns/{}/sa/{}".format(*gateway.identity), pattern) for pattern in patterns)
-        ]
-        return Callers(sorted(certain), sorted({*matching, *gateways}))
+            for namespace in [match[1]] if match else self._accounts:
+                for service, accounts in self._accounts.get(namespace, {}).items():
+                    if found := {x for x in (service, *accounts) if fnmatchcase(f"/ns/{namespace}/sa/{x}", pattern)}:
+                        matching.setdefault((namespace, service), set()).update(found)
+            is_named = match and match[2] != "*" and not match[2].startswith(GATEWAY_PREFIX)
+            if match and is_named and self._may_lack_accounts(match[1]) and not self._owner_of(match[2], match[1]):
+                matching.setdefault((match[1], match[2]), set()).add(match[2])
+        certain, possible = set[str](), set[str]()
+        for (namespace, service), accounts in matching.items():
+            labels = {service_label(service, target) for target in self._namespaces.targets(namespace)}
+            possible |= labels
+            if service in accounts or accounts >= self._accounts[namespace][service]:
+                certain |= labels
+        for gateway in self.gateways:
+            own = gateway.service.split(".")[1]
+            is_istios, is_own = (
+                any(fnmatchcase(f"/ns/{namespace}/sa/{account}", pattern) for pattern in patterns)
+                for namespace, account in (gateway.identity, (own, gateway.service))
+            )
+            # Istio's ingress gateway belongs to no application's namespace, and no such namespace may pass for it.
+            is_own = is_own and (own == gateway.identity[0] or f"/ns/{own}/sa/{gateway.service}" in patterns)
+            possible |= {gateway.service} if is_istios or is_own else set()
+            certain |= {gateway.service} if is_own or (is_istios and own in INGRESS_NAMESPACES) else set()
+        return Callers(sorted(certain), sorted(possible), self._grants is not None)

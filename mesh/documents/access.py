@@ -219,7 +219,7 @@ def compose_intentions(
     kept = [
         Caller(item.name, origin_of(item))
         for item in others
-        if (allows or (denies_others and item.peer)) and not _denies_all(item)
+        if (allows or (denies_others and item.peer)) and not denies_all(item)
     ]
     sources = [*(merged.entry.sources or ()), *others]
     if baseline.has_namespaces and (allows or denies_others or tokens):
@@ -240,8 +240,8 @@ def _compose_for_other_namespaces(
     inherited = baseline.inherited_elsewhere(service)
     if any(rule.allows for rule in rules):
         rest = _compose_source(WILDCARD, [rule for rule in rules if rule.covers_other_namespaces])
-        denials = [item for item in inherited if _denies_all(item) and origin_of(item) != ANYWHERE]
-        return [*(() if _denies_all(rest) else denials), msgspec.structs.replace(rest, namespace=ANY_NAMESPACE)]
+        denials = [item for item in inherited if denies_all(item) and origin_of(item) != ANYWHERE]
+        return [*(() if denies_all(rest) else denials), msgspec.structs.replace(rest, namespace=ANY_NAMESPACE)]
     if ANYWHERE not in map(origin_of, inherited):
         action = "allow" if baseline.default_allow else "deny"
         inherited.append(SourceIntention(name=WILDCARD, namespace=ANY_NAMESPACE, action=action))
@@ -260,13 +260,14 @@ def _compose_entry(service: str, sources: Sequence[SourceIntention]) -> ServiceI
     return ServiceIntentionsConfigEntry(kind=EntryKind.SERVICE_INTENTIONS, name=service, sources=list(sources))
 
 
-def _denies_all(source: SourceIntention | None) -> bool:
+def denies_all(source: SourceIntention | None) -> bool:
+    """Return whether there is an intention, and it denies its callers entirely."""
     return source is not None and source.action == "deny" and not source.permissions
 
 
 def keep_denials(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry | None:
     """Return an entry with only its denials; None if there are none, and the same object if nothing changes."""
-    denials = [source for source in entry.sources or () if _denies_all(source)]
+    denials = [source for source in entry.sources or () if denies_all(source)]
     if len(denials) == len(entry.sources or ()):
         return entry
     return msgspec.structs.replace(entry, sources=denials) if denials else None
@@ -285,7 +286,7 @@ def add_denials(entry: ServiceIntentionsConfigEntry, rules: Sequence[AccessRule]
     """Return an entry with denials applied to the callers that it covers."""
     sources = {(source.name, origin_of(source)): source for source in entry.sources or ()}
     others = sources.get((WILDCARD, HERE)) or sources.get((WILDCARD, ANYWHERE))
-    if others is not None and not _denies_all(others):
+    if others is not None and not denies_all(others):
         for name in sorted({name for rule in rules for name in (*rule.sources, *rule.excepted)}):
             sources.setdefault(
                 (name, HERE), SourceIntention(name=name, action=others.action, permissions=others.permissions)
@@ -306,8 +307,8 @@ def _merge_allowing(
     """
     names = (*sorted(sources_named), WILDCARD)
     documented = {name: _compose_source(name, [rule for rule in rules if rule.applies_to(name)]) for name in names}
-    denied = {name for name, item in common.items() if name != WILDCARD and name not in manual and _denies_all(item)}
-    if _denies_all(documented[WILDCARD]):
+    denied = {name for name, item in common.items() if name != WILDCARD and name not in manual and denies_all(item)}
+    if denies_all(documented[WILDCARD]):
         denied &= sources_named
     allowed = {source for rule in rules if rule.allows for source in rule.sources}
     return _merge_manual(
@@ -342,7 +343,7 @@ def _merge_native(entry: ServiceIntentionsConfigEntry, baseline: Baseline, origi
         baseline.sources_of(entry.name, origin),
         frozenset(),
         documented.keys() - {WILDCARD},
-        lambda source: documented[source.name] if _denies_all(documented.get(source.name)) else source,
+        lambda source: documented[source.name] if denies_all(documented.get(source.name)) else source,
         origin,
     )
 
@@ -361,13 +362,13 @@ def _merge_manual(
     Manual denials stay, and so does what manual intentions allow, except where documents deny it (`restrict`), or name
     the caller themselves.
     """
-    denied_names = denied | {name for name, source in manual.items() if _denies_all(source)}
+    denied_names = denied | {name for name, source in manual.items() if denies_all(source)}
     if WILDCARD in denied_names:
         denied_names |= documented.keys() - manual.keys()
     denials = {name: manual.get(name) or origin.denial(name) for name in denied_names}
     sources = {**documented, **denials}
     held = [
-        Caller(name, origin) for name, source in documented.items() if name in denied_names and not _denies_all(source)
+        Caller(name, origin) for name, source in documented.items() if name in denied_names and not denies_all(source)
     ]
     manually_allowed: list[Caller] = []
     overruled: list[str] = []
@@ -376,7 +377,7 @@ def _merge_manual(
             continue
         sources[name] = restrict(source)
         others = documented.get(name) or documented.get(WILDCARD)
-        if others is None or _denies_all(sources[name]) or _are_equivalent(sources[name], others):
+        if others is None or denies_all(sources[name]) or _are_equivalent(sources[name], others):
             continue
         if name == WILDCARD or name in names:
             overruled.append(str(Caller(name, origin)))
@@ -395,7 +396,7 @@ def _apply_denials(intention: SourceIntention, rules: Iterable[AccessRule]) -> S
     """Return a caller's intention with the denials of rules added."""
     denials = [rule for rule in rules if not rule.allows]
     requests = [request for rule in denials for request in rule.requests]
-    if _denies_all(intention):
+    if denies_all(intention):
         return intention
     if any(not rule.requests for rule in denials):
         return msgspec.structs.replace(intention, action="deny", permissions=None)

@@ -16,6 +16,7 @@ from mesh.documents.draft import ConflictingFields, merge_parts
 from mesh.documents.generated_entries import GeneratedEntries, age_key, generate_entries
 from mesh.documents.manual_changes import find_conflicts, identity_of, remove_documented
 from mesh.documents.namespaces import label_of
+from mesh.documents.policies import handover
 from mesh.documents.state import (
     FILES,
     MADE_IN,
@@ -41,6 +42,7 @@ from mesh.entries.plan import (
     Change,
     PlanError,
     are_equivalent,
+    key_of,
     plan_changes,
     plan_without_routes,
     strip_server_fields,
@@ -120,13 +122,17 @@ class _Compilation:
             if self._restore_refused(generated, previous):
                 continue
             desired = self._compose_desired(generated, affected)
+            replaced, bridges = self._prepare_handover(generated, desired, affected)
             try:
                 changes = self._plan_changes(desired, affected)
             except PlanError as error:
                 if not self._drop_foreign_routes(error, generated):
                     self._exclude_documents(error, generated)
                 continue
-            return self._compose_outcome(generated, desired, changes, affected)
+            ages = {key: min(item.positions, default=0) for key, item in generated.entries.items()}
+            changes = handover.order_changes(changes, ages, bool(replaced))
+            outcome = self._compose_outcome(generated, desired, changes, affected)
+            return outcome._replace(records={**outcome.records, **bridges}, is_handover=bool(replaced))
         self._add_problem([None], "the documents have too many conflicts")
         raise Rejected(self._problems, self._affected)
 
@@ -398,6 +404,35 @@ class _Compilation:
         return meta.get(MADE_IN) == _cluster_name(self._submission.source) and references.isdisjoint(
             self._refused_names
         )
+
+    def _prepare_handover(
+        self, generated: GeneratedEntries, desired: dict[EntryKey, Any | None], affected: set[EntryKey]
+    ) -> tuple[list[EntryKey], dict[EntryKey, Record]]:
+        """Make the entries that new policies replace change together with those, or else not at all.
+
+        Returns the entries that are replaced now, and the records of the bridges that it adds to `desired`.
+        """
+        replaced, present = [], self._state.entries
+        for key, successors in handover.find_successors(self._state, generated).items():
+            if key not in desired or key not in present:
+                continue
+            if desired[key] is not None and self._comparable(desired[key]) == self._comparable(present[key]):
+                continue
+            if key in self._affected and all(item in desired for item in successors):
+                replaced.append(key)
+                affected.update((key, *successors))
+            else:
+                for item in {key, *(item for item in successors if item not in self._affected)}:
+                    desired.pop(item, None)
+        records = {}
+        # Only Kubernetes' controller submits again at once, which removes them.
+        for key, bridge in handover.compose_bridges(
+            self._state, generated, replaced if self._submission.partly else ()
+        ):
+            desired[key_of(bridge)] = bridge
+            affected.add(key_of(bridge))
+            records[key_of(bridge)] = Record(None, (None, self._comparable(bridge)), self._state.records[key].documents)
+        return replaced, records
 
     def _plan_changes(self, desired: Mapping[EntryKey, Any | None], affected: AbstractSet[EntryKey]) -> list[Change]:
         """Plan the changes in their order, including unfinished earlier ones where that is possible."""

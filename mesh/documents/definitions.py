@@ -61,4 +61,6 @@ class Definitions:
     listener_policies: dict[Section, ListenerPolicy] = field(default_factory=dict)
     backend_policies: dict[Section, BackendPolicy] = field(default_factory=dict)
     auth_filters: dict[Key, IntentionJWTRequirement] = field(default_factory=dict)
+    gateway_selectors: dict[str, Mapping[str, Any]] = field(default_factory=dict)
+    """The labels of the Pods that Istio would run each of its Gateways in, by the name of the entry."""
     istio_gateways: dict[Key, list[IstioListener]] = field(default_factory=dict)

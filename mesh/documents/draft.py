@@ -1,7 +1,7 @@
 """The entries of a translation in progress, merged from all documents."""
 
 import contextlib
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -12,10 +12,13 @@ from mesh.documents import external_hosts, names
 from mesh.documents.access import WILDCARD, AccessRule, Baseline
 from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
+from mesh.documents.policies import scope as policies
 from mesh.documents.routing import Backend, Route, Scope, compose_entries, compose_router, fixed_response, sort_key
 from mesh.documents.tokens import Issuer, Token
 from mesh.entries.plan import key_of
+from mesh.entries.workload_policies import normalize_policy
 from model.codec.wire import Wire
+from model.errors import RpcError
 from model.kinds import SERVICE_ENTRY_KINDS, EntryKind
 from model.names import EntryKey
 from model.structs.catalog import EnvoyExtension
@@ -33,6 +36,7 @@ from model.structs.routing import (
     ServiceRouteDestination,
     ServiceRouteHTTPMatch,
 )
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 PARTIAL_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS, EntryKind.MESH)
 """Entry kinds that documents define only in part."""
@@ -77,22 +81,18 @@ class TlsMode(NamedTuple):
 
 
 class ServiceRule(NamedTuple):
-    """A document's access rule, which selects Pods by `labels`; `is_partial` if it misses some of the service's."""
+    """A document's access rule."""
 
     rule: AccessRule
     document: Document
-    labels: Mapping[str, str] = {}
-    is_partial: bool = False
 
 
 class Authentication(NamedTuple):
-    """The issuers of a RequestAuthentication, and its services, which are None if unknown, as in `PolicyScope`."""
+    """The issuers of a RequestAuthentication, and where they apply."""
 
     issuers: tuple[Issuer, ...]
     namespace: str
-    services: Container[str] | None
-    partial: Container[str]
-    labels: Mapping[str, str]
+    scope: policies.Scope
 
 
 @dataclass(frozen=True)
@@ -108,7 +108,8 @@ class SharedState:
     parts: dict[EntryKey, Part] = field(default_factory=dict)
     routes: dict[str, list[PortRoutes]] = field(default_factory=dict)
     rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
-    gateway_rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
+    workload_policies: list[policies.Policy] = field(default_factory=list)
+    closed_gateways: dict[str, list[Document]] = field(default_factory=dict)
     tokens: dict[str, list[tuple[Token, Document]]] = field(default_factory=dict)
     tls_modes: dict[str, list[TlsMode]] = field(default_factory=dict)
     main_services: dict[str, str] = field(default_factory=dict)
@@ -137,7 +138,9 @@ class Draft:
         self._fallbacks = state.fallbacks
         """The protocols that routes need at other namespaces' ports outside the mesh; their owners come first."""
         self._rules = state.rules
-        self._gateway_rules = state.gateway_rules
+        self._policies = state.workload_policies
+        self._closed_gateways = state.closed_gateways
+        self._baseline = state.baseline
         self._tokens = state.tokens
         self._tls_modes = state.tls_modes
         self._main_services = state.main_services
@@ -315,6 +318,11 @@ class Draft:
         part = self.parts.get(EntryKey(EntryKind.SERVICE_DEFAULTS, self.main_service(service)))
         return str(part.entry.protocol) if part is not None else ""
 
+    def has_manual_tcp(self, service: str) -> bool:
+        """Return whether a service's manual defaults have the protocol tcp, and no document has given it another."""
+        manual = self._baseline.entries.get(EntryKey(EntryKind.SERVICE_DEFAULTS, self.main_service(service)))
+        return manual is not None and manual.protocol == "tcp" and not self.documented_protocol(service)
+
     def amend(self, document: Document, entry: Any) -> None:
         """Replace an entry with one that another document has extended."""
         self.parts[key_of(entry)] = Part(entry, tuple(dict.fromkeys((*self.parts[key_of(entry)].documents, document))))
@@ -411,23 +419,32 @@ class Draft:
             if alone:
                 self._rules.setdefault(service, [])
 
-    def add_rules(
+    def add_rules(self, document: Document, services: Iterable[str], rules: Sequence[AccessRule]) -> None:
+        """Add access rules for services, if there are any."""
+        for service in services if rules else ():
+            self._rules.setdefault(service, []).extend(ServiceRule(rule, document) for rule in rules)
+
+    def add_policy(
         self,
         document: Document,
-        services: Iterable[str],
-        rules: Sequence[AccessRule],
-        labels: Mapping[str, str] | None = None,
-        partial: Container[str] = (),
+        scope: policies.Scope,
+        content: WorkloadPolicyConfigEntry,
+        is_spare: bool = False,
+        related: Sequence[Document] = (),
     ) -> None:
-        """Add access rules for services, if there are any; see `ServiceRule` for the `labels` and `partial` ones."""
-        for service in services if rules else ():
-            listed = (ServiceRule(rule, document, labels or {}, service in partial) for rule in rules)
-            self._rules.setdefault(service, []).extend(listed)
+        """Add a workload policy, which gets its name and selectors later; see `Policy`. Raises DocumentRefused."""
+        if is_spare and document.names.in_kubernetes:
+            return
+        try:
+            for _, selector in () if is_spare else scope.selectors or [("", content.selector)]:
+                normalize_policy(msgspec.structs.replace(content, name="policy", selector=selector))
+        except RpcError as error:
+            raise document.refuse("", f"generates an invalid workload-policy: {error.text}") from None
+        self._policies.append(policies.Policy(document, scope, content, is_spare, related))
 
-    def add_gateway_rule(self, document: Document, gateways: Iterable[str], rule: AccessRule) -> None:
-        """Add a rule for gateways. It closes them unless it, or another rule allows every caller."""
-        for gateway in gateways:
-            self._gateway_rules.setdefault(gateway, []).append(ServiceRule(rule, document))
+    def close_gateway(self, document: Document, gateway: str) -> None:
+        """Detach all routes from a gateway, because of a restriction that cannot be enforced there."""
+        self._closed_gateways.setdefault(gateway, []).append(document)
 
     def read_port(self, fields: Fields, key: tuple[str, str] | None, service: str) -> names.Port | None:
         """Read the port of a service whose Kubernetes Service is `key`; None if the port is missing or unknown.

@@ -25,6 +25,7 @@ from mesh.documents.access import (
 )
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
 from mesh.documents.draft import Draft, Part, ServiceRule, SharedState, TlsMode, compose_defaults
+from mesh.documents.policies.composition import compose_policies
 from mesh.documents.tokens import Token
 from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.plan import key_of
@@ -53,9 +54,10 @@ class Enforcement:
         for key, part in self._draft.parts.items():
             if key.kind == EntryKind.SERVICE_INTENTIONS:
                 self._draft.parts[key] = self._merge_native(part)
+        verified = {document for service in self._state.rules for _, document in self._tokens_of(service)}
+        verified |= compose_policies(self._draft, self._state)
         for service, modes in self._state.tls_modes.items():
             self._finish_tls_mode(service, modes)
-        verified = {document for service in self._state.rules for _, document in self._tokens_of(service)}
         for service in self._state.rules:
             with contextlib.suppress(DocumentRefused):
                 self._finish_rules(service)
@@ -93,19 +95,10 @@ class Enforcement:
         """Add the mode of a service. A mode that selects the service overrides its namespace's."""
         selects = any(item.selects for item in modes)
         modes = [item for item in modes if item.selects == selects]
-        strict = next((item.document for item in modes if item.mode != PERMISSIVE and item.document.is_applied), None)
-        is_permissive = any(entry.mutual_tls_mode == PERMISSIVE for entry in self._defaults_of(service))
         for _, mode, document in modes:
             fields: dict[str, Any] = {"mutual_tls_mode": mode}
-            if mode == PERMISSIVE and strict is not None:
-                document.note("", f"has no effect on {service}, for which {strict.reference} is STRICT", DENIES_MORE)
-                continue
             if mode == PERMISSIVE:
                 fields["envoy_extensions"] = [_JUDGES_PLAIN_CALLERS]
-            elif is_permissive and document.is_applied:
-                document.note("", f"contradicts the defaults of {service}, so an intention denies calls without TLS")
-                self._draft.add_rules(document, [service], [AccessRule(False, (PLAIN_CALLERS,))])
-                fields = {"envoy_extensions": [_JUDGES_PLAIN_CALLERS]}
             with contextlib.suppress(DocumentRefused):
                 self._draft.add(document, compose_defaults(service, **fields))
 
@@ -126,11 +119,7 @@ class Enforcement:
     def _tokens_of(self, service: str) -> _Tokens:
         if service == WILDCARD:  # Intentions for all services cannot match on requests.
             return []
-        tokens = self._state.tokens.get(service, []) + self._state.tokens.get(WILDCARD, [])
-        if len({document for _, document in tokens}) == 1:
-            return tokens
-        # A token meant for some Pods is invalid at the others, if those verify tokens.
-        return [(token._replace(provider="") if token.is_partial else token, origin) for token, origin in tokens]
+        return self._state.tokens.get(service, []) + self._state.tokens.get(WILDCARD, [])
 
     def _finish_rules(self, service: str) -> None:
         """Compose the intentions of a service, which repeat the rules for all services. Raises DocumentRefused."""
@@ -139,7 +128,7 @@ class Enforcement:
         listed = self._state.rules[service] + common
         if not self._baseline.has_namespaces:  # Rules that differ only for other namespaces are equal then.
             listed = [item._replace(rule=item.rule._replace(is_for_anyone=False)) for item in listed]
-        listed, tokens = _intersect_partial(service, listed), self._tokens_of(service)
+        tokens = self._tokens_of(service)
         documents = list(dict.fromkeys([*(item.document for item in listed), *(origin for _, origin in tokens)]))
         rules = [item.rule for item in listed]
         if not self._has_plain_callers(service):
@@ -163,7 +152,7 @@ class Enforcement:
         matching = dict.fromkeys(item.document for item in listed if item.rule.requests)
         verifying = dict.fromkeys(document for _, document in tokens)
         protocol = self._draft.documented_protocol(service) if is_applied else ""
-        if (matching or verifying) and self._has_manual_tcp_protocol(service):
+        if (matching or verifying) and self._draft.has_manual_tcp(service):
             selecting = [document for _, document in self._state.tokens.get(service, ())]
             if is_applied or not (matching or selecting):
                 protocol = "tcp"
@@ -189,11 +178,6 @@ class Enforcement:
             self._draft.names = document.names
             self._draft.require_protocol(document, [service], protocol)
         return rules, tokens
-
-    def _has_manual_tcp_protocol(self, service: str) -> bool:
-        """Return whether a service's manual defaults have the protocol tcp, and no document has given it another."""
-        manual = self._baseline.entries.get(EntryKey(EntryKind.SERVICE_DEFAULTS, self._draft.main_service(service)))
-        return manual is not None and manual.protocol == "tcp" and not self._draft.documented_protocol(service)
 
     def _add_intentions(
         self, service: str, documents: list[Document], rules: list[AccessRule], tokens: list[Token], is_applied: bool
@@ -239,12 +223,10 @@ class Enforcement:
     # Gateways
 
     def _close_gateways(self) -> None:
-        """Detach all routes from the gateways that policies restrict: gateways have no intentions."""
-        closed = set()
-        for gateway, rules in self._state.gateway_rules.items():
-            is_open = any(item.rule.allows and item.rule.sources for item in rules)
-            for document in (item.document for item in rules if not (item.rule.allows and is_open)):
-                closed.add(gateway)
+        """Detach all routes from the closed gateways."""
+        closed = self._state.closed_gateways
+        for gateway, documents in closed.items():
+            for document in documents:
                 document.note("", f"cannot be enforced at the gateway {gateway}, which serves no route", DENIES_MORE)
         for key, part in list(self._draft.parts.items()) if closed and not self._state.is_survey else ():
             if key.kind in (EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE):
@@ -253,27 +235,6 @@ class Enforcement:
                     self._draft.parts[key] = part._replace(entry=msgspec.structs.replace(part.entry, parents=parents))
                 elif part.entry.parents:
                     del self._draft.parts[key]
-
-
-def _intersect_partial(service: str, listed: Sequence[ServiceRule]) -> list[ServiceRule]:
-    """Return rules that are safe for all Pods of a service: without what is allowed at some and denied at others."""
-    if not any(item.is_partial and item.rule.allows for item in listed):
-        return list(listed)
-    policies: dict[Document, list[ServiceRule]] = {}
-    for item in listed:
-        if item.rule.allows:
-            policies.setdefault(item.document, []).append(item)
-    result = []
-    for item in listed:
-        for others in policies.values() if item.is_partial and item.rule.allows and item.rule.sources else ():
-            is_within = bool(item.labels) and item.labels.items() <= others[0].labels.items()
-            if not is_within and all(other.rule != item.rule for other in others):
-                reason = f"allows nothing at {service} that {others[0].document.reference} denies at its other Pods"
-                item.document.note("", reason, DENIES_MORE)
-                item = item._replace(rule=ALLOW_NOTHING)
-                break
-        result.append(item)
-    return result
 
 
 def _for_connections(rules: Sequence[AccessRule], documents: Iterable[Document], reason: str) -> list[AccessRule]:

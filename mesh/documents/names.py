@@ -7,6 +7,7 @@ from typing import NamedTuple
 from mesh.naming import service_label, split_label
 from mesh.services.labels import metadata_key
 from model.namespaces import spelled
+from model.structs.workload_policy import LabelRequirement
 
 INVALID_KIND, NOT_PERMITTED, NOT_FOUND = "InvalidKind", "RefNotPermitted", "BackendNotFound"
 WRONG_PROTOCOL, INVALID_TLS = "UnsupportedProtocol", "InvalidBackendTLS"
@@ -50,10 +51,9 @@ class Part(NamedTuple):
 
 
 class Selection(NamedTuple):
-    """The services and gateways whose Pods something selects; those in `partial` also have other Pods."""
+    """The services and gateways of which something selects at least some Pods."""
 
     services: Sequence[str]
-    partial: Sequence[str] = ()
     gateways: Sequence[str] = ()
 
 
@@ -62,6 +62,8 @@ class Callers(NamedTuple):
 
     certain: Sequence[str]
     possible: Sequence[str]
+    has_accounts: bool = True
+    """Whether the certificates of Pods name their accounts, so that only hosts and older Pods depend on this."""
 
 
 class Unresolved(Exception):
@@ -78,9 +80,14 @@ INGRESS_LABELS = frozenset(
     {("istio", "ingressgateway"), ("istio", "ingress"), ("app", "istio-ingressgateway"), ("app", "istio-ingress")}
 )
 """The labels of Istio's usual ingress gateway."""
+INGRESS_NAMESPACES = (ISTIO_ROOT, "istio-ingress")
+"""The namespaces in which it is usually installed."""
+INGRESS_GATEWAY, INGRESS_ACCOUNT = "istio-ingressgateway", "istio-ingressgateway-service-account"
+GATEWAY_PREFIX = "gateway."
+"""The start of the names of the gateways that Kubernetes' controller runs; their namespace follows."""
 GATEWAY_LABEL = "gateway.networking.k8s.io/gateway-name"
 GATEWAY_CLASS_LABEL = "gateway.networking.k8s.io/gateway-class-name"
-_APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
+APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
 OUTSIDE_PORT = re.compile(r"([^./]+)\.([^.]+)\.[0-9]+(?:-udp)?")
 """The service for a port of a Kubernetes Service that gateways call outside the mesh; with its name and namespace."""
 ACCOUNT_PATTERN = re.compile(r"/ns/([^/*]+)/sa/([^/*]+|\*)")
@@ -185,7 +192,7 @@ class Names:
 
     def selected(self, namespace: str, labels: Mapping[str, str]) -> Sequence[str] | None:
         """Return the services with instances that have these labels; None when that is unknown."""
-        for label in _APP_LABELS:
+        for label in APP_LABELS:
             if set(labels) == {label}:
                 return [self.service(namespace, labels[label])]
         return None
@@ -209,17 +216,27 @@ class Names:
         """Return whether documents are in force before they are translated, so that refusing them prevents nothing."""
         return False
 
-    def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection | None:
+    def replaces(self, mesh: str) -> bool:
+        """Return whether the cluster's operator has put lictor in the place of another mesh: istio or linkerd."""
+        return False
+
+    def selection(
+        self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
+    ) -> Selection | None:
         """Return the services and gateways with Pods that have `labels`, in a namespace or `everywhere`.
 
         Returns None when that is unknown.
         """
-        services = self.selected(namespace, labels) if labels else None
+        services = self.selected(namespace, labels) if labels and not expressions else None
         return None if services is None else Selection(services)
 
     def targeted(self, namespace: str, name: str) -> Selection:
         """Return the services that the Pods behind a Kubernetes Service belong to."""
         return Selection([self.service(namespace, name)])
+
+    def waypoint_users(self, namespace: str, name: str, everywhere: bool) -> Sequence[str]:
+        """Return the services that use a namespace's waypoint, or with `*` any waypoint, there or `everywhere`."""
+        return ()
 
     def callers(self, patterns: Sequence[str]) -> Callers | None:
         """Return the services of the identities that match any pattern, such as /ns/shop/sa/web-*; None if unknown."""
@@ -231,9 +248,9 @@ class Names:
             services += found
         return Callers(services, services)
 
-    def listening_ports(self, service: str) -> Sequence[int] | None:
-        """Return a superset of the port numbers of a service's instances; None if they are unknown."""
-        return None
+    def is_opaque(self, service: str) -> bool:
+        """Return whether a service's Kubernetes Service declares a protocol other than HTTP for its default port."""
+        return False
 
     def provider(self, namespace: str, name: str) -> str:
         """Return the name of the jwt-provider for a rule of a RequestAuthentication."""

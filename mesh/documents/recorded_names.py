@@ -15,6 +15,7 @@ from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Par
 from mesh.lookup import Lookup
 from mesh.naming import split_label
 from model.kinds import EntryKind
+from model.structs.workload_policy import LabelRequirement
 
 RecordedResults = dict[str, Any]
 """Results by query, which is the method name and its arguments as JSON."""
@@ -27,9 +28,11 @@ _RESULT_TYPES: dict[str, Any] = {
     "selection": Selection,
     "targeted": Selection,
     "callers": Callers,
-    "listening_ports": list[int],
     "port_numbers": list[int],
     "services": list[tuple[str, str]],
+    "is_opaque": bool,
+    "waypoint_users": list[str],
+    "replaces": bool,
     "provider": str,
     "namespace": str,
     "is_mirrored": bool,
@@ -45,7 +48,7 @@ _RESULT_TYPES: dict[str, Any] = {
 
 def _query_key(name: str, arguments: Sequence[object]) -> str:
     labels = [sorted(argument.items()) if isinstance(argument, Mapping) else argument for argument in arguments]
-    return json.dumps([name, *labels], ensure_ascii=False, separators=(",", ":"))
+    return json.dumps([name, *labels], ensure_ascii=False, separators=(",", ":"), default=msgspec.structs.astuple)
 
 
 class _QueriedNames(Names):
@@ -138,9 +141,14 @@ class _QueriedNames(Names):
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))
 
-    def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection | None:
-        earlier = super().selection(namespace, labels, everywhere)
-        selection: Selection | None = self._query("selection", namespace, labels, everywhere)
+    def replaces(self, mesh: str) -> bool:
+        return bool(self._query("replaces", mesh))
+
+    def selection(
+        self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
+    ) -> Selection | None:
+        earlier = super().selection(namespace, labels, everywhere, expressions)
+        selection: Selection | None = self._query("selection", namespace, labels, everywhere, expressions)
         return selection or earlier
 
     def targeted(self, namespace: str, name: str) -> Selection:
@@ -153,9 +161,12 @@ class _QueriedNames(Names):
         callers: Callers | None = self._query("callers", patterns)
         return callers or earlier
 
-    def listening_ports(self, service: str) -> Sequence[int] | None:
-        ports: Sequence[int] | None = self._query("listening_ports", service)
-        return ports
+    def waypoint_users(self, namespace: str, name: str, everywhere: bool) -> Sequence[str]:
+        services: Sequence[str] | None = self._query("waypoint_users", namespace, name, everywhere)
+        return services or ()
+
+    def is_opaque(self, service: str) -> bool:
+        return bool(self._query("is_opaque", service))
 
     def provider(self, namespace: str, name: str) -> str:
         return str(self._query("provider", namespace, name) or name)

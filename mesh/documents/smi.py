@@ -2,21 +2,33 @@
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
 from mesh.computed_headers import Computed, Port, compose_header
-from mesh.documents.access import ALLOW_NOTHING, AccessRule, compose_permission
-from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
+from mesh.documents.access import WILDCARD, AccessRule, compose_permission
+from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.names import Callers
+from mesh.documents.names import Selection
+from mesh.documents.policies.callers import extend_rule
+from mesh.documents.policies.scope import Scope, select_services, spell_services
 from mesh.documents.routing import Backend, Route, compose_entries
 from mesh.entries.permissions import check_permissions
+from mesh.policies import conditions as keys
+from mesh.services.labels import ACCOUNT
 from model.errors import RpcError
 from model.structs.intentions import IntentionHTTPHeaderPermission, IntentionHTTPPermission
 from model.structs.routing import ServiceRouteHTTPMatch, ServiceRouteHTTPMatchHeader
+from model.structs.workload_policy import (
+    PolicyAlternative,
+    PolicyAuthorization,
+    PolicyCondition,
+    PolicyRule,
+    WorkloadPolicyConfigEntry,
+    WorkloadSelector,
+)
 
 SPLIT, ACCESS, SPECS = "split.smi-spec.io", "access.smi-spec.io", "specs.smi-spec.io"
 _ANY = ("*", ".*", "/*", "/.*")
@@ -118,6 +130,14 @@ def _read_weight(fields: Fields) -> float:
     return int(digits) / (1000 if text.endswith("m") else 1)
 
 
+class _Target(NamedTuple):
+    """What a TrafficTarget allows: its `accounts` may make `requests`, or any calls, at `ports`, or at all."""
+
+    accounts: Sequence[tuple[str, str]]
+    requests: Sequence[ServiceRouteHTTPMatch]
+    ports: set[int] | None
+
+
 def _translate_traffic_target(document: Document, draft: Draft) -> None:
     """Translate the rules for some callers; everything else is denied."""
     spec = _read_spec(document)
@@ -125,28 +145,59 @@ def _translate_traffic_target(document: Document, draft: Draft) -> None:
     if destination is None:
         raise spec.refuse("destination", "is required")
     document.mark_restricting()
-    account = _read_account(document, destination)
-    services = account.possible
+    scope = _select_account(document, destination)
     try:
-        rule, ports = _read_target_rule(document, draft, spec)
+        target = _read_target(document, draft, spec)
         if (port := destination.raw("port")) is not None:
-            own = _read_ports(destination, "port", [port])
-            ports = ports if own is None else own if ports is None else own & ports
+            own, ports = _read_ports(destination, "port", [port]), target.ports
+            target = target._replace(ports=ports if own is None else own if ports is None else own & ports)
         document.reject_unknown()
-        rules = {name: _limit_to_ports(document, draft, name, rule, ports) for name in account.certain}
+        is_spare = scope.is_exact and _add_intentions(document, draft, scope.services[0], target)
+        rules = list(_compose_rules(document, draft, target))
+        content = WorkloadPolicyConfigEntry(PolicyAuthorization("allow", rules=rules or None))
+        draft.add_policy(document, scope, content, is_spare)
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "it allows nothing")
-        rules = {}
-    for service in services:
-        if service not in account.certain:
-            document.note("", f"allows nothing at {service}, which other service accounts may also claim", DENIES_MORE)
-        draft.add_rules(document, [service], [rules.get(service, ALLOW_NOTHING)])
+        draft.add_policy(document, scope, WorkloadPolicyConfigEntry(PolicyAuthorization("allow")))
 
 
-def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[AccessRule, set[int] | None]:
-    """Return the rule of a TrafficTarget, and the ports that it is limited to; None for all."""
+def _select_account(document: Document, destination: Fields) -> Scope:
+    """Return the scope of the Pods with an account. Raises DocumentRefused."""
+    names, (namespace, name) = document.names, _read_account(document, destination)
+    if not document.is_applied:
+        return select_services(document, [names.account(namespace, name)])
+    if namespace != document.reference.namespace and not names.owns(document.reference.namespace, WILDCARD):
+        raise destination.refuse("namespace", "must be the TrafficTarget's own")
+    services = (names.selection(namespace, {ACCOUNT: name}, False) or Selection(())).services
+    service = names.account(namespace, name)  # It may run on hosts.
+    hosts = spell_services(dict.fromkeys((*services, service)))
+    selector = WorkloadSelector(hosts=hosts, kubernetes_namespace=namespace, labels={ACCOUNT: name})
+    return Scope([(names.namespace(namespace), selector)], services)
+
+
+def _compose_rules(document: Document, draft: Draft, target: _Target) -> Iterator[PolicyRule]:
+    """Yield the rule of a workload policy, unless the target allows nothing."""
+    if not target.accounts or target.ports == set():
+        return
+    conditions = [PolicyCondition(keys.ACCOUNT, values=["/".join(account) for account in target.accounts])]
+    if target.ports is not None:
+        conditions.append(PolicyCondition(keys.PORT, values=[str(port) for port in sorted(target.ports)]))
+    operations = [PolicyAlternative(list(_to_conditions(match))) for match in target.requests]
+    if rule := extend_rule(document, draft, "spec.sources", PolicyRule(conditions, operations or None), True):
+        yield rule
+
+
+def _to_conditions(match: ServiceRouteHTTPMatch) -> Iterator[PolicyCondition]:
+    yield PolicyCondition(keys.METHOD, values=match.methods or [WILDCARD])
+    if match.path_regex:
+        yield PolicyCondition(keys.PATH_REGEX, values=[match.path_regex])
+    for header in match.header or ():
+        yield PolicyCondition(f"{keys.HEADER_REGEX}[{header.name}]", values=[header.regex])
+
+
+def _read_target(document: Document, draft: Draft, spec: Fields) -> _Target:
     namespace = document.reference.namespace
-    callers = [name for item in spec.objects("sources") for name in _read_account(document, item).certain]
+    accounts = [_read_account(document, item) for item in spec.objects("sources")]
     requests, port_sets = [], []
     for item in spec.objects("rules") or spec.objects("specs"):
         kind = "TCPRoute" if item.peek("kind") == "TCPRoute" else "HTTPRouteGroup"
@@ -159,16 +210,9 @@ def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[A
             port_sets.append(_read_ports(item, "name", draft.tcp_routes.get((namespace, name), ())))
             item.ignore("kind", "name", "apiGroup", "matches")
             continue
-        requests += [
-            compose_permission(True, _to_permission(match))
-            for match in _resolve_matches(draft, _check_kind(item), namespace)
-        ]
-    try:
-        check_permissions("", "", requests)
-    except RpcError as error:
-        raise spec.refuse("rules", f"generate an invalid permission: {error.text.partition('].')[2]}") from None
+        requests += _resolve_matches(draft, _check_kind(item), namespace)
     ports = {port for item in port_sets for port in item or ()} if port_sets and all(port_sets) else None
-    return AccessRule(True, tuple(callers), tuple(requests)), ports
+    return _Target(accounts, requests, ports)
 
 
 def _read_ports(fields: Fields, name: str, values: Sequence[Any]) -> set[int] | None:
@@ -179,37 +223,33 @@ def _read_ports(fields: Fields, name: str, values: Sequence[Any]) -> set[int] | 
     return set(map(int, values)) or None
 
 
-def _limit_to_ports(
-    document: Document, draft: Draft, service: str, rule: AccessRule, ports: set[int] | None
-) -> AccessRule:
-    """Return a rule that holds only at some ports of a service. Raises DocumentRefused."""
-    if ports is None:
-        return rule
-    known = draft.names.listening_ports(service)
-    if known and set(known) <= ports:
-        return rule
-    if not ports:
-        return ALLOW_NOTHING
-    if rule.requests or draft.names.protocol(service) in L7_PROTOCOLS:
-        header = compose_header(Computed(Port(tuple(sorted(ports))), True), assumed=False)
-        matches = [item.http for item in rule.requests or [compose_permission(True)] if item.http is not None]
-        limited = (msgspec.structs.replace(http, header=[*(http.header or ()), header]) for http in matches)
-        return rule._replace(requests=tuple(compose_permission(True, http) for http in limited))
-    if known:
-        document.note("", f"allows nothing at {service}, which has other ports, too", DENIES_MORE)
-        return ALLOW_NOTHING
-    document.reject("", f"has no counterpart for some of the ports of {service}, whose protocol is tcp")
-    return rule
+def _add_intentions(document: Document, draft: Draft, service: str, target: _Target) -> bool:
+    """Add a target as an access rule if that says the same, and return whether it does. Raises DocumentRefused."""
+    matches = list(map(_to_permission, target.requests))
+    if target.ports and (matches or draft.names.protocol(service) in L7_PROTOCOLS):
+        header = compose_header(Computed(Port(tuple(sorted(target.ports))), True), assumed=False)
+        matches = matches or [IntentionHTTPPermission(path_prefix="/")]
+        matches = [msgspec.structs.replace(http, header=[*(http.header or ()), header]) for http in matches]
+    elif target.ports and not document.names.in_kubernetes:
+        return False
+    permissions = [compose_permission(True, http) for http in matches]
+    try:
+        check_permissions("", "", permissions)
+    except RpcError as error:
+        reason = f"generate an invalid permission: {error.text.partition('].')[2]}"
+        raise document.refuse("spec.rules", reason) from None
+    callers = () if target.ports == set() else tuple(document.names.account(*item) for item in target.accounts)
+    draft.add_rules(document, [service], [AccessRule(True, callers, tuple(permissions) if callers else ())])
+    return True
 
 
-def _read_account(document: Document, fields: Fields) -> Callers:
-    """Return the services that a service account is the identity of."""
+def _read_account(document: Document, fields: Fields) -> tuple[str, str]:
+    """Return the namespace and name of a service account."""
     if fields.string("kind", "ServiceAccount") != "ServiceAccount":
         raise fields.refuse("kind", "must be ServiceAccount")
-    namespace, name = fields.string("namespace", document.reference.namespace), fields.required("name")
-    service = [document.names.account(namespace, name)]
-    is_name = re.fullmatch(r"[\w.-]+/[\w.-]+", f"{namespace}/{name}") is not None
-    return (document.names.callers([f"/ns/{namespace}/sa/{name}"]) if is_name else None) or Callers(service, service)
+    account = fields.string("namespace", document.reference.namespace), fields.required("name")
+    document.names.account(*account)  # Servers of earlier releases need it.
+    return account
 
 
 def _to_permission(match: ServiceRouteHTTPMatch) -> IntentionHTTPPermission:

@@ -130,6 +130,8 @@ class Outcome(NamedTuple):
     """Earlier documents and entries of this owner that are missing in the submission."""
     concerned: Mapping[EntryKey, Any] = {}
     """The entries that the submission covers, changed or not."""
+    is_handover: bool = False
+    """Whether new workload policies replace other entries, which must stay if those cannot be written."""
 
 
 class Rejected(Exception):

@@ -28,13 +28,11 @@ _DENY_REST = IntentionPermission(action="deny", http=_EVERY_REQUEST)
 
 
 class Token(NamedTuple):
-    """A provider's token, and the header and prefix that carry it; with no provider, no token there is valid."""
+    """A provider's token, and the header and prefix that carry it."""
 
     provider: str
     header: str = "authorization"
     prefix: str = "Bearer "
-    is_partial: bool = False
-    """Whether only some Pods of the service are meant to verify it."""
 
 
 class Issuer(NamedTuple):
@@ -62,7 +60,7 @@ def _permissions_with_tokens(permission: IntentionPermission, tokens: Sequence[T
     if permission.action == "deny" or permission.jwt is not None:
         yield permission
         return
-    for name in dict.fromkeys(token.provider for token in tokens if token.provider):
+    for name in dict.fromkeys(token.provider for token in tokens):
         requirement = IntentionJWTRequirement(providers=[IntentionJWTProvider(name=name)])
         yield msgspec.structs.replace(permission, jwt=requirement)
     http = permission.http or _EVERY_REQUEST

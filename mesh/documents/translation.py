@@ -33,10 +33,10 @@ TRANSLATORS: dict[tuple[str, str], Translator] = {
     **kubernetes.KINDS,
     **consul.KINDS,
     **services.KINDS,
-    **security.KINDS,
     **profiles.KINDS,
     **smi.KINDS,
     **kinds.KINDS,
+    **security.KINDS,
 }
 """The translator of each kind, by the group of its apiVersion and its name."""
 _ORDER = {kind: number for number, kind in enumerate(TRANSLATORS)}

@@ -92,7 +92,7 @@ def selects(entry: WorkloadPolicyConfigEntry, workload: Workload) -> bool:
     if wanted and not (wanted in (ANY_POD, actual) if actual else workload.is_gateway and selector.gateways):
         return False
     return all(workload.label(name) == value for name, value in (selector.labels or {}).items()) and all(
-        _meets(requirement, workload.label(requirement.key)) for requirement in selector.expressions or ()
+        meets(requirement, workload.label(requirement.key)) for requirement in selector.expressions or ()
     )
 
 
@@ -113,7 +113,8 @@ def _has_name(names: Iterable[str], name: str) -> bool:
     return name.lower() in map(str.lower, names)  # The catalog ignores case, so another spelling is the same service.
 
 
-def _meets(requirement: LabelRequirement, value: str | None) -> bool:
+def meets(requirement: LabelRequirement, value: str | None) -> bool:
+    """Return whether the value of a label, or None without it, meets a requirement."""
     if requirement.operator in ("Exists", "DoesNotExist"):
         return (value is not None) == (requirement.operator == "Exists")
     return (value in (requirement.values or ())) == (requirement.operator == "In")

@@ -2,7 +2,6 @@
 
 import msgspec
 
-from mesh.documents.access import DENY_ALL
 from mesh.documents.definitions import BackendPolicy, ListenerPolicy
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
@@ -89,7 +88,7 @@ def translate_gateway_policy(document: Document, draft: Draft) -> None:
             raise target.refuse("", f"is already the target of {other.reference}")
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "the gateway is closed")
-        draft.add_gateway_rule(document, [entry_name], DENY_ALL)
+        draft.close_gateway(document, entry_name)
         return
     gateway = draft.definitions.gateways.get((namespace, name))
     if gateway is None or not any(

@@ -31,7 +31,7 @@ _NOT_RUN = "is not run: that needs lictor to be installed with gateways, and the
 def translate_gateway(document: Document, draft: Draft) -> None:
     """Translate a Gateway. Outside Kubernetes, `lictor connect envoy -gateway=api` defines where it runs."""
     spec, key = document.spec(), (document.reference.namespace, document.reference.name)
-    spec.ignore("selector")
+    selector = spec.raw("selector")
     running = draft.names.istio_gateway(*key)
     if draft.names.in_kubernetes and not running:
         document.note("", _NOT_RUN)
@@ -54,6 +54,7 @@ def translate_gateway(document: Document, draft: Draft) -> None:
                 redirecting.append(ResourceReference(EntryKind.API_GATEWAY, name, listeners[-1].name))
             routed.append(IstioListener(listeners[-1].name, host, frozenset(() if redirects else namespaces)))
     draft.definitions.istio_gateways[key] = routed
+    draft.definitions.gateway_selectors[name] = selector if isinstance(selector, dict) else {}
     entry = APIGatewayConfigEntry(EntryKind.API_GATEWAY, name, listeners, client_address=read_annotation(document))
     if listeners:
         draft.add(document, entry)

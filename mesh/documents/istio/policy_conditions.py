@@ -1,61 +1,121 @@
-"""Reads a rule of an AuthorizationPolicy as lists of conditions: a request matches if it meets all in any one list."""
+"""Reads the rules of an AuthorizationPolicy, and turns them into those of a workload policy."""
 
-import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.documents.document import UNKNOWN, UNSUPPORTED, Fields
+from mesh.computed_headers import parse_pattern
+from mesh.documents.document import DENIES_MORE, UNKNOWN, UNSUPPORTED, Document, Fields
+from mesh.documents.draft import Draft
+from mesh.documents.policies.callers import extend_rule, identity_pattern, in_own_domain
+from mesh.entries.workload_policies import condition_problem
+from mesh.naming import ACCOUNT_DOMAIN
+from mesh.policies import conditions as keys
+from model.structs.workload_policy import PolicyAlternative, PolicyCondition, PolicyRule
 
-MAX_PERMISSIONS = 1000
-"""Maximum number of permissions that one rule may need for each of its sources."""
 _SOURCE = {
-    "principals": "source.principal",
-    "namespaces": "source.namespace",
-    "serviceAccounts": "source.serviceaccount",
-    "requestPrincipals": "request.auth.principal",
+    "principals": keys.PRINCIPAL,
+    "namespaces": keys.NAMESPACE,
+    "serviceAccounts": keys.ACCOUNT,
+    "requestPrincipals": keys.REQUEST_PRINCIPAL,
+    "trustDomains": keys.TRUST_DOMAIN,
+    "ipBlocks": keys.SOURCE_IP,
+    "remoteIpBlocks": keys.REMOTE_IP,
 }
-_UNSUPPORTED_SOURCE = (
-    "ipBlocks",
-    "notIpBlocks",
-    "remoteIpBlocks",
-    "notRemoteIpBlocks",
-    "trustDomains",
-    "notTrustDomains",
-)
-_OPERATION = {"paths": "path", "methods": "method", "hosts": "host", "ports": "destination.port"}
-_KEYS = {*_SOURCE.values(), "destination.port"}
-"""Keys of `when` that are the names of attributes."""
-_CLAIM_KEYS = {"request.auth.audiences": "aud", "request.auth.presenter": "azp"}
+_OPERATION = {"paths": keys.PATH, "methods": keys.METHOD, "hosts": keys.HOST, "ports": keys.PORT}
+_WHEN = {*_SOURCE.values(), *keys.TOKEN_KEYS, keys.DESTINATION_IP, keys.PORT, keys.SERVER_NAME, keys.HEADER}
+"""The attributes that Istio has keys for."""
 _EMPTY = "must not be empty"
-_HEADER = re.compile(r"request\.headers\[(.+)\]")
-_CLAIM = re.compile(r"request\.auth\.claims((?:\[[^\[\]]+\])+)")
 
 
 class Condition(NamedTuple):
-    """The condition that a request's `attribute` matches one of `values`, or none of them if `holds` is false.
+    """The condition that the attribute `key` matches one of `values`, or none of them if `holds` is false.
 
-    The attribute is "" for a `field` without a counterpart. `key` is the name of a header, or the path of a claim.
+    The key is "" for a `field` that cannot be evaluated, for the given `reason`.
     """
 
     field: str
-    attribute: str = ""
+    key: str = ""
     values: tuple[str, ...] = ()
     holds: bool = True
-    key: tuple[str, ...] = ()
     reason: str = UNSUPPORTED
-    """What is wrong with a field without an attribute."""
+
+    def to_policy(self) -> PolicyCondition:
+        """Return it as the condition of a workload policy."""
+        values = list(self.values)
+        return PolicyCondition(self.key, values=values) if self.holds else PolicyCondition(self.key, not_values=values)
+
+    def report(self, document: Document, allows: bool) -> None:
+        """Report that it cannot be evaluated. Raises DocumentRefused where its author can still be asked."""
+        if allows:
+            document.note(self.field, f"{self.reason}, so this rule allows nothing", DENIES_MORE)
+        elif document.is_applied:
+            document.note(self.field, f"{self.reason}, so the rule denies without it", DENIES_MORE)
+        else:
+            raise document.refuse(self.field, f"{self.reason}, and without it more is denied")
 
 
-def read_conditions(rule: Fields) -> list[list[Condition]]:
-    """Return a list of conditions for each pair of a rule's sources and operations. Raises DocumentRefused."""
+class Rule(NamedTuple):
+    """A call matches if it meets all conditions of one of the sources, of one of the operations, and of `common`."""
+
+    field: str
+    sources: Sequence[Sequence[Condition]]
+    operations: Sequence[Sequence[Condition]]
+    common: Sequence[Condition]
+
+
+def read_rule(rule: Fields, domains: Container[str]) -> Rule:
+    """Read a rule; `domains` are the names of the mesh's trust domain. Raises DocumentRefused."""
     empty = [item for name in ("from", "to") if rule.peek(name) == [] for item in _reject(rule, name, _EMPTY)]
     sources = [_read_part(item, "source", _SOURCE) for item in rule.objects("from")] or [[]]
     operations = [_read_part(item, "operation", _OPERATION) for item in rule.objects("to")] or [[]]
     common = [condition for item in rule.objects("when") for condition in _read_when(item)]
     common += [*empty, *_read_unknown(rule)]
-    if len(sources) * len(operations) > MAX_PERMISSIONS:
-        raise rule.refuse("", "has too many combinations of sources and operations")
-    return [[*source, *operation, *common] for source in sources for operation in operations]
+
+    def check(conditions: Sequence[Condition]) -> list[Condition]:
+        return [_check(item, rule.document.reference.namespace, domains) for item in conditions]
+
+    return Rule(rule.path, list(map(check, sources)), list(map(check, operations)), check(common))
+
+
+def compose_rule(document: Document, draft: Draft, rule: Rule, allows: bool) -> PolicyRule | None:
+    """Return a rule as that of a workload policy; None if it matches nothing. Raises DocumentRefused."""
+
+    def compose(parts: Sequence[Sequence[Condition]]) -> list[PolicyAlternative]:
+        for condition in (item for conditions in parts for item in conditions if not item.key):
+            condition.report(document, allows)
+        return [
+            PolicyAlternative([item.to_policy() for item in conditions if item.key] or None)
+            for conditions in parts
+            if not allows or all(item.key for item in conditions)
+        ]
+
+    sources, operations, common = compose(rule.sources), compose(rule.operations), compose([rule.common])
+    if not (sources and operations and common):
+        return None
+    composed = PolicyRule(common[0].conditions, None if PolicyAlternative() in operations else operations, sources)
+    return extend_rule(document, draft, rule.field, composed, allows)
+
+
+def _check(condition: Condition, namespace: str, domains: Container[str]) -> Condition:
+    """Return a condition with its values in the form of workload policies; without a key if they are invalid."""
+    values = condition.values
+    if condition.key == keys.PRINCIPAL:
+        values = tuple(in_own_domain(value, domains) for value in values)
+    elif condition.key == keys.ACCOUNT:
+        values = tuple(value if "/" in value else f"{namespace}/{value}" for value in values)
+    elif condition.key == keys.TRUST_DOMAIN:
+        values = tuple(ACCOUNT_DOMAIN if value in domains else value for value in values)
+    condition = condition._replace(values=values)
+    for value in values if condition.key == keys.PRINCIPAL else ():
+        kind, text = parse_pattern(value)
+        if "*" in text:
+            return Condition(
+                condition.field, reason=f"has no counterpart for {value!r}: * is a pattern only at one end"
+            )
+        if kind == "prefix" and not identity_pattern(condition.key, value) and not domains:
+            return Condition(condition.field, reason=f"has no counterpart for {value!r}, which is a whole trust domain")
+    problem = condition_problem(condition.to_policy()) if condition.key else ""
+    return Condition(condition.field, reason=f"is not valid: {problem}") if problem else condition
 
 
 def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[Condition]:
@@ -68,8 +128,6 @@ def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[Cond
         for field, holds in ((positive, True), (f"not{positive[0].upper()}{positive[1:]}", False))
         if (values := fields.strings(field))
     ]
-    unsupported = _UNSUPPORTED_SOURCE if name == "source" else ()
-    conditions += [Condition(fields.path_of(field)) for field in unsupported if fields.raw(field) not in (None, [])]
     conditions += _read_unknown(fields)
     return [*(conditions or _reject(item, name, _EMPTY)), *_read_unknown(item)]
 
@@ -78,16 +136,12 @@ def _read_when(fields: Fields) -> Iterator[Condition]:
     text, values, others = fields.required("key"), fields.strings("values"), fields.strings("notValues")
     if not values and not others:
         raise fields.refuse("values", "is required")
-    attribute, key = text if text in _KEYS else "", tuple[str, ...]()
-    if header := _HEADER.fullmatch(text):
-        attribute, key = "header", (header[1],)
-    elif claim := _CLAIM.fullmatch(text):
-        attribute, key = "claim", tuple(claim[1][1:-1].split("]["))
-    elif text in _CLAIM_KEYS:
-        attribute, key = "claim", (_CLAIM_KEYS[text],)
+    text = keys.ACCOUNT if text == keys.ACCOUNT.lower() else text
+    key = keys.parse_key(text)
+    is_known = key is not None and key.attribute in _WHEN
     for listed, holds in ((values, True), (others, False)):
         if listed:
-            yield Condition(fields.path_of("key"), attribute, tuple(listed), holds, key)
+            yield Condition(fields.path_of("key"), text if is_known else "", tuple(listed), holds)
     yield from _read_unknown(fields)
 
 

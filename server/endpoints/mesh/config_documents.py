@@ -98,6 +98,8 @@ async def _apply_documents(
                 require_current_servers(
                     context, "policies that deny by patterns, negations or ports", LogFormat.RELEASE_0_7
                 )
+            if outcome.is_handover:
+                require_current_servers(context, "workload policies in place of intentions", LogFormat.RELEASE_0_7)
             try:
                 write_change = partial(_write_entry, context, args.token)
                 rejections = await write_outcome(context, write_change, submitted.submission, outcome, rows, written)

@@ -15,6 +15,8 @@ from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.identities import Grant, ServiceOwners
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.submissions import parse_submission
+from mesh.naming import service_label
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, metadata_key
 from model.go.json import to_json
 from tests.mesh.documents.fake_cluster import Written
 
@@ -71,6 +73,7 @@ class SimulatedCluster:
             former_owner=self._owners.owner,
         )
         self._count = 0
+        self._pods: dict[str, Pod] = {}
 
     def _metadata(self, path: str, **fields: Any) -> dict[str, Any]:
         self._count += 1
@@ -93,9 +96,25 @@ class SimulatedCluster:
         )
         pod = msgspec.convert({"metadata": metadata, "spec": {"serviceAccountName": account or name}}, Pod)
         self._sync._templates.update(None, pod)
+        self._pods["/".join((path, *labels.values()))] = pod
         if self.namespaces.is_shared(self.namespaces.target(namespace)):
             self._owners._granted.add(Grant(namespace, account or name, name))
             self._owners._owners.setdefault(name, set()).add(namespace)
+
+    def describe(self, pod: str) -> tuple[str, str, dict[str, str]]:
+        """Return the service, account and metadata of a Pod, whose name is its path and the values of its labels."""
+        found = self._pods[pod]
+        namespace, account = found.metadata.namespace, found.spec.service_account_name
+        meta = {metadata_key(key): value for key, value in found.metadata.labels.items()}
+        service = service_label(pod.split("/")[1], self.namespaces.target(namespace))
+        return service, f"{namespace}/{account}", {**meta, KUBERNETES_NAMESPACE: namespace, ACCOUNT: account}
+
+    def may(self, caller: str, pod: str, request: str = "GET /", has_account: bool = True, **options: Any) -> bool:
+        """Whether one Pod may call another; a `caller` that is no Pod is a service without an account."""
+        source, account, _ = self.describe(caller) if caller in self._pods else (caller, "", {})
+        service, _, meta = self.describe(pod)
+        meta |= options.pop("meta", {})
+        return self.servers.may(source, request, service, account if has_account else "", meta, **options)
 
     def apply(self, kind: str, path: str, spec: Any, **annotations: str) -> None:
         """Add or replace a document, whose spec may be YAML."""

@@ -7,20 +7,24 @@ from typing import Any
 import msgspec
 import pytest
 import yaml
+from msgspec.structs import force_setattr
 
-from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod
 from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.workloads import PodTemplates
 from mesh.intentions import decide, intentions_of
+from mesh.policies.selection import Workload, mutual_tls_mode, select
 from model.structs.catalog import ServiceRef
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
+from tests.mesh.documents.fake_cluster import Written
 from tests.support.namespaces import namespaces_in_json
 
 WEB = "selector: {matchLabels: {app: web}}"
 LOGIN = f"{{{WEB}, jwtRules: [{{issuer: login, jwksUri: 'http://keys.test'}}]}}"
 NO_POSTS = "action: DENY, rules: [{to: [{operation: {methods: [POST]}}]}]"
 NOT_TEAM = "action: DENY, rules: [{from: [{source: {namespaces: [team]}}]}]"
+CALLERS = ("prod/shop", "team/cart", "team/worker")
 INTENTIONS = "{destination: {name: web}, sources: [%s]}"
 
 
@@ -38,7 +42,13 @@ def cluster() -> SimulatedCluster:
 
 
 def allowed(cluster: SimulatedCluster, request: str = "GET /") -> set[str]:
-    return {name for name in ("shop", "cart", "worker") if cluster.servers.may(name, request)}
+    """The callers that are let in, which must not depend on whether their certificates name their accounts."""
+    new, old = (
+        {path.split("/")[1] for path in CALLERS if cluster.may(path, "prod/web/v1", request, has_account)}
+        for has_account in (True, False)
+    )
+    assert new == old
+    return new
 
 
 @pytest.mark.parametrize(
@@ -62,7 +72,7 @@ async def test_policies_are_resolved_by_pods(cluster: SimulatedCluster, spec: st
 @pytest.mark.parametrize(
     ("kind", "spec", "reason"),
     [
-        ("AuthorizationPolicy", f"{{{WEB}, action: CUSTOM, provider: {{name: opa}}, rules: [{{}}]}}", "CUSTOM"),
+        ("AuthorizationPolicy", f"{{{WEB}, action: CUSTOM, provider: {{name: opa}}, rules: [{{}}]}}", "'opa'"),
         ("AuthorizationPolicy", f"{{{WEB}, action: deny}}", "spec.action"),
         ("AuthorizationPolicy", f"{{{WEB}, rules: [{{form: [{{source: {{namespaces: [a]}}}}]}}]}}", "rules[0].form"),
         ("AuthorizationPolicy", f"{{{WEB}, action: DENY, rules: 7}}", "spec.rules must be a list"),
@@ -90,7 +100,7 @@ async def test_an_unenforceable_policy_closes_the_service(
         assert not allowed(cluster)
         condition = cluster.conditions["prod/a"]
         assert (condition["status"], condition["reason"]) == ("False", "DeniesMore") and reason in condition["message"]
-    assert cluster.servers.may("shop", service="cart")
+    assert cluster.may("prod/shop", "team/cart")
 
 
 async def test_a_traffic_target_without_its_route_group_allows_nothing(cluster: SimulatedCluster) -> None:
@@ -105,9 +115,7 @@ async def test_a_traffic_target_for_one_port_does_not_open_another(cluster: Simu
     cluster.apply("TrafficTarget", "prod/a", "{destination: {name: web, port: 8080}, sources: [{name: shop}]}")
     await cluster.sync()
     assert allowed(cluster) == {"shop"}
-    cluster.add_service("prod/web", 8080, 9090)
-    await cluster.sync()
-    assert not allowed(cluster)
+    assert not cluster.may("prod/shop", "prod/web/v1", port=9090)
 
 
 async def test_a_new_version_that_is_invalid_does_not_leave_the_earlier_one_open(cluster: SimulatedCluster) -> None:
@@ -123,7 +131,7 @@ async def test_connections_are_denied_where_the_protocol_cannot_change(cluster: 
     cluster.servers.put(Kind="ingress-gateway", Name="edge", Listeners=[listener])
     cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, {NO_POSTS}}}")
     await cluster.sync()
-    assert not allowed(cluster) and cluster.conditions["prod/a"]["reason"] == "DeniesMore"
+    assert not allowed(cluster, "") and cluster.conditions["prod/a"]["reason"] == "DeniesMore"
 
 
 @pytest.mark.parametrize("namespace", ["prod", "istio-system"])
@@ -175,42 +183,45 @@ async def test_refused_intentions_deny_the_callers_that_they_restrict_in_other_n
 async def test_a_dry_run_denies_nothing(cluster: SimulatedCluster) -> None:
     cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, {NOT_TEAM}}}", **{"istio.io/dry-run": "true"})
     await cluster.sync()
-    assert not cluster.servers.entries and "dry-run" in cluster.events["prod/a"]
+    (entry,) = cluster.servers.entries.values()
+    assert entry.authorization.dry_run and allowed(cluster) == {"shop", "cart", "worker"} and not cluster.events
 
 
 @pytest.mark.parametrize(
-    "specs",
+    ("specs", "modes"),
     [
-        [f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}", f"{{{WEB}, mtls: {{mode: STRICT}}}}"],
-        [f"{{{WEB}, mtls: {{mode: PERMISSIVE}}, portLevelMtls: {{'8080': {{mode: STRICT}}}}}}"],
-        ["{mtls: {mode: STRICT}}", "{selector: {matchLabels: {version: v2}}, mtls: {mode: PERMISSIVE}}"],
-        ["{mtls: {mode: PERMISSIVE}}", f"{{{WEB}, mtls: {{mode: strict}}}}"],
+        ([f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}", f"{{{WEB}, mtls: {{mode: STRICT}}}}"], "pppp"),
+        ([f"{{{WEB}, mtls: {{mode: STRICT}}}}", f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}"], "ssss"),
+        ([f"{{{WEB}, mtls: {{mode: DISABLE}}, portLevelMtls: {{'8080': {{mode: STRICT}}}}}}"], "spsp"),
+        (["{mtls: {mode: STRICT}}", f"{{{WEB}, portLevelMtls: {{'9090': {{mode: DISABLE}}}}}}"], "spsp"),
+        (["{mtls: {mode: STRICT}}", "{selector: {matchLabels: {version: v2}}, mtls: {mode: PERMISSIVE}}"], "sspp"),
+        (["{mtls: {mode: PERMISSIVE}}", f"{{{WEB}, mtls: {{mode: strict}}}}"], "ssss"),
     ],
 )
-async def test_strict_wins_where_modes_cannot_be_kept_apart(cluster: SimulatedCluster, specs: list[str]) -> None:
+async def test_the_most_specific_mode_holds_and_then_the_oldest(
+    cluster: SimulatedCluster, specs: list[str], modes: str
+) -> None:
+    """`modes` has the initials for two ports of two versions."""
     cluster.add_pod("prod/web", version="v2")
-    for number, spec in enumerate(specs):
-        cluster.apply("PeerAuthentication", f"prod/{number}", spec)
+    for name, spec in zip("ba", specs, strict=False):
+        cluster.apply("PeerAuthentication", f"prod/{name}", spec)
     await cluster.sync()
-    assert cluster.servers.entries["service-defaults", "web", ""].mutual_tls_mode == "strict"
-    assert "DeniesMore" in {item["reason"] for item in cluster.conditions.values()}
+    selected = (policies_of(cluster, f"prod/web/{version}") for version in ("v1", "v2"))
+    assert "".join(mutual_tls_mode(policies, port)[0] for policies in selected for port in (8080, 9090)) == modes
 
 
-async def test_strict_denies_plain_callers_where_the_defaults_are_permissive(cluster: SimulatedCluster) -> None:
-    cluster.apply("Mesh", "lictor/mesh", "allowEnablingPermissiveMutualTLS: true")
-    cluster.apply("ServiceDefaults", "prod/web", "mutualTLSMode: permissive")
-    cluster.apply("PeerAuthentication", "prod/a", "mtls: {mode: STRICT}")
-    await cluster.sync()
-    assert cluster.servers.entries["service-defaults", "web", ""].envoy_extensions[0].name == "lictor/plain-callers"
-    assert not cluster.servers.may("plain.callers") and cluster.servers.may("shop")
+def policies_of(cluster: SimulatedCluster, pod: str) -> list[Any]:
+    service, _, meta = cluster.describe(pod)
+    stored = (entry for key, entry in cluster.servers.entries.items() if key.kind == "workload-policy")
+    return select(stored, Workload(service, "", meta))
 
 
 async def test_issuers_of_one_name_in_two_namespaces_both_verify_tokens(cluster: SimulatedCluster) -> None:
-    cluster.apply("RequestAuthentication", "team/jwt", LOGIN.replace("web", "cart").replace("keys", "team"))
+    cluster.apply("RequestAuthentication", "team/jwt", "{jwtRules: [{issuer: login, jwksUri: 'http://team.test'}]}")
     cluster.apply("RequestAuthentication", "prod/jwt", LOGIN)
     await cluster.sync()
-    for service, keys in (("web", "http://keys.test"), ("cart", "http://team.test")):
-        (name,) = cluster.servers.entries["service-defaults", service, ""].envoy_extensions[0].arguments["Providers"]
+    for pod, keys in (("prod/web/v1", "http://keys.test"), ("team/cart", "http://team.test")):
+        ((name,),) = (policy.jwt_providers for policy in policies_of(cluster, pod))
         assert cluster.servers.entries["jwt-provider", name, ""].json_web_key_set.remote.uri == keys
 
 
@@ -222,29 +233,121 @@ async def test_a_provider_of_an_earlier_release_keeps_its_name(cluster: Simulate
     assert [name for kind, name, _ in cluster.servers.entries if kind == "jwt-provider"] == ["jwt"]
 
 
+async def test_an_account_is_told_from_others_behind_the_same_service(cluster: SimulatedCluster) -> None:
+    cluster.add_pod("team/cart", "intern", version="v2")
+    source = "{source: {principals: [cluster.local/ns/team/sa/team-cart]}}"
+    cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, rules: [{{from: [{source}]}}]}}")
+    await cluster.sync()
+    assert [cluster.may(caller, "prod/web/v1") for caller in ("team/cart", "team/cart/v2")] == [True, False]
+    assert not cluster.may("team/cart", "prod/web/v1", has_account=False) and not cluster.events
+
+
 @pytest.mark.parametrize(
-    ("path", "spec", "is_open"),
+    ("source", "is_allowed"),
     [
-        ("istio-system/a", f"selector: {{matchLabels: {{istio: ingressgateway}}}}, {NO_POSTS}", False),
-        ("shop/a", "selector: {matchLabels: {app: istio-ingressgateway}}", False),
-        ("shop/a", "selector: {matchLabels: {app: istio-ingressgateway}}, rules: [{}]", True),
-        ("team/a", "selector: {matchLabels: {app: istio-ingressgateway}}", True),
+        ("namespaces: [default]", False),
+        ("principals: [td/ns/prod/sa/billing]", True),
+        ("notPrincipals: [td/ns/prod/sa/billing]", False),
+        ("notNamespaces: [team]", True),
     ],
 )
-def test_a_gateway_that_a_policy_restricts_serves_no_route(path: str, spec: str, is_open: bool) -> None:
+async def test_a_host_counts_as_the_account_of_its_name(
+    cluster: SimulatedCluster, source: str, is_allowed: bool
+) -> None:
+    cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, rules: [{{from: [{{source: {{{source}}}}}]}}]}}")
+    await cluster.sync()
+    assert cluster.may("billing", "prod/web/v1") == is_allowed
+
+
+@pytest.mark.parametrize("spec", [f"{{{WEB}}}", "{}"])
+async def test_a_policy_covers_the_hosts_of_its_services_only(cluster: SimulatedCluster, spec: str) -> None:
+    cluster.apply("AuthorizationPolicy", "prod/a", spec)
+    await cluster.sync()
+    assert [cluster.servers.may("shop", service=name) for name in ("web", "billing")] == [False, True]
+
+
+async def test_intentions_that_overrule_a_policy_are_reported(cluster: SimulatedCluster) -> None:
+    sources = [{"Name": "cart", "Action": "allow"}, {"Name": "shop", "Action": "deny"}]
+    cluster.servers.put(Kind="service-intentions", Name="web", Sources=sources)
+    cluster.apply(
+        "AuthorizationPolicy", "prod/a", f"{{{WEB}, rules: [{{from: [{{source: {{namespaces: [prod]}}}}]}}]}}"
+    )
+    await cluster.sync()
+    assert allowed(cluster) == {"cart"}
+    assert "does not keep cart" in cluster.events["prod/a"] and "does not let shop" in cluster.events["prod/a"]
+
+
+async def test_a_policy_for_a_waypoint_applies_to_the_services_that_use_it(cluster: SimulatedCluster) -> None:
+    cluster._sync._namespace_objects = [Namespace(Metadata("prod", labels={"istio.io/use-waypoint": "hub"}))]
+    for path, target in (("prod/a", "hub"), ("team/a", "hub"), ("prod/b", "other")):
+        cluster.apply("AuthorizationPolicy", path, f"{{targetRefs: [{{kind: Gateway, name: {target}}}], {NOT_TEAM}}}")
+    await cluster.sync()
+    assert allowed(cluster) == {"shop"} and cluster.events.keys() == {"team/a", "prod/b"}
+
+
+async def test_a_rule_about_requests_leaves_a_declared_tcp_alone(cluster: SimulatedCluster) -> None:
+    port = cluster._services.get(("prod", "shop")).spec.ports[0]
+    force_setattr(port, "name", "tcp-shop")
+    cluster.apply("AuthorizationPolicy", "prod/a", f"{{{NO_POSTS}}}")
+    await cluster.sync()
+    assert [key.name for key in cluster.servers.entries if key.kind == "service-defaults"] == ["web"]
+
+
+EDGE = "gateway.shop.istio.edge"
+INGRESS = "selector: {matchLabels: {istio: ingressgateway}}"
+
+
+def with_gateway(path: str, spec: str) -> tuple[Written, Synced]:
     server = "{port: {number: 80, protocol: HTTP}, hosts: ['*']}"
     synced = Synced(
         document("Service", "web", "{selector: {app: web}, ports: [{port: 80}]}"),
         document(
             "Gateway", "edge", f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}", "networking.istio.io/v1"
         ),
-        document(
-            "VirtualService", "web", "{hosts: ['*'], gateways: [edge], http: [{route: [{destination: {host: web}}]}]}"
-        ),
         document("AuthorizationPolicy", path, f"{{{spec}}}", "security.istio.io/v1"),
     )
-    assert (synced.entry("http-route", "shop.web_istio") is not None) == is_open
-    assert ("serves no route" in synced.events.get("a", "")) != is_open
+    written = Written()
+    for name in ("authorizationpolicy", "authorizationpolicy-gateways"):
+        if entry := synced.entry("workload-policy", f"a.{path.partition('/')[0]}.{name}"):
+            written.store(entry)
+    return written, synced
+
+
+@pytest.mark.parametrize(
+    ("path", "spec", "is_open"),
+    [
+        ("istio-system/a", f"{INGRESS}, {NO_POSTS}", False),
+        ("istio-system/a", f"{INGRESS}, action: DENY, rules: [{{to: [{{operation: {{ports: ['8080']}}}}]}}]", False),
+        ("shop/a", INGRESS, False),
+        ("shop/a", f"{INGRESS}, rules: [{{}}]", True),
+        ("shop/a", NO_POSTS, True),
+        ("team/a", INGRESS, True),
+    ],
+)
+def test_a_policy_selects_the_gateways_that_stand_in_for_istios(path: str, spec: str, is_open: bool) -> None:
+    assert with_gateway(path, spec)[0].may("", "POST /", EDGE, port=80) == is_open
+
+
+def test_a_policy_for_the_whole_mesh_names_the_gateways_that_it_leaves_out() -> None:
+    written, synced = with_gateway("istio-system/a", NO_POSTS)
+    assert written.may("", "POST /", EDGE) and f"{EDGE} only with -replace=istio" in synced.events["a"]
+
+
+@pytest.mark.parametrize(
+    ("namespace", "source", "is_allowed"),
+    [
+        ("shop", "principals: [cluster.local/ns/istio-system/sa/istio-ingressgateway-service-account]", True),
+        ("shop", "namespaces: [istio-system]", True),
+        ("shop", "namespaces: [shop]", False),
+        ("shop", "notNamespaces: [istio-system]", False),
+        ("team", "namespaces: [istio-system]", False),
+        ("team", f"principals: [cluster.local/ns/shop/sa/{EDGE}]", True),
+    ],
+)
+def test_a_gateway_calls_as_istios_only_within_its_own_namespace(namespace: str, source: str, is_allowed: bool) -> None:
+    written, _ = with_gateway(f"{namespace}/a", f"rules: [{{from: [{{source: {{{source}}}}}]}}]")
+    for account in ("shop/edge", ""):
+        assert written.may(EDGE, account=account, meta={"k8s-namespace": namespace}) == is_allowed
 
 
 def test_only_the_first_and_last_pod_of_a_template_cause_a_sync() -> None:
@@ -295,4 +398,4 @@ async def test_a_manual_tcp_stays_and_whole_connections_are_denied(cluster: Simu
     cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, {NO_POSTS}}}")
     await cluster.sync()
     assert cluster.servers.entries["service-defaults", "web", ""].protocol == "tcp"
-    assert not allowed(cluster) and cluster.conditions["prod/a"]["reason"] == "DeniesMore"
+    assert not allowed(cluster, "") and "deny whole connections" in cluster.conditions["prod/a"]["message"]

@@ -260,45 +260,6 @@ spec: {hosts: [web], http: [{route: [{destination: {host: web}}]}]}
     assert entry is not None and (entry.protocol, entry.max_inbound_connections, entry.meta) == ("http", 5, None)
 
 
-def test_an_istio_policy_trusts_no_names_or_keys_of_other_namespaces() -> None:
-    services = Informer(cast(KubernetesApi, None), "", Service)
-    for namespace, name in (("shop", "web"), ("shop", "taken"), ("evil", "taken")):
-        about = Metadata(name, namespace)
-        services._store(about.key, Service(about, ServiceSpec(selector={"app": name})))
-    names = cluster_names(
-        services, {}, lambda service, by: "evil" if service == "taken" and by != "evil" else "", NOBODY
-    )
-    text = """
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: %s, namespace: %s}
-spec: {jwtRules: [{issuer: "https://login.example", jwksUri: "https://%s.example/keys"}]}
----
-"""
-    policy = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: all, namespace: shop}
-spec:
-  rules:
-  - from: [{source: {principals: [cluster.local/ns/shop/sa/taken, cluster.local/ns/shop/sa/api]}}]
-  - from: [{source: {requestPrincipals: ["https://login.example/*"]}}]
-"""
-    documents = yaml.safe_load_all(text % ("own", "shop", "shop") + text % ("other", "evil", "evil") + policy)
-    found = {one.key: one.entry for one in translate(documents, names).entries}
-    assert [key for key in found if key[0] == "service-intentions"] == [("service-intentions", "web", "")]
-    said = found["service-intentions", "web", ""]
-    assert {one.name for one in said.sources} == {"api", "*"}
-    trusted = {
-        one.name
-        for source in said.sources
-        for each in source.permissions or ()
-        if each.jwt
-        for one in each.jwt.providers
-    }
-    assert trusted == {"own.shop"}
-
-
 @pytest.mark.parametrize("kind", ["AuthorizationPolicy", "RequestAuthentication", "PeerAuthentication"])
 def test_a_policy_that_selects_no_service_is_reported(kind: str) -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)

@@ -74,9 +74,3 @@ def test_a_consumer_route_is_for_the_callers_in_its_namespace() -> None:
 def test_others_cannot_change_a_consumers_routes() -> None:
     found = synced(CALLER, document("ServiceDefaults", "web.team.consumer", "protocol: tcp"))
     assert found.entry("service-defaults", "web.team.consumer") is None
-
-
-def test_a_namespace_wide_mode_leaves_canaries_alone() -> None:
-    found = synced(document("PeerAuthentication", "default", "mtls: {mode: STRICT}"), route("pages", 80))
-    assert not found.events and found.reasons("pages")["Accepted"] == "Accepted"
-    assert found.entry("service-defaults", "web").mutual_tls_mode == "strict"

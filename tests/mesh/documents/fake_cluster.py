@@ -13,9 +13,14 @@ from mesh.documents.translation import read_reference
 from mesh.entries.plan import key_of
 from mesh.entries.validation import normalize_entry
 from mesh.intentions import for_destination, intentions_of
+from mesh.naming import split_label
+from mesh.policies.calls import PLAIN, Call, is_allowed
+from mesh.policies.decision import Evaluator, IntentionResult, evaluate
+from mesh.policies.rules import compile_policies, named_ports
+from mesh.policies.selection import Workload, default_action, select
 from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
-from model.structs.catalog import ServiceRef
+from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import SourceIntention
 from tests.mesh.documents.istio.policies import allowed_by
 
@@ -88,13 +93,39 @@ class Written:
             key: msgspec.structs.replace(entry, create_index=0, modify_index=0) for key, entry in self.entries.items()
         }
 
-    def may(self, source: str, request: str = "GET /", service: str = "web") -> bool:
-        """Whether a source may make a request."""
+    def may(
+        self,
+        source: str,
+        request: str = "GET /",
+        service: str = "web",
+        account: str = "",
+        meta: Mapping[str, str] = {},
+        port: int = 8080,
+        address: str = "10.0.0.1",
+    ) -> bool:
+        """Whether a source may make a request, or without one a connection, to an instance with the metadata `meta`.
+
+        Services are given by their labels. The source's certificate may have an `account`; "" is a source without any.
+        """
+        caller, destination = ServiceRef(*split_label(source)) if source else PLAIN, ServiceRef(*split_label(service))
+        stored = [entry for key, entry in self.entries.items() if key.kind == "workload-policy"]
+        selected = select(stored, Workload(destination.name, destination.namespace, meta, "gateway" in service))
+        default = default_action(selected) == "allow" if default_action(selected) else self._default_allow
         entries = [entry for (kind, _, _), entry in self.entries.items() if kind == "service-intentions"]
-        for one in for_destination(intentions_of(entries), ServiceRef(service)):
-            if one.source_name in (source, "*"):
-                return allowed_by(one, request, self._default_allow)
-        return self._default_allow
+        intentions = for_destination(intentions_of(entries), destination)
+        intention = next((item for item in intentions if item.source_name in (caller.name, "*")), None)
+        result = IntentionResult(default)
+        if intention is not None:
+            allows = allowed_by(intention, request or "GET /", default)
+            is_forbidden = intention.action == "deny" and intention.destination_name != "*"
+            result = IntentionResult(allows, allows and intention.source_name != "*", is_forbidden)
+        method, _, path = request.partition(" ")
+        attributes = {"request.method": method, "request.path": path, "source.ip": address}
+        call = Call(caller, account, attributes=attributes, headers={}, has_token=False)
+        policies = compile_policies(selected, named_ports(NodeService(meta=dict(meta))))
+        decision = is_allowed(evaluate(policies, Evaluator(call.matches, port, bool(request))), result)
+        assert decision is not None
+        return decision
 
 
 def read(text: str, owner: str = "") -> dict[Reference, StoredDocument]:

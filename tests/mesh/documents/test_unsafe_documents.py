@@ -3,8 +3,8 @@
 import pytest
 
 from mesh.computed_headers import Computed, Port, parse_header
-from mesh.documents.istio.policy_paths import normalized_forms
 from mesh.documents.state import FILES, Rejected
+from mesh.policies.paths import normalized_forms
 from tests.mesh.documents.fake_cluster import Written, read
 from tests.mesh.documents.translations import translated
 
@@ -81,10 +81,7 @@ UNSAFE = [
         document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x, outputPayloadToHeader: b}}]"),
         "forge",
     ),
-    (document("RequestAuthentication", f"jwtRules: [{{{ISSUER}}}]", namespace="prod"), "unknown"),
     (target("rule: []"), "spec.rule"),
-    (target(destination="port: 8080"), "ports of web"),
-    (target(TCP_RULE) + TCP_ROUTE, "ports of web"),
     (target(TCP_RULE), "no such TCPRoute"),
     (target(TCP_RULE) + document("TCPRoute", "matches: {port: 1}"), "matches.port"),
     (target("rules: [{name: a}]") + document("HTTPRouteGroup", "matches: [{path: /a}]"), "matches[0].path"),

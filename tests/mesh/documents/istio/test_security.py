@@ -10,7 +10,7 @@ from mesh.intentions import PLAIN_CALLERS, WILDCARD
 from model.structs.intentions import (
     SourceIntention,
 )
-from tests.mesh.documents.istio.policies import ALLOW, HEAD, WEB, allowed_by, policy
+from tests.mesh.documents.istio.policies import ALLOW, WEB, allowed_by, policy
 from tests.mesh.documents.translations import entries, translated
 
 
@@ -100,16 +100,10 @@ def test_header_host_and_excluded_method_conditions_apply():
     assert not may(one, "a", "GET /", **{":authority": "example.org"}, x_team="blue")
 
 
-def test_the_root_namespace_as_a_source_does_not_match_all_callers():
-    found = translated(policy(f"{{{WEB}, rules: [{{from: [{{source: {{namespaces: [istio-system]}}}}]}}]}}"))
-    (entry,) = (one.entry for one in found.entries)
-    assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")] and found.problems
-
-
 def test_an_unsupported_condition_never_widens_access():
-    unknown = "rules: [{from: [{source: {ipBlocks: [10.0.0.0/8]}}]}]"
+    unknown = "rules: [{when: [{key: 'experimental.envoy.filters.a[b]', values: [c]}]}]"
     found = translated(policy(f"{{{WEB}, {unknown}}}"))
-    assert [(one.field, one.refused) for one in found.problems] == [("spec.rules[0].from[0].source.ipBlocks", False)]
+    assert [(one.field, one.refused) for one in found.problems] == [("spec.rules[0].when[0].key", False)]
     ((entry,),) = [[one.entry for one in found.entries]]
     assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")]
 
@@ -227,11 +221,6 @@ def test_policies_tell_plain_callers_from_those_with_an_identity(source: str, pl
     assert (may(documents, PLAIN_CALLERS, "GET /"), may(documents, "shop", "GET /")) == (plain, meshed)
 
 
-def test_a_dry_run_denies_nothing() -> None:
-    found = translated(f"{HEAD}metadata: {{name: a, annotations: {{istio.io/dry-run: 'true'}}}}\nspec: {{{WEB}}}\n")
-    assert not found.entries and "dry-run" in found.problems[0].reason
-
-
 def test_a_service_verifies_tokens_without_any_policy() -> None:
     (extension,) = entries(LOGIN % "")["service-defaults/web"]["EnvoyExtensions"]
     assert (extension["Name"], extension["Arguments"]) == ("lictor/jwt", {"Providers": ["login"]})
@@ -240,12 +229,10 @@ def test_a_service_verifies_tokens_without_any_policy() -> None:
 @pytest.mark.parametrize(
     ("spec", "field"),
     [
-        (f"{WEB}, action: CUSTOM, rules: [{{}}]", "spec.action"),
-        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{namespaces: [test-*]}}}}]}}]", "namespaces"),
-        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{notNamespaces: [default]}}}}]}}]", "notNamespaces"),
+        (f"{WEB}, action: deny, rules: [{{}}]", "spec.action"),
+        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{principals: [td/ns/*/sa/a]}}}}]}}]", "principals"),
+        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{ipBlocks: [10.0.0.0/33]}}}}]}}]", "ipBlocks"),
         (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{requestPrincipals: ['*']}}}}]}}]", "requestPrincipals"),
-        (f"{WEB}, action: DENY, rules: [{{to: [{{operation: {{ports: ['80']}}}}]}}]", "ports"),
-        ("selector: {matchLabels: {app: istio-ingressgateway}}, action: DENY, rules: [{}]", "spec.selector"),
         ("selector: {matchExpressions: [{key: app}]}, rules: [{}]", "matchExpressions"),
     ],
 )

@@ -275,10 +275,19 @@ async def test_a_denial_that_an_older_leader_would_weaken_waits_for_the_upgrade(
     assert (await submit(server, negated))["Written"]
 
 
-async def test_a_dry_run_policy_creates_no_entry() -> None:
+async def test_a_dry_run_policy_creates_no_intention() -> None:
     server, trial = FakeServer(), policy("a", action="DENY", rules=[{}])
     trial["metadata"]["annotations"] = {"istio.io/dry-run": "true"}
-    assert (await submit(server, trial))["Written"] and names(server) == []
+    assert (await submit(server, trial))["Written"] and names(server) == ["a.default.authorizationpolicy"]
+
+
+async def test_intentions_stay_until_all_servers_know_the_policies_that_replace_them() -> None:
+    server = FakeServer()
+    await submit(server, policy("a", action="DENY", rules=[{}]))
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=LogFormat.RELEASE_0_5))
+    with pytest.raises(RpcError, match="upgrade old first"):
+        await submit(server, policy("a", action="DENY", rules=[{"from": [{"source": {"ipBlocks": ["::/0"]}}]}]))
+    assert names(server) == ["web"] and len(server.store.metadata.list_all(None)[0]) == 2
 
 
 @pytest.mark.parametrize("options", [{"Force": True}, {"Owner": "directory"}])

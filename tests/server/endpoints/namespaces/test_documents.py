@@ -101,7 +101,7 @@ async def test_wildcards_that_keep_their_meaning_still_stand_against_enabling() 
     resource = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceIntentions", "metadata": {"name": "db"}}
     for document in (
         policy("DENY", {}),
-        policy("ALLOW", callers(principals=["*/sa/a"]), ""),
+        policy("ALLOW", callers(principals=["td/ns/default/sa/a"]), ""),
         {**resource, "spec": spec},
     ):
         await submit(server, document)

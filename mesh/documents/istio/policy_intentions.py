@@ -1,8 +1,9 @@
-"""Translates the conditions of an AuthorizationPolicy into access rules for one service.
+"""Translates the rules of an AuthorizationPolicy into access rules for one service, where intentions can say the same.
 
-Where a translation cannot be exact, a rule that denies matches more requests, and one that allows matches fewer.
+Where a translation is not exact, a rule that denies matches more requests, and one that allows matches fewer.
 """
 
+import itertools
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
@@ -10,15 +11,23 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.computed_headers import Claim, Computed, Port, compose_header, parse_pattern
-from mesh.documents.access import WILDCARD, AccessRule, compose_permission
+from mesh.documents.access import ALLOW_NOTHING, WILDCARD, AccessRule, compose_permission
 from mesh.documents.document import DENIES_MORE, Document
-from mesh.documents.istio.policy_conditions import MAX_PERMISSIONS, Condition
-from mesh.documents.istio.policy_paths import normalized_forms
-from mesh.documents.names import ISTIO_ROOT
+from mesh.documents.draft import Draft
+from mesh.documents.istio.policy_conditions import Condition, Rule
+from mesh.documents.policies.callers import (
+    ACCOUNT_KEYS,
+    ANY_IDENTITY,
+    gateways_of_account,
+    identity_pattern,
+    report_other_namespaces,
+)
 from mesh.documents.tokens import Issuer
 from mesh.entries.permissions import check_permissions
 from mesh.entries.traffic import methods_problem
 from mesh.intentions import PLAIN_CALLERS
+from mesh.policies import conditions as keys
+from mesh.policies.paths import normalized_forms
 from model.errors import RpcError
 from model.structs.intentions import (
     IntentionHTTPHeaderPermission,
@@ -29,29 +38,26 @@ from model.structs.intentions import (
     IntentionPermission,
 )
 
-_TRUST_DOMAIN = "cluster.local"
-"""Stands for the mesh's own trust domain in Istio's policies."""
-_ANY_IDENTITY = ("/*", "/ns/*", "/ns/*/sa/*")
-_TOKEN_ATTRIBUTES = ("claim", "request.auth.principal")
-_REQUEST_ATTRIBUTES = ("path", "method", "host", "header", *_TOKEN_ATTRIBUTES)
+MAX_PERMISSIONS = 1000
+"""Maximum number of permissions that one rule may need for each of its sources."""
+MAX_POLICY_PERMISSIONS = 20_000
+"""Maximum number of rules and permissions that one policy may need for a service."""
+_CLAIMS = {keys.AUDIENCES: ("aud",), keys.PRESENTER: ("azp",)}
 
 
 class Destination(NamedTuple):
     """The properties of a service that a rule's translation depends on.
 
-    Tokens from its `issuers` may be valid there; those from the `trusted` ones are valid at all Pods that the policy
-    covers. `ports` includes at least all its port numbers, or is None.
+    Tokens from its `issuers` are valid there; they are None if a workload policy may have others.
     """
 
-    issuers: tuple[Issuer, ...] = ()
-    trusted: tuple[Issuer, ...] = ()
-    ports: tuple[int, ...] | None = None
+    issuers: tuple[Issuer, ...] | None = None
     has_requests: bool = False
     """Whether its protocol is request-based."""
 
 
-class _Unsupported(Exception):
-    """A condition has no counterpart; the message is the reason."""
+class NeedsPolicy(Exception):
+    """Intentions cannot say what a rule says."""
 
 
 class _Match(NamedTuple):
@@ -66,38 +72,58 @@ class _Match(NamedTuple):
 _NO_REQUEST = _Match(headers=(IntentionHTTPHeaderPermission(name=":method", present=True, invert=True),))
 
 
-def translate_conditions(
-    document: Document, conditions: Sequence[Condition], allows: bool, destination: Destination
-) -> AccessRule | None:
-    """Return the rule for requests that meet all conditions; None if it matches none. Raises DocumentRefused."""
-    return _RuleBuilder(document, conditions, allows, destination).build()
+def translate_rules(
+    document: Document, draft: Draft, rules: Sequence[Rule], allows: bool, destination: Destination
+) -> list[AccessRule]:
+    """Return the access rules of a policy. Raises NeedsPolicy and DocumentRefused."""
+    result, size = [ALLOW_NOTHING] if allows else [], 0
+    for rule in rules:
+        for source, operation in itertools.product(rule.sources, rule.operations):
+            built = _RuleBuilder(document, draft, [*source, *operation, *rule.common], allows, destination).build()
+            result += [built] if built is not None else []
+            size += max(1, len(built.requests) if built is not None else 0)
+            if size > MAX_POLICY_PERMISSIONS:
+                raise NeedsPolicy
+    return result
+
+
+def _attribute(condition: Condition) -> str:
+    return condition.key.partition("[")[0]
+
+
+def _names(condition: Condition) -> tuple[str, ...]:
+    """Return the name of a condition's header, or the path of its claim."""
+    key = keys.parse_key(condition.key)
+    return _CLAIMS.get(condition.key) or (key.names if key is not None else ())
 
 
 class _RuleBuilder:
     def __init__(
-        self, document: Document, conditions: Sequence[Condition], allows: bool, destination: Destination
+        self, document: Document, draft: Draft, conditions: Sequence[Condition], allows: bool, destination: Destination
     ) -> None:
         self._document = document
+        self._draft = draft
         self._conditions = conditions
         self._allows = allows
         self._destination = destination
-        self._is_for_requests = any(item.attribute in _REQUEST_ATTRIBUTES for item in conditions)
+        self._is_for_requests = any(_attribute(item) in keys.HTTP_KEYS for item in conditions)
         self._sources = [WILDCARD]
         self._excepted: list[str] = []
         self._is_for_anyone = allows
         self._matches = [_Match()]
 
     def build(self) -> AccessRule | None:
+        """Return the rule for requests that meet all conditions; None if it matches none."""
         for condition in self._conditions:
+            if not condition.key:
+                condition.report(self._document, self._allows)
+                return None
             try:
                 self._add(condition)
-            except _Unsupported as reason:
-                if self._allows:
-                    self._document.note(condition.field, f"{reason}, so this rule allows nothing", DENIES_MORE)
-                    return None
-                if not self._document.is_applied:
-                    raise self._document.refuse(condition.field, f"{reason}, and without it more is denied") from None
-                self._document.note(condition.field, f"{reason}, so the rule denies without it", DENIES_MORE)
+            except NeedsPolicy:
+                if not (self._allows and self._document.names.in_kubernetes):
+                    raise
+                return None  # As in the release that stored it, until the controller submits it again.
         if not self._matches and not self._allows and self._is_for_requests:
             self._matches = [_NO_REQUEST]  # It still denies connections whose requests cannot be read.
         if set(self._sources) <= set(self._excepted) or not self._matches:
@@ -119,24 +145,17 @@ class _RuleBuilder:
         )
         try:
             check_permissions("", "", [permission])
-        except RpcError as error:
-            rule = self._conditions[0].field.partition("]")[0] + "]"
-            raise self._document.refuse(
-                rule, f"generates an invalid permission: {error.text.partition('].')[2]}"
-            ) from None
+        except RpcError:
+            raise NeedsPolicy from None
         return permission
 
     def _add(self, condition: Condition) -> None:
-        if not condition.attribute:
-            raise _Unsupported(condition.reason)
-        if "" in condition.values:
-            raise _Unsupported("has no counterpart for an empty value")
-        if condition.attribute.startswith("source."):
+        if condition.key in ACCOUNT_KEYS:
             self._restrict_callers(condition)
             return
         alternatives = self._translate(condition)
         if len(alternatives) * len(self._matches) > MAX_PERMISSIONS:
-            raise self._document.refuse(condition.field, "has too many combinations with the other conditions")
+            raise NeedsPolicy
         self._matches = [
             _Match(
                 (*first.http, *second.http),
@@ -155,22 +174,24 @@ class _RuleBuilder:
 
     def _translate(self, condition: Condition) -> list[_Match]:
         """Return the matches, one of which a request must meet."""
-        if condition.attribute in _TOKEN_ATTRIBUTES:
+        if _attribute(condition) in keys.TOKEN_KEYS:
             return self._translate_tokens(condition)
-        if condition.attribute == "destination.port":
+        if condition.key == keys.PORT:
             return self._translate_ports(condition)
-        if condition.attribute == "path":
+        if condition.key == keys.PATH:
             return _translate_paths(self._with_normalized_paths(condition))
-        if condition.attribute == "host":
+        if condition.key == keys.HOST:
             port = "(:[0-9]+)?" if self._may_overmatch(condition) else ""
             hosts = "|".join(f"{_expression(host.lower())}{port}" for host in condition.values)
             header = IntentionHTTPHeaderPermission(
                 name=":authority", regex=f"(?i)({hosts})", invert=not condition.holds
             )
             return [_Match(headers=(header,))]
-        if condition.attribute == "method" and condition.holds and not methods_problem(condition.values):
+        if condition.key == keys.METHOD and condition.holds and not methods_problem(condition.values):
             return [_Match(http=(("methods", list(condition.values)),))]
-        name = condition.key[0] if condition.key else ":method"
+        if _attribute(condition) not in (keys.METHOD, keys.HEADER):
+            raise NeedsPolicy
+        (name,) = _names(condition) or (":method",)
         headers = tuple(_header_matches(name, condition, self._may_overmatch(condition)))
         return [_Match(headers=(header,)) for header in headers] if condition.holds else [_Match(headers=headers)]
 
@@ -199,32 +220,18 @@ class _RuleBuilder:
             self._excepted += callers
 
     def _find_callers(self, condition: Condition) -> list[str]:
-        namespace = self._document.reference.namespace
-        patterns = [item for value in condition.values if (item := _identity_pattern(condition, value, namespace))]
-        if any(pattern in _ANY_IDENTITY for pattern in patterns):
+        patterns = [item for value in condition.values if (item := identity_pattern(condition.key, value))]
+        if not ANY_IDENTITY.isdisjoint(patterns):
             return [WILDCARD]
         self._is_for_anyone = False
         callers = self._document.names.callers(patterns)
         if callers is None or (WILDCARD in callers.possible and not condition.holds):
-            raise _Unsupported("has no counterpart: the services behind these callers are unknown")
+            raise NeedsPolicy
+        if any(gateways_of_account(self._draft, pattern) for pattern in patterns):
+            raise NeedsPolicy
         if not self._may_overmatch(condition):
-            self._report_other_namespaces(condition, patterns)
-        if uncertain := sorted(set(callers.possible) - set(callers.certain)):
-            reason = f"cannot be decided for {', '.join(uncertain[:5])}, which other service accounts may also claim"
-            self._document.note(condition.field, f"{reason}; when in doubt, they are denied", DENIES_MORE)
-        return list(callers.possible if self._may_overmatch(condition) else callers.certain)
-
-    def _report_other_namespaces(self, condition: Condition, patterns: Sequence[str]) -> None:
-        """Report callers of other namespaces when services have no namespaces.
-
-        Policies in `default` may just lack their namespace, and those in Istio's root apply to any.
-        """
-        own = self._document.reference.namespace
-        if self._document.names.in_kubernetes or own in ("default", ISTIO_ROOT):
-            return
-        if any(not pattern.startswith(f"/ns/{own}/") for pattern in patterns):
-            reason = "names another namespace, but namespaces do not distinguish services: it matches callers in any"
-            self._document.note(condition.field, reason)
+            report_other_namespaces(self._document, condition.field, patterns)
+        return list(callers.possible)
 
     # Ports and tokens
 
@@ -232,30 +239,19 @@ class _RuleBuilder:
         return compose_header(Computed(condition, holds), assumed=not self._allows)
 
     def _translate_ports(self, condition: Condition) -> list[_Match]:
-        if not all(value.isascii() and value.isdigit() and len(value) <= 5 for value in condition.values):
-            raise _Unsupported("has no counterpart other than port numbers")
-        numbers = tuple(map(int, condition.values))
-        results = {(port in numbers) == condition.holds for port in self._destination.ports or ()}
-        if results == {True}:
-            return [_Match()]
-        if self._is_for_requests or (self._destination.has_requests and results != {False}):
-            return [_Match(headers=(self._computed(Port(numbers), condition.holds),))]
-        if results == {False}:
-            return []
-        raise _Unsupported("has no counterpart for some of the ports of a service whose protocol is tcp")
+        if not (self._is_for_requests or self._destination.has_requests):
+            raise NeedsPolicy
+        return [_Match(headers=(self._computed(Port(tuple(map(int, condition.values))), condition.holds),))]
 
     def _translate_tokens(self, condition: Condition) -> list[_Match]:
-        destination = self._destination
-        claims = [
-            claim
-            for issuer in (destination.issuers if self._may_overmatch(condition) else destination.trusted)
-            if (claim := _claim_of(issuer, condition)).values
-        ]
+        if self._destination.issuers is None:
+            raise NeedsPolicy
+        claims = [claim for issuer in self._destination.issuers if (claim := _claim_of(issuer, condition)).values]
         if not condition.holds:
             return [_Match(headers=tuple(self._computed(claim, False) for claim in claims))]
         if not claims:
             reason = "matches no request without a RequestAuthentication for such tokens"
-            if not self._allows and not self._document.is_applied:
+            if not self._allows:
                 raise self._document.refuse(condition.field, reason)
             self._document.note(condition.field, reason)
         return [match for claim in claims for match in self._claim_matches(claim)]
@@ -274,37 +270,10 @@ class _RuleBuilder:
             yield _Match(headers=(header,), provider=claim.provider)
 
 
-def _identity_pattern(condition: Condition, value: str, namespace: str) -> str:
-    """Return a value as a pattern of `Names.callers`; "" if it matches no identity."""
-    if "?" in value or "[" in value:
-        return ""
-    if condition.attribute == "source.namespace":
-        return "" if "/" in value else f"/ns/{value}/sa/*"
-    if condition.attribute == "source.serviceaccount":
-        own, _, account = value.rpartition("/")
-        if WILDCARD in value:
-            raise _Unsupported(f"has no counterpart for the pattern {value!r}")
-        return f"/ns/{own or namespace}/sa/{account}"
-    kind, text = parse_pattern(value.removeprefix("spiffe://"))
-    domain, slash, rest = text.partition("/")
-    if WILDCARD in text:
-        raise _Unsupported(f"has no counterpart for {value!r}: * is a pattern only at one end")
-    if kind == "suffix":
-        return f"/{rest}" if text.count("/") == 4 else f"*{text}"
-    if kind == "exact":
-        return f"/{rest}"
-    is_own = domain == _TRUST_DOMAIN if slash else _TRUST_DOMAIN.startswith(domain)
-    if "ns/".startswith(rest):
-        if not is_own:
-            raise _Unsupported(f"has no counterpart for {value!r}, which is a whole trust domain")
-        return "/*"
-    return f"/{rest}sa/*" if re.fullmatch("ns/[^/]+/", rest) else f"/{rest}*"
-
-
 def _claim_of(issuer: Issuer, condition: Condition) -> Claim:
     """Return a condition on the tokens of one issuer; it has no values if none of them can match."""
-    if condition.attribute == "claim":
-        return Claim(issuer.provider, condition.key, condition.values, ".".join(condition.key) in issuer.split_claims)
+    if path := _names(condition):
+        return Claim(issuer.provider, path, condition.values, ".".join(path) in issuer.split_claims)
     subjects = (subject for value in condition.values for subject in _subjects(f"{issuer.issuer}/", value))
     return Claim(issuer.provider, ("sub",), tuple(dict.fromkeys(subjects)))
 
@@ -323,7 +292,7 @@ def _subjects(start: str, principal: str) -> Iterator[str]:
         subjects = [principal.removeprefix(start)]
     for subject in subjects:
         if subject.startswith(WILDCARD) or (kind == "suffix" and subject.endswith(WILDCARD)):
-            raise _Unsupported(f"has no counterpart for {principal!r}: * is a pattern only at one end")
+            raise NeedsPolicy
         yield subject
 
 

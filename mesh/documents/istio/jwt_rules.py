@@ -1,0 +1,80 @@
+"""Translates the rules of a RequestAuthentication into JWT providers."""
+
+import base64
+
+from jwt import PyJWKSet
+from jwt.exceptions import PyJWTError
+
+from mesh.documents.document import Fields
+from mesh.entries.jwt_providers import normalize_provider
+from model.errors import RpcError
+from model.kinds import EntryKind
+from model.structs.jwt import (
+    JSONWebKeySet,
+    JWTForwardingConfig,
+    JWTLocation,
+    JWTLocationCookie,
+    JWTLocationHeader,
+    JWTLocationQueryParam,
+    JWTProviderConfigEntry,
+    LocalJWKS,
+    RemoteJWKS,
+)
+
+
+def read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
+    """Return the provider for one of `jwtRules`. Raises DocumentRefused."""
+    issuer = rule.required("issuer")
+    forwards = rule.flag("forwardOriginalToken")
+    locations = [
+        JWTLocation(
+            header=JWTLocationHeader(name=item.required("name"), value_prefix=item.string("prefix"), forward=forwards)
+        )
+        for item in rule.objects("fromHeaders")
+    ]
+    locations += [JWTLocation(query_param=JWTLocationQueryParam(name=item)) for item in rule.strings("fromParams")]
+    locations += [JWTLocation(cookie=JWTLocationCookie(name=item)) for item in rule.strings("fromCookies")]
+    if forwards and not locations:
+        locations = [JWTLocation(header=JWTLocationHeader(name="Authorization", value_prefix="Bearer ", forward=True))]
+    payload = rule.string("outputPayloadToHeader")
+    if payload and not forwards:  # Proxies verify twice; the second pass removes the header and finds no token.
+        rule.document.note(rule.path_of("outputPayloadToHeader"), "is set only with forwardOriginalToken")
+    if rule.raw("outputClaimToHeaders"):
+        rule.document.reject(rule.path_of("outputClaimToHeaders"), "has no counterpart, and callers could forge them")
+    if payload and isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):
+        # Proxies leave such a provider out, and so would not remove its header from requests.
+        rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {payload}")
+    provider = JWTProviderConfigEntry(
+        kind=EntryKind.JWT_PROVIDER,
+        name=name,
+        issuer=issuer,
+        audiences=rule.strings("audiences") or None,
+        locations=locations or None,
+        json_web_key_set=_read_keys(rule),
+        forwarding=JWTForwardingConfig(header_name=payload) if payload else None,
+    )
+    try:
+        normalize_provider(provider)
+    except RpcError as error:
+        raise rule.refuse("", f"generates an invalid entry jwt-provider/{name}: {error.text}") from None
+    return provider
+
+
+def _has_keys(text: str) -> bool:
+    try:
+        PyJWKSet.from_json(text)
+    except (PyJWTError, ValueError, TypeError, AttributeError, KeyError, RecursionError):
+        return False
+    return True
+
+
+def _read_keys(rule: Fields) -> JSONWebKeySet:
+    local = rule.string("jwks")
+    if local:
+        rule.report_unsupported("has no effect together with jwks", "jwksUri", "jwks_uri", "timeout")
+        return JSONWebKeySet(local=LocalJWKS(jwks=base64.b64encode(local.encode("utf-8", "replace")).decode()))
+    timeout = rule.duration("timeout")
+    uri = rule.string("jwksUri")
+    if not uri:
+        raise rule.refuse("jwksUri", "is required, unless jwks has the keys")
+    return JSONWebKeySet(remote=RemoteJWKS(uri=uri, request_timeout_ms=timeout // 1_000_000))

@@ -1,0 +1,7 @@
+"""Workload policies from any kind of document. Pure.
+
+scope        what a document selects, and the policies that wait for their entries
+callers      conditions on accounts, extended to the callers whose certificates name none
+composition  the entries of all policies, and how they add up with the documents that become intentions
+handover     the order of writes when policies replace the intentions of the same documents
+"""

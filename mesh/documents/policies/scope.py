@@ -1,0 +1,113 @@
+"""The proxies that a document selects, and its policy for them."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from mesh.documents.access import WILDCARD
+from mesh.documents.document import Document
+from mesh.documents.names import APP_LABELS
+from mesh.naming import split_label
+from model.namespaces import spelled
+from model.structs.workload_policy import LabelRequirement, WorkloadPolicyConfigEntry, WorkloadSelector
+
+
+class Scope(NamedTuple):
+    """What a document applies to: sidecars, by `selectors` with the namespaces of their entries, and `gateways`.
+
+    `services` are known to have such sidecars; `*` stands for all of `default`. If it `is_exact`, they have no others,
+    so intentions can say the same. It `selects` by labels or by name; otherwise it covers a whole namespace.
+    """
+
+    selectors: Sequence[tuple[str, WorkloadSelector]] = ()
+    services: Sequence[str] = ()
+    gateways: Sequence[str] = ()
+    selects: bool = True
+    is_exact: bool = False
+    is_open_ended: bool = False
+    """Whether any other service may have such sidecars, too."""
+
+    def may_cover(self, service: str) -> bool:
+        """Return whether it may apply to instances of a service."""
+        return self.is_open_ended or WILDCARD in self.services or service in self.services
+
+
+class Policy(NamedTuple):
+    """The `content` of a document's entries, which lacks their name and selector.
+
+    If it `is_spare`, the document becomes intentions and defaults, and the policy is needed only beside other policies.
+    `related` documents have contributed to it.
+    """
+
+    document: Document
+    scope: Scope
+    content: WorkloadPolicyConfigEntry
+    is_spare: bool = False
+    related: Sequence[Document] = ()
+
+
+def select_namespace(document: Document, everywhere: bool = False) -> Scope:
+    """Return the scope of a document's whole namespace, or of the whole mesh."""
+    names, namespace = document.names, document.reference.namespace
+    selection = names.selection(namespace, {}, everywhere)
+    services, gateways = (selection.services, selection.gateways) if selection is not None else ((), ())
+    if everywhere:
+        selector = WorkloadSelector(all_namespaces=True)
+        return Scope(
+            [("", selector)],
+            [WILDCARD, *(services if names.is_applied() else ())],
+            gateways,
+            False,
+            not names.is_applied(),
+        )
+    known = names.inside(namespace)
+    if known is not None and not names.is_applied():
+        return Scope([("", WorkloadSelector())], known, selects=False, is_exact=True)
+    if not names.is_applied():  # The services that the namespace's other documents name are added later.
+        selector = WorkloadSelector(all_namespaces=True, hosts=[f"{namespace}/*"], kubernetes_namespace=namespace)
+        return Scope([("", selector)], selects=False)
+    target = names.namespace(namespace)
+    hosts = [f"{target}/*"] if target and names.is_mirrored(namespace) else spell_services(services)
+    selector = WorkloadSelector(hosts=hosts or None, kubernetes_namespace=namespace)
+    return Scope([(target, selector)], services, gateways, selects=False)
+
+
+def select_labels(
+    document: Document,
+    labels: Mapping[str, str],
+    expressions: Sequence[LabelRequirement] = (),
+    everywhere: bool = False,
+) -> Scope:
+    """Return the scope of the Pods with some labels, in a document's namespace or `everywhere`."""
+    if not labels and not expressions:
+        return select_namespace(document, everywhere)
+    names, namespace = document.names, document.reference.namespace
+    selection = names.selection(namespace, labels, everywhere, expressions)
+    conditions = {"labels": dict(labels) or None, "expressions": list(expressions) or None}
+    if not names.is_applied():
+        if selection is not None:
+            return select_services(document, selection.services)
+        services = [labels[label] for label in APP_LABELS if label in labels][:1]
+        selector = WorkloadSelector(all_namespaces=everywhere, **conditions)  # type: ignore[arg-type]
+        return Scope([("", selector)], services, is_open_ended=not services)
+    services, gateways = (list(selection.services), selection.gateways) if selection is not None else ([], ())
+    selector = WorkloadSelector(
+        all_namespaces=everywhere,
+        hosts=spell_services(services) or None,
+        kubernetes_namespace=WILDCARD if everywhere else namespace,
+        **conditions,  # type: ignore[arg-type]
+    )
+    return Scope([("" if everywhere else names.namespace(namespace), selector)], services, gateways)
+
+
+def select_services(document: Document, services: Sequence[str]) -> Scope:
+    """Return the scope of all instances of some services."""
+    by_namespace: dict[str, list[str]] = {}
+    for service in services:
+        by_namespace.setdefault(split_label(service)[1], []).append(service)
+    selectors = [(namespace, WorkloadSelector(services=listed)) for namespace, listed in by_namespace.items()]
+    return Scope(selectors, services, is_exact=not document.names.is_applied())
+
+
+def spell_services(services: Iterable[str]) -> list[str]:
+    """Return services as `NAMESPACE/NAME`."""
+    return [f"{spelled(namespace)}/{name}" for name, namespace in map(split_label, services)]
