@@ -1,5 +1,6 @@
 """Namespaces and the rights of accounts, with real servers."""
 
+import asyncio
 import contextlib
 import json
 import time
@@ -119,6 +120,7 @@ async def test_a_label_moves_a_namespace_with_the_tokens_of_its_running_pods(
             login_meta = {"Meta": {"pod": "prod/a", "pod-uid": "prod-a"}}
             tokens[name] = (await client.call("POST", "/v1/acl/login", None, login | login_meta))["SecretID"]
         monkeypatch.setattr(PodTokens, "_list", lambda self: client.get("/v1/acl/tokens", authmethod="j"))
+        monkeypatch.setattr(PodTokens, "delete_stale", lambda self: asyncio.sleep(0))  # It would delete the second.
         cluster = Cluster(client, "k")
         cluster.label("evil")
         cluster.add_service("prod/web", "10.96.0.1", app="web")
