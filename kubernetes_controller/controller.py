@@ -102,6 +102,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether Gateways of the Gateway API are run."""
     peering: bool = False
     """Whether PeeringAcceptors and PeeringDialers take effect."""
+    account_identities: bool = True
+    """Whether the certificates of Pods name their service accounts."""
     reviewer: Reviewer | None = None
     """How the servers verify Pods' accounts; None if the injection's auth method is managed externally."""
 
@@ -258,7 +260,8 @@ class Controller:
         method, reviewer = self._injection.auth_method, self._settings.reviewer
         kubernetes = await _retry(self._cluster_uid)
         if method and reviewer is not None:
-            await _retry(lambda: allow_logins(self._cluster, method, kubernetes, reviewer))
+            has_accounts = self._settings.account_identities
+            await _retry(lambda: allow_logins(self._cluster, method, kubernetes, reviewer, has_accounts))
         replacement = self._injection.replacement
         await _retry(lambda: write_defaults(self._cluster, replacement.entry, replacement.meshes))
         options, defaults = self._settings.options, self._injection.defaults

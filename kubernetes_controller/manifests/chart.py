@@ -109,6 +109,7 @@ _CHOICES = TemplateValues(
     inject_all=Expression("$values.connectInject.default"),
     names_transparency=Expression('kindIs "bool" $transparent'),
     transparent="{{ $transparent }}",
+    omits_accounts=Expression("not $values.connectInject.accountIdentities"),
     names_mirroring=Expression('or (kindIs "bool" $namespaces) (not $mirroring.mirroringK8S)'),
     mirror_namespaces="{{ and $mirroring.mirroringK8S $namespaces }}",
     has_mirror_prefix=Expression("$mirroring.mirroringK8SPrefix"),

@@ -125,6 +125,12 @@ SETTINGS = (
         {"type": ["boolean", "null"]},
     ),
     Setting(
+        "connectInject.accountIdentities",
+        True,
+        "Name the service account in the certificates of Pods, which HTTP services of Consul peers do not expect.",
+        _BOOL,
+    ),
+    Setting(
         "connectInject.consulNamespaces.mirroringK8S",
         True,
         "Give each Kubernetes namespace a namespace of the same name.",

@@ -157,6 +157,7 @@ def _deployment(values: TemplateValues) -> str:
         Conditional(values.replaces_istio, f"-replace={switches.ISTIO}"),
         Conditional(values.replaces_linkerd, f"-replace={switches.LINKERD}"),
         Conditional(values.names_transparency, f"-transparent={values.transparent}"),
+        Conditional(values.omits_accounts, "-account-identities=false"),
         Conditional(values.names_mirroring, f"-mirror-namespaces={values.mirror_namespaces}"),
         Conditional(values.has_mirror_prefix, f"-mirror-prefix={values.mirror_prefix}"),
         Conditional(values.names_destination, f"-destination-namespace={values.destination_namespace}"),

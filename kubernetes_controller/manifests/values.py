@@ -55,6 +55,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     mirror_namespaces: bool | None = None
     """None: the controller decides."""
     mirror_prefix: str = ""
+    account_identities: bool = True
     destination_namespace: str = "default"
     proxies: str = "pod"
     """The proxy mode: `pod`, `node`, or `both`."""
@@ -201,6 +202,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             inject_all=self.inject_all,
             names_transparency=self.transparent is not None,
             transparent=str(self.transparent).lower(),
+            omits_accounts=not self.account_identities,
             names_mirroring=self.mirror_namespaces is not None,
             mirror_namespaces=str(self.mirror_namespaces).lower(),
             has_mirror_prefix=bool(self.mirror_prefix),
@@ -295,6 +297,7 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the webhook sees every Pod: it cannot select namespaces by Linkerd's annotation."""
     names_transparency: Condition
     transparent: str
+    omits_accounts: Condition
     names_mirroring: Condition
     mirror_namespaces: str
     has_mirror_prefix: Condition

@@ -49,8 +49,13 @@ async def is_acl_enabled(cluster: AsyncApiClient) -> bool:
     return True
 
 
-async def allow_logins(cluster: AsyncApiClient, name: str, kubernetes: str, reviewer: Reviewer) -> None:
-    """Write the auth method `name` of the Kubernetes cluster `kubernetes`. Raises ApiError."""
+async def allow_logins(
+    cluster: AsyncApiClient, name: str, kubernetes: str, reviewer: Reviewer, has_accounts: bool = True
+) -> None:
+    """Write the auth method `name` of the Kubernetes cluster `kubernetes`. Raises ApiError.
+
+    With `has_accounts`, its tokens record their service accounts.
+    """
     method = {
         "Name": name,
         "Type": "kubernetes",
@@ -59,7 +64,7 @@ async def allow_logins(cluster: AsyncApiClient, name: str, kubernetes: str, revi
             "Host": reviewer.url,
             "CACert": reviewer.authority,
             "ServiceAccountJWT": reviewer.token,
-            "AccountIdentities": True,
+            **({"AccountIdentities": True} if has_accounts else {}),
         },
     }
     existing = await cluster.get(f"/v1/acl/auth-method/{name}")

@@ -135,6 +135,7 @@ class Draft:
     def add_further(self, service: NodeService) -> "Draft":
         """Return the draft for another registration of the Pod, which has its own listeners and extensions."""
         draft = Draft(self.registration._replace(service=service), self._results)
+        self.dependencies |= draft.dependencies  # Those of its upstreams.
         draft.dependencies, draft.routes, draft.peers = self.dependencies, self.routes, self.peers
         draft.clusters, draft.endpoints, draft.certificates = self.clusters, self.endpoints, self.certificates
         self.further.append(draft)

@@ -50,6 +50,9 @@ def test_two_kubernetes_clusters_never_share_an_auth_method() -> None:
         with pytest.raises(ApiError, match=r"already exists.*-auth-method"):
             await allow_logins(cluster, "kubernetes", "there", Reviewer("https://b", "ca", "token"))
         assert servers.there["/v1/acl/auth-method/kubernetes"]["Config"]["ServiceAccountJWT"] == "renewed"
+        assert servers.there["/v1/acl/auth-method/kubernetes"]["Config"]["AccountIdentities"]
+        await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "token"), has_accounts=False)
+        assert "AccountIdentities" not in servers.there["/v1/acl/auth-method/kubernetes"]["Config"]
 
     asyncio.run(run())
 

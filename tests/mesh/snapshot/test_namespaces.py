@@ -10,9 +10,10 @@ from mesh.envoy.resource import CLUSTER
 from mesh.snapshot.compat import compose_document, parse_snapshot
 from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Chain, NamespacesEnabled
-from mesh.snapshot.draft import Registration, Unavailable
+from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import HttpProxy, Snapshot, TcpProxy
 from model.errors import RpcError
+from model.scoped_ids import ScopedID
 from model.structs.catalog import NodeService
 from tests.mesh.snapshot.world import TRUST, World, cluster, listener, table
 
@@ -141,6 +142,12 @@ async def test_an_address_of_a_service_that_is_being_moved_leads_to_its_old_name
     snapshot = await world.compose(await world.sidecar("staging/web", "10.0.0.5", Mode="transparent"))
     chains = [chain for chain in listener(snapshot, "outbound_listener").chains if "10.0.0.4" in chain.addresses]
     assert {chain.stat_prefix for chain in chains} == {"upstream.cache.default.default.dc1"}
+
+
+async def test_a_moved_pod_with_an_upstream_still_serves_its_old_name(world: World) -> None:
+    old, new = [await world.sidecar(path, Upstreams=[upstream(1, "prod")]) for path in ("web", "prod/web")]
+    snapshot = await world.compose(new, PodServices(ScopedID(old.id, ""), new, (old,)))
+    assert [(service.name, service.namespace) for service in snapshot.further_services] == [("web", "")]
 
 
 async def test_an_extension_of_an_upstream_applies_only_to_that_namespace(world: World) -> None:

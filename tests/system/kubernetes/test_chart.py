@@ -68,9 +68,9 @@ GATEWAYS: dict[str, Any] = {
         (
             {
                 "global": {"enableConsulNamespaces": True},
-                "connectInject": {"consulNamespaces": {"mirroringK8SPrefix": "k8s-"}},
+                "connectInject": {"consulNamespaces": {"mirroringK8SPrefix": "k8s-"}, "accountIdentities": False},
             },
-            Values(mirror_namespaces=True, mirror_prefix="k8s-"),
+            Values(mirror_namespaces=True, mirror_prefix="k8s-", account_identities=False),
         ),
         (
             {"connectInject": {"consulNamespaces": {"mirroringK8S": False, "consulDestinationNamespace": "pods"}}},

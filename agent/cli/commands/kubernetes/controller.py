@@ -155,6 +155,7 @@ def controller(flags: Flags) -> int:
         auto_mirroring=flags["mirror-namespaces"] is None and not stored(destination),
         listen=("", flags["port"]),
         reviewer=token_reviewer,
+        account_identities=flags["account-identities"],
         show_in=flags["show-in"],
         gateways=flags["gateways"],
         peering=flags["peering"],

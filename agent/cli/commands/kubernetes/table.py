@@ -26,6 +26,13 @@ _TRANSPARENT = F(
     "bool",
     None,
 )
+_ACCOUNTS = F(
+    "account-identities",
+    "Name the service account in the certificates of Pods. Set it to false while they call HTTP services of a Consul "
+    "peer, or built-in proxies of lictor 0.6.",
+    "bool",
+    True,
+)
 _MIRRORING = (
     F(
         "mirror-namespaces",
@@ -124,6 +131,7 @@ COMMANDS: dict[str, Command] = {
             F("terminating-secret", "Secret to mount in terminating gateways at /consul/userconfig/NAME.", "list"),
             _TRANSPARENT,
             *_MIRRORING,
+            _ACCOUNTS,
         ),
         about="""
 Prints all objects of an installation: read it, store it in Git, or pipe it into kubectl. It contains no
@@ -197,6 +205,7 @@ consul.hashicorp.com/connect-inject disables it, and prints all other manifests 
             F("token-review", "Directory with the service account that may verify the tokens of Pods.", names="file"),
             _TRANSPARENT,
             *_MIRRORING,
+            _ACCOUNTS,
             _METHOD,
         ),
         about="""
