@@ -61,7 +61,7 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
         outcomes = {
             mesh.policies.decide(call, item, intention, mesh.default_allow).is_allowed
             for call in calls
-            for item in instances
+            for item in mesh.policies.find_distinct(instances)
         }
         allowed, is_partial = outcomes == {True}, outcomes not in ({True}, {False})
     if intention is None:

@@ -1,6 +1,6 @@
 """Evaluates many policies for many services, in time that grows with their sum.
 
-A policy is found by a label or a name that it requires, and evaluated once for each caller. Instances that no
+A policy is found by the labels or a name that it requires, and evaluated once for each caller. Instances that no
 selector distinguishes share one result.
 """
 
@@ -17,12 +17,14 @@ from mesh.policies.formulas import UNKNOWN, any_of
 from mesh.policies.identities import name_patterns
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
 from mesh.policies.selection import ANY_POD, Workload, default_action, select, selects, workload_of
-from mesh.services.labels import KUBERNETES_NAMESPACE
+from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key
 from mesh.snapshot.requests import Policy
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.catalog import NodeService
 from model.structs.workload_policy import WorkloadPolicyConfigEntry as Entry
+
+_Key = frozenset[tuple[str, str]] | str | None
 
 
 def admits_plain_callers(entry: Entry) -> bool:
@@ -58,12 +60,14 @@ class _Group:
     def __init__(self, entries: Iterable[Entry], bare: Workload) -> None:
         self.common: list[Entry] = []
         """Those that select all of the instances."""
-        self.by_key: dict[tuple[str, str] | str | None, list[Entry]] = {}
-        """The others by one of their labels, by the names in them, or else under None."""
+        self.by_key: dict[_Key, list[Entry]] = {}
+        """The others by their labels, by the names in them, or else under None."""
         self.labels: set[str] = set()
+        self._label_sets: set[frozenset[str]] = set()
         self.has_names = self.has_ports = False
         for entry in entries:
             self._add(entry, bare)
+        self.meta_keys = tuple(map(metadata_key, self.labels))
         self.common = select(self.common, bare)
         first_default = next((entry for entry in self.common if entry.default_action), None)
         self.ranked = [entry for entry in self.common if entry is first_default or _is_fallback(entry)]
@@ -77,10 +81,11 @@ class _Group:
         self.has_ports = self.has_ports or bool(ports) or _has_port_condition(entry)
         self.has_names = self.has_names or bool(names)
         self.labels.update(selector.labels or (), (item.key for item in selector.expressions or ()))
-        keys: list[tuple[str, str] | str | None] = [name.lower() for name in names if name != "*"]
+        keys: list[_Key] = [name.lower() for name in names if name != "*"]
         is_for_all_hosts = "*" in names and not bare.kubernetes_namespace
         if selector.labels and not is_for_all_hosts:
-            keys.append(min(selector.labels.items()))
+            keys.append(frozenset(selector.labels.items()))
+            self._label_sets.add(frozenset(selector.labels))
         elif selector.expressions or is_for_all_hosts or not all(map(str.isdigit, ports)):
             keys.append(None)
         elif selects(entry, bare):
@@ -90,7 +95,8 @@ class _Group:
             self.by_key.setdefault(key, []).append(entry)
 
     def find_specific(self, workload: Workload) -> Iterable[Entry]:
-        keys = (None, workload.name.lower(), *((label, workload.label(label) or "") for label in self.labels))
+        labelled = (frozenset((name, workload.label(name) or "") for name in names) for names in self._label_sets)
+        keys = (None, workload.name.lower(), *labelled)
         return {id(entry): entry for key in keys for entry in self.by_key.get(key, ())}.values()
 
 
@@ -146,7 +152,7 @@ class PolicyIndex:
         charge(2 + len(labels))
         if (verdict := self._verdicts.get(key)) is None:
             specific = select(group.find_specific(workload), workload)
-            charge(30 * (1 + len(specific)) * len(ports))
+            charge(60 * (1 + len(specific)) * len(ports))
             ranked = select((*specific, *group.ranked), workload)
             action = default_action(ranked)
             intentions = intention_result(intention, action == "allow" if action else default_allow, is_http=True)
@@ -165,6 +171,20 @@ class PolicyIndex:
                 group.is_permissive or any(map(admits_plain_callers, specific)),
             )
         return verdict
+
+    def find_distinct(self, instances: Sequence[NodeService]) -> Iterable[NodeService]:
+        """Return one of each set of a service's instances that no policy can tell apart."""
+        first = instances[0]
+        place = first.meta.get(KUBERNETES_NAMESPACE, "") if first.meta else ""
+        group = self._group(first.namespace, place)
+        distinct: dict[object, NodeService] = {}
+        for item in instances:
+            meta = item.meta or {}
+            if meta.get(KUBERNETES_NAMESPACE, "") != place:
+                return instances
+            ports = (port_numbers(item), *named_ports(item).items()) if group.has_ports else ()
+            distinct[tuple([meta.get(key) for key in group.meta_keys]), ports] = item
+        return distinct.values()
 
     def _group(self, namespace: str, place: str) -> _Group:
         if (group := self._groups.get((namespace, place))) is None:

@@ -1,5 +1,6 @@
 """What the metadata of an instance says about its Pod: labels, namespace and account."""
 
+import functools
 import hashlib
 import re
 
@@ -15,6 +16,7 @@ CONTAINER_PORTS = "k8s-ports"
 _KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 
 
+@functools.lru_cache(4096)
 def metadata_key(label: str) -> str:
     """Return the metadata key of a label: `app.kubernetes.io/name` becomes `app_kubernetes_io__name`."""
     key = label.replace(".", "_").replace("/", "__")

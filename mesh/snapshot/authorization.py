@@ -19,7 +19,7 @@ from mesh.snapshot.requests import Authorization, Authorizer, JwtProvider, Permi
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.go.json import to_json
 from model.go.weak_decode import decode_ignoring_unknown
-from model.kinds import EntryKind
+from model.kinds import EntryKind, ServiceKind
 from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef
 from model.structs.jwt import JWTProviderConfigEntry
@@ -68,6 +68,11 @@ def with_policies(
     for entry in entries:
         if (section := entry.authorization) is not None:
             policy = compile_policy(entry, section, ports)
+            if draft.service.kind == ServiceKind.TERMINATING_GATEWAY and not all(map(str.isdigit, section.ports or ())):
+                draft.add_problem(f"the policy {policy.name} names a port, which a terminating gateway needs by number")
+                policy = msgspec.structs.replace(
+                    policy, ports=None, rules=() if policy.action == "allow" else policy.rules
+                )
             if section.extension is not None and not policy.dry_run and draft.registration.reads_http:
                 authorizer = _compose_authorizer(draft, section.extension, entry.namespace, authorization.trust_domain)
                 policy = msgspec.structs.replace(policy, authorizer=authorizer)

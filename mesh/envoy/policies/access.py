@@ -89,9 +89,8 @@ def admitted_identities(authorization: Authorization) -> tuple[str, ...]:
         return rbac.allowed_identities(authorization)
     expressions = list(rbac.named_identities(authorization))
     allowing = [policy for policy in authorization.policies if policy.action == "allow" and not policy.dry_run]
-    for policy in [
-        policy for policy in allowing if not policy.is_fallback and evaluator.covers_port(policy)
-    ] or allowing:
+    regular = [policy for policy in allowing if not policy.is_fallback and evaluator.covers_port(policy)]
+    for policy in regular or allowing:
         for rule in policy.rules:
             if evaluator.is_matched(Policy(policy.name, policy.action, (rule,), policy.ports)) is False:
                 continue

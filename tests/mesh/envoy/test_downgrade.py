@@ -54,6 +54,7 @@ SNAPSHOT = parts.Snapshot(
     routes=(
         table("public_listener", RULES, request_headers=requests.HeaderChanges((("a", "1"),), (("b", "2"),))),
         table("pets", cors=requests.CorsPolicy(("https://a.b",), ("GET",), ("a",), ("b",), max_age=9), tokens=(TOKEN,)),
+        table("guarded", msgspec.structs.replace(RULES, policies=(requests.Policy("default/none", "allow"),))),
         table("sticky", persistence=requests.Persistence(header="x-session")),
     ),
     clusters=(

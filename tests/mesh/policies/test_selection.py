@@ -125,4 +125,4 @@ def test_the_index_does_not_compare_every_policy_with_every_service() -> None:
             for number in range(size)
         )
 
-    assert run_within_budget(count_allowed, 200 * size) == size
+    assert run_within_budget(count_allowed, 300 * size) == size

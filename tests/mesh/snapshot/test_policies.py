@@ -85,6 +85,12 @@ async def test_a_terminating_gateway_enforces_the_policies_of_its_services() -> 
         5432,
     )
 
+    await world.write(**policy("p", "allow", rule(), Ports=["sql"], Selector={"Services": ["db"]}))
+    snapshot = await world.compose(gateway)
+    proxy = snapshot.listeners[0].chains[0].proxy
+    assert isinstance(proxy, TcpProxy) and proxy.authorization is not None
+    assert [item.rules for item in proxy.authorization.policies] == [()] and "by number" in snapshot.problems[0]
+
 
 async def test_a_gateway_closes_a_udp_port_that_a_policy_restricts() -> None:
     world = World()
