@@ -241,11 +241,14 @@ class Draft:
         self._routes.setdefault(service, []).extend(PortRoutes(route, document, port, is_fallback) for route in routes)
 
     def add_sole_routes(
-        self, document: Document, service: str, scopes: Mapping[Scope, Sequence[Route]], has_other_ports: bool = False
+        self, document: Document, service: str, scopes: Mapping[Scope, Sequence[Route]], may_split: bool = True
     ) -> None:
-        """Add all routes of a service, in their order. Raises DocumentRefused if another document has done so."""
+        """Add all routes of a service, in their order. Raises DocumentRefused if another document has done so.
+
+        Unless it `may_split`, the service gets no splitter of its own, which would apply at all ports and at gateways.
+        """
         self._require_unrouted(document, [service])
-        if list(scopes) == [Scope()] and not has_other_ports:  # They would get its splitter, too.
+        if list(scopes) == [Scope()] and may_split:
             entries = compose_entries(service, scopes[Scope()], self.protocol(service))
         else:
             entries = compose_router(service, scopes, {item.port: self.protocol(service, item.port) for item in scopes})

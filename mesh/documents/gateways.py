@@ -2,7 +2,7 @@
 
 import itertools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -49,10 +49,12 @@ def compose_http_route(
     parents: Sequence[ResourceReference],
     hosts: Sequence[str],
     routes: Sequence[Route],
+    protocol_of: Callable[[str, str], str] = lambda service, port: "http",
 ) -> Iterator[Any]:
     """Yield the entries that apply the first matching route to requests at gateways; `field` is their document path.
 
-    A gateway's route leads to services only. For subsets, it leads to a virtual service whose splitter has them.
+    A gateway's route leads to services only. For subsets, it leads to a virtual service whose splitter has them, and
+    whose protocol is that which `protocol_of` returns for a service and a port.
     """
     rules: list[HTTPRouteRule] = []
     for route in routes:
@@ -62,7 +64,8 @@ def compose_http_route(
         backends = [item for item in route.backends if item.weight]
         if any(item.subset for item in backends):
             splitter_name = f"{name}-gateway-route-{len(rules) + 1}"
-            yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=splitter_name, protocol="http")
+            protocol = protocol_of(backends[0].service, backends[0].port)
+            yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=splitter_name, protocol=protocol)
             yield compose_splitter(splitter_name, backends)
             backends = [Backend(splitter_name)]
         services = [

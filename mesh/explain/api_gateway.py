@@ -10,7 +10,7 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown, 
 from mesh.explain.findings import Findings
 from mesh.explain.policies import check_gateway
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
-from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain
+from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain, tcp_branches
 from mesh.explain.timeouts import report_route_timeouts, report_timeout
 from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
 from mesh.gateways.tokens import accepted_tokens
@@ -174,7 +174,7 @@ def _follow(
             request = call.request and _rewrite(call.request, way, service)
             key = routes[-1].next_node if routes else chain.start_node
             timeout = _report_timeout(way, service, chain, key, "" if which == ALL_REQUESTS else which, findings)
-            for branch in branches_below(chain, key, ""):
+            for branch in tcp_branches(chain) if chain.tcp_routes else branches_below(chain, key, ""):
                 yield branch._replace(request=request, timeout=timeout)
 
 

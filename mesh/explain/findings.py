@@ -74,6 +74,7 @@ ADVICE = {
     "route-answers": "",
     "route-fault": "Remove the Fault from that route, or from its document.",
     "own-router": "",
+    "other-callers": "",
     "other-ports": "",
     "route-refuses": "Change that route, or add one for this request before it.",
     "failover-in-use": "Fix the first target; calls return to it automatically.",

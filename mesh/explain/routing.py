@@ -1,5 +1,6 @@
 """The targets of calls to a name: its chain, as its caller's proxy applies it."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from mesh.chains import L7_PROTOCOLS, UDP, dialed_routes
@@ -16,6 +17,7 @@ from model.structs.discovery_chain import (
     DiscoveryFailover,
     DiscoveryResolver,
     DiscoveryRoute,
+    DiscoverySplit,
     DiscoveryTarget,
 )
 from model.structs.routing import HTTPFault, ServiceRouteDestination
@@ -61,6 +63,10 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
     """Return the branches that the calls take, and report the effects of routes."""
     nodes = chain.nodes or {}
     start = nodes[chain.start_node]
+    if start.caller_routes or any(route.definition.callers for route in chain.tcp_routes or ()):
+        findings.note("other-callers", "This does not apply to the callers that have routes of their own (Callers)")
+    if chain.tcp_routes:
+        return tcp_branches(chain)
     if start.type != "router":
         return _route_branches(chain, DiscoveryRoute(next_node=chain.start_node), "", findings)
     if numbers := ", ".join(map(str, sorted(dialed_routes(start)))):
@@ -107,13 +113,34 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
     return branches
 
 
+def tcp_branches(chain: CompiledDiscoveryChain) -> list[Branch]:
+    """Return the branches of the TCP routes that are for all callers."""
+    branches = []
+    for route in (route for route in chain.tcp_routes or () if route.definition.callers is None):
+        names = " or ".join(route.definition.server_names or ())
+        description = f"connections for {names}" if names else "others" * bool(branches)
+        branches += _split_branches(chain, route.splits or (), description)
+        if not names:
+            return branches
+    return branches + branches_below(chain, chain.start_node, "others" * bool(branches))
+
+
+def _split_branches(chain: CompiledDiscoveryChain, splits: Iterable[DiscoverySplit], description: str) -> list[Branch]:
+    branches = []
+    for split in splits:
+        if split.weight > 0:
+            share = f"{split.weight:g} % of " + (description or "the calls")
+            branches += branches_below(chain, split.next_node, share if split.weight < 100 else description)
+    return branches
+
+
 def is_aborted(fault: HTTPFault | None, description: str, findings: Findings) -> bool:
     """Report the status that a route's fault responds with; returns whether all of its requests get that."""
-    if fault is None or not fault.status or not fault.status_percent:
+    if fault is None or not (fault.status or fault.grpc_status) or not fault.status_percent:
         return False
     is_total = fault.status_percent >= 100
     share = description if is_total else f"{fault.status_percent:g} % of the {description}"
-    text = f"The Fault of a route answers {share} with {fault.status}"
+    text = f"The Fault of a route answers {share} with {fault.status or f'the gRPC status {fault.grpc_status}'}"
     findings.add(Level.FAULT if is_total else Level.PARTIAL, "route-fault", text)
     return is_total
 
@@ -172,12 +199,7 @@ def branches_below(chain: CompiledDiscoveryChain, key: str, description: str) ->
     nodes, targets = chain.nodes or {}, chain.targets or {}
     node = nodes[key]
     if node.type == "splitter":
-        branches = []
-        for split in node.splits or ():
-            if split.weight > 0:
-                share = f"{split.weight:g} % of " + (description or "the calls")
-                branches += branches_below(chain, split.next_node, share if split.weight < 100 else description)
-        return branches
+        return _split_branches(chain, node.splits or (), description)
     resolver = node.resolver or DiscoveryResolver()
     failover = resolver.failover or DiscoveryFailover()
     policy = failover.policy

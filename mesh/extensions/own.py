@@ -1,10 +1,11 @@
 """The extensions lictor/…, which Consul does not have: faults on purpose, limits, mirrored requests and the like."""
 
 import re
+from typing import Annotated
 
 from mesh.entries.traffic import check_balancer
 from mesh.extensions.base import Arguments
-from model.codec.wire import ReadableDuration, Wire
+from model.codec.wire import Name, ReadableDuration, Wire
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.regexp import RegexpError, compile_regexp
@@ -153,7 +154,8 @@ class Keepalive(Wire, frozen=True):
 class Connections(UpstreamArguments, frozen=True):
     """Sets how callers open and reuse their connections to this service; 0 means the proxy's default.
 
-    An HTTP connection ends after `idle_timeout` without a request, at `max_age`, or after `max_requests`.
+    An HTTP connection ends after `idle_timeout` without a request, at `max_age`, or after `max_requests`. Other
+    connections end after `tcp_idle_timeout` without data. A negative idle timeout means none.
     """
 
     connect_timeout: ReadableDuration = 0
@@ -162,10 +164,12 @@ class Connections(UpstreamArguments, frozen=True):
     max_age: ReadableDuration = 0
     max_requests: int = 0
     max_streams: int = 0
+    tcp_idle_timeout: Annotated[ReadableDuration, Name("TCPIdleTimeout")] = 0
 
     def problems(self) -> list[str]:
         keepalive = self.keepalive or Keepalive()
-        times = (self.connect_timeout, self.idle_timeout, self.max_age, keepalive.interval, keepalive.time)
+        idle = max(0, self.idle_timeout, self.tcp_idle_timeout)
+        times = (self.connect_timeout, idle, self.max_age, keepalive.interval, keepalive.time)
         result = [] if _are_counts(*(time // SECOND for time in times)) else ["a duration is out of range"]
         if not _are_counts(self.max_requests, self.max_streams * 2, keepalive.probes):
             result.append("MaxRequests, MaxStreams or Keepalive.Probes is out of range")

@@ -18,7 +18,7 @@ from model.structs.catalog import EnvoyExtension
 
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 EXT_AUTHZ = "builtin/ext-authz"
-STICKY = "lictor/sticky"
+CONNECTIONS, STICKY = "lictor/connections", "lictor/sticky"
 ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
 COMBINED = (ISTIO_METRICS, PLUGIN, TELEMETRY)
 """The extensions that change only listeners, where all of one name are applied together."""
@@ -29,7 +29,7 @@ KINDS: dict[str, type[Arguments]] = {
     "builtin/otel-access-logging": AccessLogging,
     "builtin/property-override": PropertyOverride,
     "builtin/wasm": Wasm,
-    "lictor/connections": own.Connections,
+    CONNECTIONS: own.Connections,
     "lictor/cors": own.Cors,
     "lictor/ejection": own.Ejection,
     "lictor/fault": own.Fault,

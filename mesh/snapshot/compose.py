@@ -12,6 +12,7 @@ import msgspec
 from mesh.extensions.rules import ISTIO_METRICS
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, code_of_proxy, is_marked
 from mesh.snapshot.api_gateway import compose_api_gateway
+from mesh.snapshot.calls.extensions import add_idle_timeouts
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import Draft, Registration, Results
 from mesh.snapshot.endpoints import workload_labels
@@ -59,6 +60,7 @@ def compose(registration: Registration, results: Results) -> Composition:
     add_extensions(draft, trust_domain)
     merge_further_services(draft, trust_domain)
     add_safe_retries(draft)
+    add_idle_timeouts(draft)
     add_gateway_policies(draft, trust_domain)
     add_policy_filters(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))

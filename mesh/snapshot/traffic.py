@@ -13,7 +13,6 @@ from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.calls.extensions import (
     cluster_extensions,
-    compose_extension,
     decode_extensions,
     scale_copies,
     target_extensions,
@@ -338,12 +337,12 @@ class _ChainTranslator:
         """Yield those of a service's extensions that concern requests; `namespace` is the service's."""
         for extension, arguments in decode_extensions(self._draft, extensions):
             if isinstance(arguments, own.Sticky):
-                yield compose_extension(extension)
+                yield extension
             elif isinstance(arguments, own.Mirror):
                 mirror = HTTPMirror(arguments.service)
                 copies = list(compose_mirrors(self._draft, [mirror], stored(namespace), self._trust_domain))
                 for copy in copies or [Mirror("")]:
-                    yield scale_copies(compose_extension(extension, copy.cluster), copy.share / 10_000)
+                    yield scale_copies(msgspec.structs.replace(extension, cluster=copy.cluster), copy.share / 10_000)
 
     def _clusters_behind(self, key: str) -> tuple[WeightedCluster, ...]:
         """Return the clusters behind a node, with their shares."""

@@ -56,6 +56,8 @@ def _read_retries(fields: Fields) -> dict[str, Any]:
         conditions.append(word)
     if timeout := fields.duration(f"{RETRY}timeout"):
         conditions.append("reset")  # This is Envoy's condition for an attempt that takes too long.
+        reason = "also limits the last attempt, which in Linkerd may take longer"
+        fields.document.note(fields.path_of(f"{RETRY}timeout"), reason)
     if not conditions and not statuses:
         fields.report_unsupported("has no effect without a condition for retries", f"{RETRY}limit")
         return {}

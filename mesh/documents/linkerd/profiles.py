@@ -69,7 +69,7 @@ def translate_service_profile(document: Document, draft: Draft) -> None:
             tcp_routes.append(compose_tcp_route(backends, TCPRoute(ports=[port])))
     service = host.service if is_own else draft.consumer_router(document, host.service)
     if by_scope:
-        draft.add_sole_routes(document, service, by_scope, has_other_ports=len(host.ports) > 1)
+        draft.add_sole_routes(document, service, by_scope, may_split=len(host.ports) <= 1)
     elif routes:
         document.note("spec.routes", f"has no effect: no port of {name} speaks HTTP")
     if tcp_routes:

@@ -92,10 +92,10 @@ def _set_retry_budget(cluster: Message, arguments: own.RetryBudget) -> None:
 
 
 def _set_durations(message: Message, **nanoseconds: int) -> None:
-    """Set the fields whose values are not 0."""
+    """Set the fields whose values are not 0; a negative one becomes 0, which is no limit for Envoy."""
     for field, value in nanoseconds.items():
         if value:
-            getattr(message, field).CopyFrom(duration(value / SECOND))
+            getattr(message, field).CopyFrom(duration(max(value, 0) / SECOND))
 
 
 def _set_outlier_detection(cluster: Message, arguments: own.Ejection) -> None:

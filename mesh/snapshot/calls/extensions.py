@@ -3,20 +3,25 @@
 They come with the discovery chain, so they cost no query, and each part carries only its own.
 """
 
+import functools
 import json
 from collections.abc import Iterable, Iterator
 
 import msgspec
 
 from mesh.extensions.base import Arguments
-from mesh.extensions.own import Mirror, UpstreamArguments
-from mesh.extensions.rules import CALL_EXTENSIONS, decode_arguments, version_matches
+from mesh.extensions.own import Connections, Mirror, UpstreamArguments
+from mesh.extensions.rules import CALL_EXTENSIONS, CONNECTIONS, KINDS, version_matches
 from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import FilterChain, TcpProxy
 from mesh.snapshot.requests import UpstreamExtension
+from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.structs.catalog import EnvoyExtension
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
+
+CACHE_SIZE = 4096
 
 
 def target_extensions(chain: CompiledDiscoveryChain, target: DiscoveryTarget) -> list[EnvoyExtension]:
@@ -25,14 +30,25 @@ def target_extensions(chain: CompiledDiscoveryChain, target: DiscoveryTarget) ->
     return (chain if is_own else target).envoy_extensions or []
 
 
-def decode_extensions(draft: Draft, extensions: Iterable[EnvoyExtension]) -> Iterator[tuple[EnvoyExtension, Arguments]]:
+def decode_extensions(
+    draft: Draft, extensions: Iterable[EnvoyExtension]
+) -> Iterator[tuple[UpstreamExtension, Arguments]]:
     """Yield the extensions that are for a service's callers, with their arguments."""
     for extension in (item for item in extensions if item.name in CALL_EXTENSIONS):
         try:
-            if version_matches(extension.consul_version, draft.registration.consul_version):
-                yield extension, decode_arguments(extension)
+            constraint = extension.consul_version
+            if not constraint or version_matches(constraint, draft.registration.consul_version):
+                arguments = msgspec.json.encode(extension.arguments or {}, order="sorted")
+                yield _decode(extension.name, arguments, extension.required, extension.envoy_version)
         except (WeakError, ValueError) as error:
             draft.add_problem(f"extension {extension.name}: {error}")
+
+
+@functools.lru_cache(CACHE_SIZE)
+def _decode(name: str, arguments: bytes, is_required: bool, envoy_version: str) -> tuple[UpstreamExtension, Arguments]:
+    """Cached, as every composition of every caller sees the same extensions again."""
+    extension = UpstreamExtension(name, arguments.decode(), is_required, envoy_version)
+    return extension, decode_ignoring_unknown(KINDS[name], json.loads(arguments))
 
 
 def cluster_extensions(
@@ -40,18 +56,12 @@ def cluster_extensions(
 ) -> tuple[UpstreamExtension, ...]:
     """Return the extensions for this proxy's cluster of a subset and a named port."""
     return tuple(
-        compose_extension(extension)
+        extension
         for extension, arguments in decode_extensions(draft, extensions)
         if isinstance(arguments, UpstreamArguments)
         and arguments.covers(subset, port)
         and selects_caller(arguments.callers, draft.service)
     )
-
-
-def compose_extension(extension: EnvoyExtension, cluster: str = "") -> UpstreamExtension:
-    """Convert an extension; a mirror sends its copies to `cluster`."""
-    arguments = json.dumps(extension.arguments or {}, sort_keys=True)
-    return UpstreamExtension(extension.name, arguments, extension.required, extension.envoy_version, cluster)
 
 
 def scale_copies(extension: UpstreamExtension, factor: float) -> UpstreamExtension:
@@ -60,3 +70,32 @@ def scale_copies(extension: UpstreamExtension, factor: float) -> UpstreamExtensi
         return extension
     percent = decode_ignoring_unknown(Mirror, json.loads(extension.arguments)).percent
     return msgspec.structs.replace(extension, arguments=json.dumps({"Percent": percent * factor}))
+
+
+def add_idle_timeouts(draft: Draft) -> None:
+    """Give TCP proxies the longest idle timeout that the extensions of their clusters ask for."""
+    timeouts = {
+        name: timeout
+        for name, cluster in draft.clusters.items()
+        for extension in cluster.extensions
+        if extension.name == CONNECTIONS and (timeout := _tcp_idle_timeout(extension.arguments))
+    }
+
+    def with_timeout(chain: FilterChain) -> FilterChain:
+        shares = chain.proxy.clusters if isinstance(chain.proxy, TcpProxy) else ()
+        clusters = (draft.clusters.get(share.cluster) for share in shares)
+        names = (name for cluster in clusters if cluster for name in (cluster.name, *cluster.failover))
+        if not (found := [timeouts[name] for name in names if name in timeouts]):
+            return chain
+        seconds = 0 if min(found) < 0 else max(found) / SECOND
+        return msgspec.structs.replace(chain, proxy=msgspec.structs.replace(chain.proxy, idle_timeout=seconds))
+
+    if timeouts:
+        draft.listeners[:] = [
+            msgspec.structs.replace(item, chains=tuple(map(with_timeout, item.chains))) for item in draft.listeners
+        ]
+
+
+@functools.lru_cache(CACHE_SIZE)
+def _tcp_idle_timeout(arguments: str) -> int:
+    return decode_ignoring_unknown(Connections, json.loads(arguments)).tcp_idle_timeout

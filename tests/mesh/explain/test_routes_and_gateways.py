@@ -120,3 +120,14 @@ def test_a_caller_without_a_sidecar_counts_as_plaintext_where_allowed(world: Wor
     sources = [{"Name": "client", "Action": "allow"}, {"Name": "*", "Action": "deny"}]
     world.write(Kind="service-intentions", Name="db", Sources=sources)
     assert problems(world.explain()) == {"intention-denies"}
+
+
+def test_tcp_routes_decide_where_connections_go(world: World) -> None:
+    world.write(Kind="service-defaults", Name="db", Protocol="tcp")
+    call = Call(ServiceRef("client"), ServiceRef("db"))
+    assert explain(call, world, NOW).works == "yes"
+    routes = [{"Splits": [{"Service": "gone", "Weight": 100}]}]
+    world.write(Kind="service-resolver", Name="db", TCPRoutes=routes)
+    assert explain(call, world, NOW).works == "no"
+    world.write(Kind="service-resolver", Name="db", TCPRoutes=[{**routes[0], "Callers": {"Labels": {"a": "b"}}}])
+    assert "other-callers" in {finding.kind for finding in explain(call, world, NOW).findings}

@@ -86,13 +86,13 @@ def _match_hosts(document: Document, draft: Draft, pattern: str, rule: _Rule) ->
     """Return the hosts that a wildcard matches and that the document may configure, and report any others."""
     pattern, own = pattern.lower(), document.reference.namespace
     services = {name: item.host for name, item in draft.external.by_service.items() if covers(pattern, item.host)}
-    namespace = pattern.removeprefix("*.").removesuffix(_CLUSTER_SUFFIX) if pattern.endswith(_CLUSTER_SUFFIX) else ""
-    is_everywhere = _CLUSTER_SUFFIX.endswith(pattern[1:])
-    if not is_everywhere and (not namespace or "." in namespace):
+    is_everywhere = _CLUSTER_SUFFIX.endswith(pattern[1:]) or pattern.startswith("*.svc.")
+    namespace, name = names.service_key(own, pattern) or ("", "")
+    if not is_everywhere and name != "*":
         own_service = draft.find_host(document, pattern)  # It may be a part of a ServiceEntry's wildcard.
-        if not services and own_service is None:
-            draft.resolve_host(document, "spec.host", pattern)
-        services |= {own_service: pattern} if own_service is not None else {}
+        services |= {own_service: pattern} if own_service is not None and draft.external.has(own_service) else {}
+        if not services:
+            raise document.refuse("spec.host", f"is {pattern!r}, which matches no Service and no ServiceEntry")
     elif not _has_effect(rule):
         pass
     elif not draft.names.in_kubernetes:

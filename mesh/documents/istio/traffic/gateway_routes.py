@@ -98,9 +98,10 @@ class GatewayRoutes:
         """Add the entries. As in Istio, a route for a port that a gateway does not have matches nothing there."""
         self._add_http(http)
         self._add_connections(connections)
+        origins = [*(item.origin for route in http for item in route.conditions), *(x.origin for x in connections)]
         for gateway in self._gateways:
-            origins = [*(item.origin for route in http for item in route.conditions), *(x.origin for x in connections)]
-            if gateway.key not in self._routed and any(gateway.matches(item, self._namespace) for item in origins):
+            is_idle = gateway.listeners is not None and gateway.key not in self._routed
+            if is_idle and any(gateway.matches(item, self._namespace) for item in origins):
                 self._note(f"has no effect at {'/'.join(gateway.key)}: no server has the port and protocol of a route")
 
     def _add_http(self, read: Sequence[ReadRoute]) -> None:
@@ -118,7 +119,9 @@ class GatewayRoutes:
         for number, (routes, parents) in enumerate(groups, 1):
             if routes:
                 name = self._name if number == 1 else f"{self._name}-{number}"
-                entries = compose_http_route(self._document, "spec.http", name, parents, self._hosts, routes)
+                entries = compose_http_route(
+                    self._document, "spec.http", name, parents, self._hosts, routes, self._draft.protocol
+                )
                 self._draft.add(self._document, *entries)
 
     def _http_parents(
@@ -150,14 +153,17 @@ class GatewayRoutes:
             return None
         backends = self._backends(gateway, read.fields.path, read.targets, port)
         for target, backend in zip(read.targets, backends, strict=True):
-            if backend.outside:
-                self._draft.require_protocol(self._document, [backend.service])
-            else:
+            if not backend.outside:
                 require_http(self._document, self._draft, target.host, backend.port)
         return Route(read.simplify(matches), tuple(backends), read.how)
 
-    def _backends(self, gateway: _Gateway, path: str, targets: Sequence[Target], port: int) -> list[Backend]:
-        """Return the backends as a gateway finds Kubernetes' Services, inside the mesh or outside."""
+    def _backends(
+        self, gateway: _Gateway, path: str, targets: Sequence[Target], port: int, protocol: str = ""
+    ) -> list[Backend]:
+        """Return the backends as a gateway finds Kubernetes' Services, inside the mesh or outside.
+
+        One outside gets the `protocol`, or else that of its Service.
+        """
         backends = [target.at_port(port) for target in targets]
         if not gateway.is_running or any(backend.subset for backend in backends):  # Subsets exist only in the mesh.
             return backends
@@ -170,6 +176,8 @@ class GatewayRoutes:
             except Unresolved as error:
                 self._document.note(f"{path}.route", f"{error}, so nothing answers there", error.code)
                 continue
+            if place.outside:
+                self._draft.require_protocol(self._document, [place.service], protocol or place.protocol)
             backends[position] = backends[position]._replace(
                 service=place.service, port=place.port, outside=place.outside
             )
@@ -189,7 +197,7 @@ class GatewayRoutes:
                         count += 1
                         self._routed.add(gateway.key)
                         name = f"{self._name}-tcp-{count}"
-                        backends = self._backends(gateway, route.fields.path, route.targets, port)
+                        backends = self._backends(gateway, route.fields.path, route.targets, port, "tcp")
                         services, entries = self._connection_services(name, backends)
                         entry = TCPRouteConfigEntry(
                             kind=EntryKind.TCP_ROUTE,
@@ -226,9 +234,7 @@ class GatewayRoutes:
         services, entries = [], list[Any]()
         for number, backend in enumerate((item for item in backends if item.weight), 1):
             has_requests = self._draft.declared_protocol(backend.service, backend.port) in L7_PROTOCOLS
-            if backend.outside:
-                self._draft.require_protocol(self._document, [backend.service], "tcp")
-            elif backend.subset or has_requests:
+            if not backend.outside and (backend.subset or has_requests):
                 virtual = f"{name}-gateway-route-{number}"
                 tcp_routes = [compose_tcp_route([backend], TCPRoute())]
                 entries += (

@@ -9,6 +9,7 @@ from model.go.durations import format_duration
 from model.go.json import to_json
 from model.structs import routing
 
+_NO_TIMEOUT = -1
 _BALANCING = {
     "ROUND_ROBIN": "round_robin",
     "LEAST_REQUEST": "least_request",
@@ -95,6 +96,9 @@ def _read_connections(tcp: Fields, http: Fields) -> dict[str, Any]:
     }
     arguments = _without_empty(counts) | _durations(http, IdleTimeout="idleTimeout")
     arguments |= _durations(tcp, MaxAge="maxConnectionDuration")
+    if "idleTimeout" in tcp:  # As in Istio, 0s means none, and HTTP has the same unless it has its own.
+        idle_timeout = format_duration(tcp.duration("idleTimeout") or _NO_TIMEOUT)
+        arguments = {"IdleTimeout": idle_timeout, **arguments, "TCPIdleTimeout": idle_timeout}
     if (keepalive := tcp.object("tcpKeepalive")) is not None:
         probes = _without_empty({"Probes": keepalive.integer("probes")})
         arguments["Keepalive"] = probes | _durations(keepalive, Time="time", Interval="interval")

@@ -34,6 +34,7 @@ from model.structs.routing import (
 
 _DEFAULT_RETRIES = ("connect-failure", "refused-stream", "unavailable", "cancelled")
 """Istio's default conditions for retries."""
+_EGRESS_GATEWAY = "istio-egressgateway"
 _GRPC_STATUSES = (
     *("CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"),
     *("PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED"),
@@ -180,6 +181,10 @@ def read_targets(draft: Draft, fields: Fields, has_headers: bool = True) -> tupl
 def _read_destination(draft: Draft, fields: Fields) -> Target:
     host, written_port = read_host(fields, draft), fields.peek("port")
     port, subset = draft.read_port(fields, host.key, host.service), names.subset_name(fields.string("subset"))
+    if host.name.partition(".")[0] == _EGRESS_GATEWAY:
+        reason = "is Istio's egress gateway, which lictor does not run, so nothing answers there"
+        hint = "without this route, sidecars call the hosts of a ServiceEntry themselves"
+        fields.document.note(fields.path_of("host"), f"{reason}; {hint}", names.NOT_FOUND)
     number = written_port.get("number") if isinstance(written_port, dict) else written_port
     return Target(host, Backend(host.service, subset, port=port.name if port is not None else ""), number)
 

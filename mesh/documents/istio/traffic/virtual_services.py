@@ -55,7 +55,7 @@ def translate_virtual_service(document: Document, draft: Draft) -> None:
     if size * sum(len(host.ports) or 1 for host in hosts) > MAX_CONDITIONS:
         raise spec.refuse("", f"has more than {MAX_CONDITIONS} combinations of a host, a port and a match")
     http = list(place_cors(draft, http))
-    _add_mesh_routes(document, draft, hosts, http, connections, exports)
+    _add_mesh_routes(document, draft, hosts, http, connections, exports, has_gateways=bool(outer))
     GatewayRoutes(document, draft, outer, host_names, exports).add(http, connections)
 
 
@@ -124,6 +124,7 @@ def _add_mesh_routes(
     http: Sequence[ReadRoute],
     connections: Sequence[ConnectionRoute],
     exports: list[str] | None,
+    has_gateways: bool,
 ) -> None:
     """Add the routes for sidecars, and report those that apply at no port of any host."""
 
@@ -145,7 +146,8 @@ def _add_mesh_routes(
         numbers = _http_ports(draft, host, http, connections)
         used = [route.fields.path for route in http for item in route.conditions if item.origin.port in (0, *numbers)]
         if numbers:
-            _add_http_routes(document, draft, host, {x: _routes_at(document, draft, http, x, exports) for x in numbers})
+            by_number = {number: _routes_at(document, draft, http, number, exports) for number in numbers}
+            _add_http_routes(document, draft, host, by_number, has_gateways)
         applied = add_connection_routes(document, draft, host, connections, exports, set(numbers))
         for path in (*(used if numbers else ()), *(route.fields.path for route in applied)):
             unused.pop(path, None)
@@ -196,7 +198,9 @@ def _routes_at(
     return [*routes, *(fixed_response(404)._replace(callers=x) for x in ([None] if None in selectors else selectors))]
 
 
-def _add_http_routes(document: Document, draft: Draft, host: Host, by_number: dict[int, list[Route]]) -> None:
+def _add_http_routes(
+    document: Document, draft: Draft, host: Host, by_number: dict[int, list[Route]], has_gateways: bool
+) -> None:
     """Add the routes of a host. For another namespace's service, they apply to the document's own namespace."""
     by_scope: dict[Scope, list[Route]] = {}
     for number, routes in by_number.items():
@@ -211,4 +215,8 @@ def _add_http_routes(document: Document, draft: Draft, host: Host, by_number: di
         else:
             by_scope.setdefault(scope, [Route((), (Backend(host.service),))])
     service = host.service if draft.owns(document, host.service) else draft.consumer_router(document, host.service)
-    draft.add_sole_routes(document, service, by_scope, has_other_ports=len(host.ports) > 1)
+    # A gateway that divides requests among the service and others must not have the service's share divided again.
+    is_own_share = any(
+        len(route.backends) > 1 and (service, "") in (x[:2] for x in route.backends) for route in default
+    )
+    draft.add_sole_routes(document, service, by_scope, len(host.ports) <= 1 and not (has_gateways and is_own_share))

@@ -444,4 +444,6 @@ def test_a_destination_rule_for_one_namespace_does_not_change_the_whole_mesh() -
     rule = head + "spec: {host: '*.team.svc.cluster.local', trafficPolicy: %s}"
     limited = translated(rule % "{connectionPool: {tcp: {maxConnections: 1}}}")
     assert not limited.entries and [one.field for one in limited.problems] == ["spec.host"]
+    other_domain = translated(rule.replace("cluster.local", "corp") % "{connectionPool: {tcp: {maxConnections: 1}}}")
+    assert not other_domain.entries
     assert translated(rule % "{tls: {mode: ISTIO_MUTUAL}}") == ((), ())

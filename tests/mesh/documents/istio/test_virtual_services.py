@@ -108,3 +108,16 @@ def test_a_route_has_its_own_cors_policy_and_grpc_fault() -> None:
       fault: {{abort: {{grpcStatus: UNAVAILABLE, percentage: {{value: 5}}}}}}}}]"""
     destination = entries(virtual_service(http))["service-router/web"]["Routes"][0]["Destination"]
     assert destination["CORS"]["OriginPatterns"] == [r"a\.test"] and destination["Fault"]["GRPCStatus"] == 14
+
+
+def test_a_gateway_does_not_divide_the_share_of_its_host_again() -> None:
+    shares = "[{destination: {host: web}, weight: 1}, {destination: {host: next}, weight: 1}]"
+    found = entries(document(f"{{hosts: [web], gateways: [edge, mesh], http: [{{route: {shares}}}]}}"))
+    assert "service-splitter/web" not in found and "service-splitter/web-route-1" in found
+
+
+def test_a_route_to_the_egress_gateway_is_reported() -> None:
+    (problem,) = translated(
+        virtual_service(f"[{{{to('istio-egressgateway.istio-system.svc.cluster.local')}}}]")
+    ).problems
+    assert "does not run" in problem.reason

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.mesh.documents.translations import entries, translated
+from tests.mesh.documents.translations import entries, shown, translated
 
 
 def route(annotations: str = "{}", group: str = "core", version: str = "gateway.networking.k8s.io/v1") -> str:
@@ -34,7 +34,9 @@ def test_only_linkerds_rules_without_backends_lead_to_their_parent() -> None:
 def test_annotations_set_retries_and_timeouts() -> None:
     annotations = """{retry.linkerd.io/http: "gateway-error, 429", retry.linkerd.io/limit: 2,
       retry.linkerd.io/timeout: 300ms, timeout.linkerd.io/request: 2s, timeout.linkerd.io/idle: 1s}"""
-    assert routes(route(annotations))[0]["Destination"] == {
+    found = translated(route(annotations))
+    assert ["last attempt" in problem.reason for problem in found.problems] == [True]
+    assert shown(found)["service-router/web"]["Routes"][0]["Destination"] == {
         "Service": "web",
         "NumRetries": 2,
         "RetryOn": ["gateway-error", "reset"],

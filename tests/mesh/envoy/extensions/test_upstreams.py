@@ -123,3 +123,14 @@ async def test_they_may_be_for_some_versions_of_envoy(world: World) -> None:
     await extend(world, "web", extension("limits", MaxConnections=1) | {"EnvoyVersion": ">= 1.35"})
     snapshot = await world.compose(await world.sidecar("shop", Mode="transparent"))
     assert [connection_limits(snapshot, version) for version in ("1.34.0", "1.35.0")] == [{}, {"web": 1}]
+
+
+@pytest.mark.parametrize(("written", "seconds"), [("90s", 90), ("-1s", 0)])
+async def test_connections_without_requests_have_an_idle_timeout(world: World, written: str, seconds: int) -> None:
+    extensions = [extension("connections", TCPIdleTimeout=written)]
+    await world.write(Kind="service-defaults", Name="web", Protocol="tcp", EnvoyExtensions=extensions)
+    snapshot = await world.compose(
+        await world.sidecar("shop", Upstreams=[{"DestinationName": "web", "LocalBindPort": 1}])
+    )
+    proxy = unpack(messages(snapshot, LISTENER)["web:127.0.0.1:1"].filter_chains[0].filters[0].typed_config)
+    assert proxy.HasField("idle_timeout") and proxy.idle_timeout.seconds == seconds

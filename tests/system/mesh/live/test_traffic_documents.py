@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import socket
 import ssl
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, ask, envoy_binary
+from tests.mesh.envoy.issuer import issuer
 from tests.support.netns import ports_of_its_own
 from tests.support.process import dev_agent, free_ports
 from tests.support.tools import lacking, need_program
@@ -47,6 +49,7 @@ spec:
   servers:
   - {port: {number: 8080, protocol: HTTP}, hosts: ["*"]}
   - {port: {number: 9000, protocol: TCP}, hosts: ["*"]}
+  - {port: {number: 9443, protocol: TLS}, hosts: ["*"], tls: {mode: PASSTHROUGH}}
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -55,7 +58,7 @@ spec:
   hosts: [db]
   gateways: [mesh, edge]
   tls:
-  - match: [{port: 5432, sniHosts: ["*.reports.test"], gateways: [mesh]}]
+  - match: [{port: 5432, sniHosts: ["*.reports.test"]}, {port: 9443, sniHosts: [eu.reports.test], gateways: [edge]}]
     route: [{destination: {host: reports}}]
   tcp:
   - route: [{destination: {host: db, subset: v1}, weight: 80}, {destination: {host: db, subset: v2}, weight: 20}]
@@ -67,6 +70,8 @@ spec:
   hosts: [web.example.test, web]
   gateways: [edge, mesh]
   http:
+  - match: [{headers: {"@request.auth.claims.groups": {exact: staff}}, gateways: [edge]}]
+    directResponse: {status: 201}
   - match: [{sourceLabels: {track: stable}}]
     directResponse: {status: 410}
   - match: [{sourceLabels: {track: beta}, uri: {exact: /beta}}]
@@ -140,12 +145,16 @@ class Caller:
 def greeting(address: str, port: int, server_name: str = "") -> str:
     """Return the name with which a TCP service greets a client, which begins with a TLS ClientHello."""
     hello = ssl.MemoryBIO()
-    client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), hello, server_hostname=server_name or "other.test")
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
+        ssl.MemoryBIO(), hello, server_hostname=server_name or "other.test"
+    )
     with pytest.raises(ssl.SSLWantReadError):
         client.do_handshake()
     with socket.create_connection((address, port), 20) as connection, connection.makefile("rb") as file:
         connection.sendall(hello.read())
-        return file.readline().decode().strip()
+        with contextlib.suppress(ConnectionResetError):
+            return file.readline().decode().strip()
+    return ""
 
 
 @pytest.fixture(scope="module")
@@ -168,12 +177,13 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Caller]:
                 agent.json("PUT", "/v1/agent/service/register", {**definition, "Connect": sidecar})
             written = agent.cli("config", "write", "-strict", str(folder / "documents.yaml"))
             assert written.returncode == 0, written.stderr
-            mesh.start_host_envoy()
             mesh.start_gateway("edge", "api", f"-address={HOST}:8443")
             own = {"Proxy": {"Mode": "transparent"}}
-            mesh.serve("shop", Meta={"track": "beta"}, sidecar=own, envoy=())
+            mesh.serve("shop", Meta={"track": "beta"}, sidecar=own, envoy=None)
+            mesh.start_host_envoy()
             caller = Caller(mesh, apps)
-            caller.wait(lambda: all(caller.get(name)[200] for name in ("slow", "flaky", "books", "authors")))
+            caller.wait(lambda: all(caller.get(name)[200] for name in ("slow", "books", "authors")))
+            caller.wait(lambda: not mesh.stats("host", "listeners_warming")["listener_manager.total_listeners_warming"])
             yield caller
         finally:
             mesh.stop()
@@ -192,7 +202,7 @@ def test_a_circuit_breaker_limits_direct_and_routed_calls(shop: Caller) -> None:
 def test_a_failing_instance_is_ejected(shop: Caller) -> None:
     shop.wait(lambda: shop.get("flaky") and shop.apps["flaky1"].requests and shop.apps["flaky2"].requests)
     shop.apps["flaky2"].status = 500
-    shop.wait(lambda: shop.get("flaky") and any(shop.mesh.stats("shop", "flaky.*ejections_active").values()))
+    shop.wait(lambda: shop.get("flaky") and any(shop.mesh.stats("host", "flaky.*ejections_active").values()))
     assert shop.get("flaky", count=20) == {200: 20}
     shop.apps["flaky2"].status = 200
 
@@ -215,6 +225,21 @@ def test_connections_are_split_by_weight_and_by_server_name(shop: Caller) -> Non
         counts = Counter(greeting(address, port) for _ in range(100))
         assert counts.keys() == {"db1", "db2"} and counts["db1"] > 55
     assert Counter(greeting(db, 5432, "eu.reports.test") for _ in range(10)) == {"reports": 10}
+    shop.wait(lambda: greeting(HOST, 9443, "eu.reports.test") == "reports")
+    assert greeting(HOST, 9443) == ""
+
+
+def test_a_gateway_routes_by_the_claims_of_verified_tokens(shop: Caller) -> None:
+    provider, sign = issuer("login")
+    shop.mesh.agent.json("PUT", "/v1/config", provider)
+    shop.mesh.write("workload-policy", "tokens", Selector={"Gateways": ["edge"]}, JWTProviders=["login"])
+
+    def status(**headers: str) -> int:
+        return ask(8080, host="web.example.test", **headers).status
+
+    shop.wait(lambda: status(authorization=sign(groups=["all", "staff"])) == 201)
+    tokens = sign(groups="staff"), sign(groups=["all"]), issuer("login")[1](groups="staff")
+    assert [status(), *(status(authorization=token) for token in tokens)] == [200, 201, 200, 401]
 
 
 def test_linkerds_documents_retry_and_time_out(shop: Caller) -> None:
