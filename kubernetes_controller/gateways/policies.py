@@ -31,10 +31,17 @@ class BackendPolicy(NamedTuple):
 
 def backend_references(route: Resource) -> Iterator[tuple[Key, Any]]:
     """Yield the Services that the rules of a route forward or mirror requests to, each with its port."""
-    for rule in route.spec.get("rules") or ():
-        mirrors = ((item.get("requestMirror") or {}).get("backendRef") for item in rule.get("filters") or ())
-        for reference in (*(rule.get("backendRefs") or ()), *filter(None, mirrors)):
-            yield (reference.get("namespace") or route.metadata.namespace, reference.get("name")), reference.get("port")
+    for rule in list_objects(route.spec.get("rules")):
+        mirrors = list_objects([item.get("requestMirror") for item in list_objects(rule.get("filters"))])
+        mirrored = list_objects([mirror.get("backendRef") for mirror in mirrors])
+        for reference in (*list_objects(rule.get("backendRefs")), *mirrored):
+            namespace = reference.get("namespace") or route.metadata.namespace
+            yield (str(namespace), str(reference.get("name"))), reference.get("port")
+
+
+def list_objects(value: Any) -> list[dict[str, Any]]:
+    """Return the objects in a list. Documents from files have not been checked against a schema."""
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
 
 
 def gateways_by_backend(routes: Iterable[tuple[Resource, Iterable[ParentAttachment]]]) -> dict[Key, set[Key]]:

@@ -6,7 +6,7 @@ from typing import Any
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.objects import GROUP, Key
-from kubernetes_controller.gateways.policies import backend_references
+from kubernetes_controller.gateways.policies import backend_references, list_objects
 from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import NOT_FOUND, Port, Unresolved
@@ -61,8 +61,8 @@ def _consumed_ports(route: Resource) -> list[tuple[Key, Any]]:
     if not route.api_version.startswith(f"{GROUP}/"):
         return []
     parents = [
-        ((parent["namespace"], parent.get("name")), parent.get("sectionName") or parent.get("port"))
-        for parent in route.spec.get("parentRefs") or ()
+        ((str(parent["namespace"]), str(parent.get("name"))), parent.get("sectionName") or parent.get("port"))
+        for parent in list_objects(route.spec.get("parentRefs"))
         if parent.get("kind") == "Service" and parent.get("namespace") not in (None, route.metadata.namespace)
     ]
     return [*parents, *backend_references(route)] if parents else []

@@ -161,3 +161,14 @@ def test_a_tcp_route_of_a_service_divides_its_connections() -> None:
     found = compiled(service("shop/db"), service("shop/next"), document("TCPRoute", "shop/db", spec))
     (route,) = found["service-resolver shop/db"]["TCPRoutes"]
     assert route["Splits"] == [{"Service": "db", "Weight": 90}, {"Service": "next", "Weight": 10}]
+
+
+def test_a_malformed_route_does_not_stop_other_documents() -> None:
+    parents = "[{name: web, kind: Service, namespace: data}]"
+    rule = document("DestinationRule", "data/web", "{host: web, subsets: [{name: v1}]}")
+    for spec in (
+        "{parentRefs: 7}",
+        f"{{parentRefs: {parents}, rules: [7, {{backendRefs: [{{name: []}}], filters: a}}]}}",
+    ):
+        route = {**document("HTTPRoute", "shop/web", spec), "apiVersion": "gateway.networking.k8s.io/v1"}
+        assert [key.kind for key in survey([route, service("data/web"), rule]).entries] == ["service-resolver"]

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import Host, port_protocol, select_callers
@@ -77,6 +78,8 @@ def add_connection_routes(
     if is_for_all and len(routes) == len(first.targets) == 1 >= len(host.ports) and not first.targets[0].backend.port:
         _add_redirect(document, draft, service, first.targets[0].backend)
         return applied
+    if not host.ports and draft.declared_protocol(host.service) in L7_PROTOCOLS:
+        document.note(first.fields.path, f"has no effect in the mesh while {host.name} speaks HTTP")
     tcp_routes = [compose_tcp_route(*item) for item in composed]
     draft.add(
         document, ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=service, tcp_routes=tcp_routes)

@@ -121,3 +121,11 @@ def test_a_route_to_the_egress_gateway_is_reported() -> None:
         virtual_service(f"[{{{to('istio-egressgateway.istio-system.svc.cluster.local')}}}]")
     ).problems
     assert "does not run" in problem.reason
+
+
+def test_routes_for_connections_are_reported_where_a_service_speaks_http() -> None:
+    shares = "[{destination: {host: web}, weight: 1}, {destination: {host: next}, weight: 1}]"
+    text = document(f"{{hosts: [web], tcp: [{{route: {shares}}}]}}")
+    assert len(entries(text)["service-resolver/web"]["TCPRoutes"][0]["Splits"]) == 2
+    (problem,) = translated(f"{text}---\n{{Kind: service-defaults, Name: web, Protocol: http}}").problems
+    assert problem.field == "spec.tcp[0]"
