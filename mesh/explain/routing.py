@@ -115,7 +115,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
 
 def tcp_branches(chain: CompiledDiscoveryChain) -> list[Branch]:
     """Return the branches of the TCP routes that are for all callers."""
-    branches = []
+    branches: list[Branch] = []
     for route in (route for route in chain.tcp_routes or () if route.definition.callers is None):
         names = " or ".join(route.definition.server_names or ())
         description = f"connections for {names}" if names else "others" * bool(branches)

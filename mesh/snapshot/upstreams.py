@@ -87,6 +87,9 @@ class Upstreams:
     ) -> list[FilterChain]:
         chains = [self._traffic_chain(upstream, traffic, addresses, dialed)]
         taken = set[tuple[int, str]]()
+        if traffic.by_server_name and not self._draft.registration.reads_http:
+            self._draft.add_problem(f"upstream {_service_label(upstream)}: routes by ServerNames need Envoy")
+            return chains
         for named in traffic.by_server_name:
             port = named.dialed if addresses else 0
             names = tuple(name for name in dict.fromkeys(named.server_names) if (port, name) not in taken)

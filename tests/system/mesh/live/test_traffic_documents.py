@@ -102,6 +102,10 @@ apiVersion: linkerd.io/v1alpha2
 kind: ServiceProfile
 metadata: {name: authors.default.svc.cluster.local}
 spec: {routes: [{name: list, condition: {method: GET, pathRegex: /list}, timeout: 50ms}]}
+---
+Kind: service-defaults
+Name: authors
+EnvoyExtensions: [{Name: lictor/mirror, Arguments: {Service: web}}]
 """
 INSTANCES = {
     **{name: name for name in ("web", "slow", "books", "authors", "reports")},
@@ -240,6 +244,11 @@ def test_a_gateway_routes_by_the_claims_of_verified_tokens(shop: Caller) -> None
     shop.wait(lambda: status(authorization=sign(groups=["all", "staff"])) == 201)
     tokens = sign(groups="staff"), sign(groups=["all"]), issuer("login")[1](groups="staff")
     assert [status(), *(status(authorization=token) for token in tokens)] == [200, 201, 200, 401]
+
+
+def test_a_mirror_of_the_called_service_gets_copies(shop: Caller) -> None:
+    assert shop.get("authors", "/copied", 10) == {200: 10}
+    shop.wait(lambda: shop.apps["web"].asked["/copied"] == 10)
 
 
 def test_linkerds_documents_retry_and_time_out(shop: Caller) -> None:
