@@ -23,6 +23,7 @@ from mesh.documents.istio.traffic.matches import MESH, Condition, Origin
 from mesh.documents.istio.traffic.routes import ReadRoute, place_cors, read_route
 from mesh.documents.routing import Backend, Route, Scope, fixed_response
 from mesh.naming import split_label
+from model.structs.routing import CallerSelector, ServiceRouteHTTPMatch
 
 MAX_CONDITIONS = 10_000
 """Maximum product of a document's hosts, their ports and its matches; delegates multiply the matches."""
@@ -188,12 +189,10 @@ def _routes_at(
         backends = tuple(target.at_port(number) for target in read.targets) if conditions else ()
         for target, backend in zip(read.targets, backends, strict=False):
             require_http(document, draft, target.host, backend.port)
-        by_callers: dict[bytes, Route] = {}
+        by_callers: dict[bytes, tuple[CallerSelector | None, list[ServiceRouteHTTPMatch]]] = {}
         for condition, callers in zip(conditions, selectors, strict=True):
-            key = msgspec.json.encode(callers)
-            route = by_callers.get(key, Route((), backends, read.how, callers))
-            by_callers[key] = route._replace(matches=(*route.matches, condition.match))
-        routes += [route._replace(matches=read.simplify(route.matches)) for route in by_callers.values()]
+            by_callers.setdefault(msgspec.json.encode(callers), (callers, []))[1].append(condition.match)
+        routes += [Route(read.simplify(matches), backends, read.how, key) for key, matches in by_callers.values()]
     selectors = list({msgspec.json.encode(route.callers): route.callers for route in routes}.values())
     return [*routes, *(fixed_response(404)._replace(callers=x) for x in ([None] if None in selectors else selectors))]
 
