@@ -9,7 +9,7 @@ from mesh.documents.document import UNSAFE, Document, DocumentRefused, Problem, 
 from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overlay_part
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.gateway_api import kinds, listeners
-from mesh.documents.istio import mesh_config, security, services
+from mesh.documents.istio import mesh_config, plugins, security, services, telemetry
 from mesh.documents.linkerd import profiles
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import Names
@@ -37,6 +37,8 @@ TRANSLATORS: dict[tuple[str, str], Translator] = {
     **smi.KINDS,
     **kinds.KINDS,
     **security.KINDS,
+    **telemetry.KINDS,
+    **plugins.KINDS,
 }
 """The translator of each kind, by the group of its apiVersion and its name."""
 _ORDER = {kind: number for number, kind in enumerate(TRANSLATORS)}

@@ -2,9 +2,7 @@
 
 from typing import Any, ClassVar
 
-import msgspec
-
-from model.codec.wire import ReadableDuration, Wire, wire_name
+from model.codec.wire import ReadableDuration, Wire, fields_of
 
 DIRECTIONS = ("inbound", "outbound")
 
@@ -39,8 +37,9 @@ class Arguments(Wire, frozen=True):
 
 def _to_json(value: Any) -> Any:
     if isinstance(value, Wire):
-        fields = ((field, getattr(value, field.name)) for field in msgspec.structs.fields(value))
-        return {wire_name(field.name): _to_json(item) for field, item in fields if item != field.default}
+        default = type(value)()
+        fields = ((field, getattr(value, field.attribute)) for field in fields_of(type(value)))
+        return {field.name: _to_json(item) for field, item in fields if item != getattr(default, field.attribute)}
     if isinstance(value, dict):
         return {key: _to_json(item) for key, item in value.items()}
     return [_to_json(item) for item in value] if isinstance(value, list) else value

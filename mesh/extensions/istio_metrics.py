@@ -11,7 +11,7 @@ REQUEST_BYTES, RESPONSE_BYTES = "request_bytes", "response_bytes"
 OPENED, CLOSED = "tcp_connections_opened_total", "tcp_connections_closed_total"
 SENT_BYTES, RECEIVED_BYTES = "tcp_sent_bytes_total", "tcp_received_bytes_total"
 METRICS = (REQUESTS, DURATION, REQUEST_BYTES, RESPONSE_BYTES, OPENED, CLOSED, SENT_BYTES, RECEIVED_BYTES)
-"""The names of the series, without `istio_`."""
+"""The names of the series, without their common prefix."""
 MAX_LABELS = 32
 """Maximum number of labels that the overrides of one extension set."""
 _LABEL = re.compile(r"(?!le$|__)[A-Za-z_][A-Za-z0-9_]{0,63}")
@@ -44,9 +44,13 @@ def label_problem(name: str, expression: str) -> str:
 
 
 class IstioMetrics(Arguments, frozen=True):
-    """Counts requests and connections as Istio does. The overrides of all such extensions apply, in their order."""
+    """Counts requests and connections as Istio does.
+
+    The overrides of all such extensions apply, by rising `precedence` and then in their order.
+    """
 
     overrides: list[MetricOverride] | None = None
+    precedence: int = 0
 
     def problems(self) -> list[str]:
         overrides = self.overrides or []

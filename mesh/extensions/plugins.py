@@ -1,10 +1,11 @@
 """The extension lictor/plugin: WebAssembly or Lua at a phase of a proxy's filters, as in Istio's WasmPlugin."""
 
 import re
+from typing import Annotated
 from urllib.parse import urlsplit
 
 from mesh.extensions.base import DIRECTIONS, Arguments
-from model.codec.wire import Wire
+from model.codec.wire import Name, Wire
 
 PHASES = ("authn", "authz", "stats", "")
 """In their order: before tokens are verified, before calls are authorized, and twice after that."""
@@ -38,7 +39,7 @@ class Plugin(Arguments, frozen=True):
     priority: int = 0
     protocol: str = "http"
     root_id: str = ""
-    sha256: str = ""
+    sha256: Annotated[str, Name("SHA256")] = ""
     url: str = ""
 
     @property

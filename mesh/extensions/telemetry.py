@@ -1,6 +1,6 @@
 """The extension lictor/telemetry: access logs and traces, with the inheritance of Istio's Telemetry.
 
-A proxy may have several. Each changes the settings of those before it.
+A proxy may have several. Each changes the settings of those before it, and of those with a lower `precedence`.
 """
 
 import re
@@ -125,6 +125,7 @@ class Telemetry(Arguments, frozen=True):
     """Rules for access logs and traces. `service_name` is that in spans, by default the service's in the mesh."""
 
     access_logs: list[LogRule] | None = None
+    precedence: int = 0
     service_name: str = ""
     tracing: list[TraceRule] | None = None
 

@@ -48,11 +48,11 @@ _TCP_VALUES = {
 """What each series counts; "" for 1."""
 _IDENTITIES = "lictor.identities"
 _CALLER = {
-    "principal": "([^,]*)$",
-    "workload_namespace": "^.*/ns/([^/,]*)/[^,]*$",
-    "canonical_service": "^[^,]*/svc/([^/,]*)",
+    "principal": "(?:.*,)?([^,]*)",
+    "workload_namespace": ".*/ns/([^/,]*)/[^,]*",
+    "canonical_service": "[^,]*/svc/([^/,]*)(?:,.*)?",
 }
-"""Finds labels in the URIs of a certificate: a service's, which an account's may follow."""
+"""Matches all URIs of a certificate: a service's, which an account's may follow."""
 
 
 def _workload_labels(workload: WorkloadLabels) -> dict[str, str]:
@@ -207,8 +207,9 @@ def _apply_overrides(
 ) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield the enabled metrics with their labels. Raises WeakError."""
     disabled: dict[str, bool] = {}
-    for extension in extensions:
-        for override in decode_ignoring_unknown(IstioMetrics, json.loads(extension.arguments)).overrides or ():
+    layers = (decode_ignoring_unknown(IstioMetrics, json.loads(item.arguments)) for item in extensions)
+    for layer in sorted(layers, key=lambda item: item.precedence):
+        for override in layer.overrides or ():
             for name, labels in metrics.items():
                 if override.metric not in ("", name) or override.listener not in ("", direction):
                     continue

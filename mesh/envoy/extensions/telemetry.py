@@ -38,7 +38,8 @@ def _decode(arguments: str) -> Telemetry:
 
 
 def _layers(extensions: Sequence[Extension]) -> list[Telemetry]:
-    return [_decode(item.arguments) for item in extensions if item.name == TELEMETRY]
+    layers = (_decode(item.arguments) for item in extensions if item.name == TELEMETRY)
+    return sorted(layers, key=lambda layer: layer.precedence)
 
 
 def collector_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:

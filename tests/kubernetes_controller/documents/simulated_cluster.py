@@ -21,6 +21,7 @@ from model.go.json import to_json
 from tests.mesh.documents.fake_cluster import Written
 
 _GROUPS = {
+    "extensions.istio.io": ("WasmPlugin",),
     "security.istio.io": ("AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"),
     "networking.istio.io": (
         "VirtualService",

@@ -164,16 +164,16 @@ async def test_no_document_counts_as_deleted_while_its_kind_changes_version() ->
 
 
 async def test_kinds_without_effect_are_reported_and_block_nothing() -> None:
-    """Such as Telemetry, which a controller may have no right to read, after an upgrade without its manifests."""
+    """Such as EnvoyFilter, which a controller may have no right to read, after an upgrade without its manifests."""
     kubernetes, servers = Kubernetes(), Servers()
-    names = DefinitionSpec("telemetry.istio.io", Names("Telemetry", "telemetries"), [Version("v1", storage=True)])
+    names = DefinitionSpec("networking.istio.io", Names("EnvoyFilter", "envoyfilters"), [Version("v1", storage=True)])
     async with running(kubernetes, servers):
         assert await servers.next() == ["a"]
-        kubernetes.tell(DEFINITIONS, "ADDED", Definition(Metadata(name="telemetries", resource_version="1"), names))
+        kubernetes.tell(DEFINITIONS, "ADDED", Definition(Metadata(name="envoyfilters", resource_version="1"), names))
         kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("b"))
         assert await servers.next() == ["a", "b"]
-        logs = Resource(Metadata("logs", "default", resource_version="1"), "Telemetry", "telemetry.istio.io/v1")
-        kubernetes.tell("/apis/telemetry.istio.io/v1/telemetries", "ADDED", logs)
+        logs = Resource(Metadata("logs", "default", resource_version="1"), "EnvoyFilter", "networking.istio.io/v1")
+        kubernetes.tell("/apis/networking.istio.io/v1/envoyfilters", "ADDED", logs)
         assert sorted(await servers.next()) == ["a", "b", "logs"]
 
 

@@ -88,6 +88,8 @@ def test_both_sides_count_calls_with_istios_labels(world: World) -> None:
     }
     for service, labels in (("shop", source), ("web", destination)):
         until(lambda: [row[1] for row in world.series(service, "istio_requests_total", **common, **labels)] == [3])  # noqa: B023
+    ((labels, _),) = world.series("web", "istio_requests_total", **common)
+    assert labels["source_principal"].endswith(".consul/ns/default/dc/dc1/svc/shop")
     until(lambda: world.series("web", "istio_request_duration_milliseconds_bucket", le="+Inf", **common))
     until(lambda: world.series("db", "istio_tcp_sent_bytes_total", source_canonical_service="shop"))
     assert world.series("shop", "istio_tcp_connections_opened_total", destination_workload="db-v2")

@@ -1,0 +1,100 @@
+"""Istio's Telemetry and plugins become the extensions of workload policies."""
+
+from typing import Any
+
+import pytest
+
+from tests.mesh.documents.translations import entries, shown, translated
+
+CHECKSUM = "ab" * 32
+SETTINGS = """
+apiVersion: install.istio.io/v1alpha1
+kind: IstioOperator
+metadata: {name: mesh}
+spec:
+  meshConfig:
+    defaultProviders: {tracing: [traces]}
+    extensionProviders:
+    - {name: logs, envoyOtelAls: {service: ops/collector.ops.svc, port: 4317, logFormat: {labels: {a: "%DURATION%"}}}}
+    - {name: traces, opentelemetry: {service: collector.ops.svc, port: 4318, http: {path: /v1/traces}}}
+---
+"""
+
+
+def document(kind: str, spec: str) -> str:
+    group = "telemetry" if kind == "Telemetry" else "extensions"
+    metadata = "{name: it, namespace: istio-system}"
+    return f"{SETTINGS}{{apiVersion: {group}.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}"
+
+
+def arguments(kind: str, spec: str) -> Any:
+    (policy,) = entries(document(kind, spec)).values()
+    (extension,) = policy["EnvoyExtensions"]
+    return extension["Arguments"]
+
+
+def test_overrides_of_metrics_keep_their_order() -> None:
+    tags = "{response_code: {operation: REMOVE}, port: {value: string(destination.port)}}"
+    overrides = (
+        f"[{{match: {{mode: SERVER}}, disabled: true}}, {{match: {{metric: REQUEST_COUNT}}, tagOverrides: {tags}}}]"
+    )
+    assert arguments("Telemetry", f"metrics: [{{providers: [{{name: prometheus}}], overrides: {overrides}}}]") == {
+        "Overrides": [
+            {"Disabled": True, "Listener": "inbound"},
+            {"Metric": "requests_total", "Labels": {"port": "destination.port"}, "RemoveLabels": ["response_code"]},
+        ]
+    }
+
+
+def test_providers_come_from_the_settings_of_the_mesh() -> None:
+    logging = "accessLogging: [{providers: [{name: envoy}, {name: logs}], filter: {expression: response.code > 499}}]"
+    tracing = "tracing: [{randomSamplingPercentage: 0, customTags: {user: {header: {name: x-user}}}}]"
+    collector = {"Type": "opentelemetry", "Host": "collector.ops.svc"}
+    providers = [{"Type": "file"}, {**collector, "Port": 4317, "Fields": {"a": "%DURATION%"}}]
+    default = {**collector, "Port": 4318, "Path": "/v1/traces"}
+    assert arguments("Telemetry", f"{logging}, {tracing}") == {
+        "AccessLogs": [{"Providers": providers, "Filter": "response.code > 499"}],
+        "Tracing": [{"DefaultProvider": default, "Percent": 0, "Tags": {"user": {"Header": "x-user"}}}],
+    }
+
+
+def test_a_plugin_keeps_its_settings() -> None:
+    wasm = f"url: 'https://a.example/b.wasm', sha256: {CHECKSUM}, pluginConfig: {{a: 1}}, failStrategy: FAIL_OPEN"
+    wasm += ", vmConfig: {env: [{name: A, value: b}, {name: POD_NAME, valueFrom: HOST}]}"
+    place = "phase: AUTHZ, priority: -3, match: [{mode: SERVER, ports: [{number: 80}]}]"
+    expected = {
+        "Name": "istio-system.it",
+        "URL": "https://a.example/b.wasm",
+        "SHA256": CHECKSUM,
+        "Configuration": '{"a": 1}',
+        "Environment": {"A": "b"},
+        "HostEnvironment": ["POD_NAME"],
+        "OnFailure": "open",
+        "Phase": "authz",
+        "Priority": -3,
+        "Match": [{"Listener": "inbound", "Ports": [80]}],
+    }
+    assert arguments("WasmPlugin", f"{wasm}, {place}") == expected
+    assert arguments("TrafficExtension", f"wasm: {{{wasm}}}, {place}") == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "problem", "has_entry"),
+    [
+        ("Telemetry", "accessLogging: [{providers: [{name: x}]}]", "providers has 'x', which is not in mesh", False),
+        ("Telemetry", "tracing: [{providers: [{name: logs}]}]", "has 'logs', which is not one of", False),
+        ("Telemetry", "accessLogging: [{filter: {expression: 'a b'}}]", "so all calls are logged", True),
+        ("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: upstream_peer.app}}}]}]", "reads upst", True),
+        ("Telemetry", "tracing: [{disableContextPropagation: true}]", "Propagation has no counterpart", True),
+        ("WasmPlugin", "url: 'oci://a.example/b'", "spec.url is an OCI image", False),
+        ("WasmPlugin", "url: 'https://a.example/b'", "spec.sha256 must be the checksum", False),
+    ],
+)
+def test_what_has_no_effect_is_reported(kind: str, spec: str, problem: str, has_entry: bool) -> None:
+    result = translated(document(kind, spec))
+    assert [problem in str(item) for item in result.problems] == [True]
+    assert bool(shown(result)) == has_entry
+
+
+def test_a_selector_takes_precedence() -> None:
+    assert arguments("Telemetry", "selector: {matchLabels: {app: web}}, metrics: [{}]") == {"Precedence": 2}
