@@ -103,7 +103,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     peering: bool = False
     """Whether PeeringAcceptors and PeeringDialers take effect."""
     account_identities: bool = True
-    """Whether the certificates of Pods name their service accounts."""
+    """Whether certificates name service accounts, where namespaces are mirrored or a mesh is replaced."""
     reviewer: Reviewer | None = None
     """How the servers verify Pods' accounts; None if the injection's auth method is managed externally."""
 
@@ -259,8 +259,10 @@ class Controller:
         """Do the work that only one controller may do."""
         method, reviewer = self._injection.auth_method, self._settings.reviewer
         kubernetes = await _retry(self._cluster_uid)
+        # An upgrade alone changes no certificate: Consul's sidecars and older built-in proxies expect one name.
+        needs_accounts = self._namespace_map.mirroring.is_enabled or bool(self._injection.replaces)
+        has_accounts = needs_accounts and self._settings.account_identities
         if method and reviewer is not None:
-            has_accounts = self._settings.account_identities
             await _retry(lambda: allow_logins(self._cluster, method, kubernetes, reviewer, has_accounts))
         replacement = self._injection.replacement
         await _retry(lambda: write_defaults(self._cluster, replacement.entry, replacement.meshes))
@@ -329,6 +331,7 @@ class Controller:
             self._sources.pods,
             identities.grants,
             has_acls=bool(method),
+            has_accounts=has_accounts and reviewer is not None,
             pinned=protocols.refused,
             namespace_objects=self._namespaces,
             replaced=replacement.meshes,

@@ -93,6 +93,7 @@ class ConfigEntrySync:
         grants: Callable[[], Collection[Grant] | None] = lambda: None,
         *,
         has_acls: bool = True,
+        has_accounts: bool = True,
         namespace_objects: Iterable[Namespace] = (),
         replaced: Collection[str] = (),
         namespaces: NamespaceMap | None = None,
@@ -128,6 +129,7 @@ class ConfigEntrySync:
         self._gateways = gateways
         self._pods = pods
         self._grants = grants
+        self._has_accounts = has_accounts
         self._templates = PodTemplates(self._pods_changed)
         self._has_policies = False
         self._withdrawn: dict[Reference, tuple[Any, Problem]] = {}
@@ -264,6 +266,7 @@ class ConfigEntrySync:
             pods,
             deleted,
             has_acls=self._has_acls,
+            has_accounts=self._has_accounts,
             former_owner=self._moves.owner,
             pinned=frozenset(self._pinned),
             namespace_objects=list(self._namespace_objects),

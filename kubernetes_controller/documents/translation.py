@@ -51,6 +51,8 @@ class Cluster(NamedTuple):
     """Services that may be recreated; policies keep applying to them in the meantime."""
     gateways: tuple[Binding, Backends] | None = None
     has_acls: bool = True
+    has_accounts: bool = True
+    """Whether the certificates of new Pods name their accounts, given ACLs."""
     namespace_objects: Sequence[Namespace] = ()
     replaced: Collection[str] = ()
     """The meshes whose place lictor has taken."""
@@ -120,7 +122,15 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
             cluster.namespaces,
             destinations,
             cluster.deleted,
-            Workloads(cluster.pods, services, cluster.grants, owners.shared_owner, running, cluster.namespaces),
+            Workloads(
+                cluster.pods,
+                services,
+                cluster.grants,
+                owners.shared_owner,
+                running,
+                cluster.namespaces,
+                cluster.has_accounts,
+            ),
             providers,
             former_owner=cluster.former_owner,
             consulted=consulted,

@@ -81,8 +81,10 @@ class Workloads:
         owner_of: OwnerLookup = lambda service, namespace: "",
         gateways: Sequence[RunningGateway] = (),
         namespaces: NamespaceMap | None = None,
+        has_accounts: bool = True,
     ) -> None:
-        """Without `grants` there is no access control, so no certificate names an account."""
+        """No certificate names an account without `has_accounts`, or without `grants`, that is without ACLs."""
+        self._has_accounts = has_accounts and grants is not None
         self._pods = pods
         self._services = {service.metadata.key: service for service in services}
         self._grants = grants
@@ -117,7 +119,7 @@ class Workloads:
     def _may_lack_accounts(self, namespace: str) -> bool:
         """Return whether a namespace's services may have certificates without accounts: from hosts, or older Pods."""
         is_shared = self._namespaces.is_shared(self._namespaces.target(namespace))
-        return is_shared or self._grants is None or namespace in self._namespaces.steps
+        return is_shared or not self._has_accounts or namespace in self._namespaces.steps
 
     @cached_property
     def _accounts(self) -> dict[str, dict[str, set[str]]]:
@@ -165,4 +167,4 @@ class Workloads:
             is_own = is_own and (own == gateway.identity[0] or f"/ns/{own}/sa/{gateway.service}" in patterns)
             possible |= {gateway.service} if is_istios or is_own else set()
             certain |= {gateway.service} if is_own or (is_istios and own in INGRESS_NAMESPACES) else set()
-        return Callers(sorted(certain), sorted(possible), self._grants is not None)
+        return Callers(sorted(certain), sorted(possible), self._has_accounts)

@@ -167,7 +167,7 @@ class _Resolver:
         gateways = [service for service in doubtful if service.startswith(GATEWAY_PREFIX)]
         if not callers.has_accounts and (services := [service for service in doubtful if service not in gateways]):
             reason = f"cannot be decided for {', '.join(services[:5])}, whose Pods have several accounts"
-            self._document.note(self._field, f"{reason}: without ACLs they are all denied", DENIES_MORE)
+            self._document.note(self._field, f"{reason}: certificates name none, so all are denied", DENIES_MORE)
         has_gateway = any(service.startswith(GATEWAY_PREFIX) for service in certain)
         if gateways and not may_overmatch and (not has_gateway or self._document.reference.namespace == ISTIO_ROOT):
             example = principal_of(gateways[0].split(".")[1], gateways[0])

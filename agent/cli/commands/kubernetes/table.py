@@ -28,8 +28,8 @@ _TRANSPARENT = F(
 )
 _ACCOUNTS = F(
     "account-identities",
-    "Name the service account in the certificates of Pods. Set it to false while they call HTTP services of a Consul "
-    "peer, or built-in proxies of lictor 0.6.",
+    "With mirrored namespaces or -replace, name the service account in the certificates of Pods. Set it to false "
+    "while they call HTTP services of a Consul peer, or built-in proxies of lictor 0.6.",
     "bool",
     True,
 )
