@@ -112,7 +112,10 @@ def find_unmoved(entries: Entries, moves: Moves) -> Iterator[tuple[str, EntryKey
     for key, entry in entries.items():
         if key.kind in SERVICE_ENTRY_KINDS and key.name != WILDCARD and MADE_IN not in (entry.meta or {}):
             for namespace in moves.new_places(key.name, key.namespace):
-                if key.kind != EntryKind.SERVICE_INTENTIONS and EntryKey(key.kind, key.name, namespace) not in entries:
+                twin = entries.get(EntryKey(key.kind, key.name, namespace))
+                # The controller writes service-defaults for the protocols that Services declare.
+                has_twin = twin is not None and getattr(twin, "protocol", "") == getattr(entry, "protocol", "")
+                if key.kind != EntryKind.SERVICE_INTENTIONS and not has_twin:
                     yield moves.owner(key.name), key
 
 

@@ -20,7 +20,6 @@ from kubernetes_controller.pods.identities import OwnerLookup
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.naming import service_label
 from mesh.services.ports import MAX_PORTS, is_port_name
-from model.errors import NamespacesDisabled
 from model.kinds import EntryKind
 from model.namespaces import spelled
 
@@ -147,7 +146,7 @@ class ProtocolSync:
         try:
             listed = await self._cluster.get("/v1/namespaces") if self._map.mirroring.is_enabled else None
         except ApiError as error:
-            if not isinstance(error.cause, NamespacesDisabled):
+            if error.status != 400:  # The response while namespaces are not enabled.
                 log.warning("cannot list the namespaces: error=%s", error)
             listed = None
         prefix = self._map.mirroring.prefix
@@ -179,7 +178,7 @@ class ProtocolSync:
         try:
             rows = await self._cluster.get(_PATH, ns=spelled(target)) or ()
         except ApiError as error:
-            if isinstance(error.cause, NamespacesDisabled):
+            if error.status == 400:  # Namespaces are not enabled.
                 return
             raise
         present = {row["Name"]: row for row in rows}

@@ -48,7 +48,6 @@ from mesh.documents.namespaces import label_of
 from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
 from mesh.entries.plan import key_of
 from mesh.naming import split_label
-from model.errors import NamespacesDisabled
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, qualified, split_namespace
@@ -214,7 +213,7 @@ class ConfigEntrySync:
         try:
             rows = await self._cluster.get_items("/v1/config/", ns=ANY_NAMESPACE)
         except ApiError as error:
-            if not isinstance(error.cause, NamespacesDisabled):
+            if error.status != 400:  # The response while namespaces are not enabled.
                 raise
             rows = await self._cluster.get_items("/v1/config/")
         for raw in rows:

@@ -6,6 +6,7 @@ import msgspec
 import yaml
 from msgspec.structs import force_setattr
 
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
 from kubernetes_controller.documents.sync import ConfigEntrySync
@@ -190,6 +191,8 @@ class SimulatedCluster:
         return ""
 
     async def get_items(self, path: str, **params: Any) -> list[bytes]:
+        if "ns" in params and not self.servers.has_namespaces:
+            raise ApiError('Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature', 400)
         if path == "/v1/config/":
             entries = self.servers.entries.items()
             return [msgspec.json.encode({"Kind": kind, **to_json(entry)}) for (kind, _, _), entry in entries]
