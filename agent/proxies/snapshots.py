@@ -8,11 +8,13 @@ import asyncio
 import contextlib
 import logging
 import time
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
+from agent.proxies.key_discovery import KeyDiscovery
 from agent.security.leaf_certificates import LeafCertificates
 from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.change_counter import ChangeCounter
@@ -21,7 +23,7 @@ from eventloop.offload import BudgetExceeded, run_within_budget
 from eventloop.tasks import Tasks
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
-from mesh.snapshot.dependencies import Dependency, Identity
+from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress
 from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
@@ -174,6 +176,7 @@ class ProxySnapshots:
         self._frozen = False
         self._proxies = proxies
         self._leafs = leafs
+        self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
         self._cluster = cluster
         self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}
         self._user_counts: dict[_ProxyKey, int] = {}
@@ -460,7 +463,9 @@ class ProxySnapshots:
             for proxy in shared.users if shared is not None else ():
                 self._on_reply(proxy)
 
-        caller = self._leafs if isinstance(dependency, Identity) else self._caller
+        caller: Caller = self._leafs if isinstance(dependency, Identity) else self._caller
+        if isinstance(dependency, KeysAddress):
+            caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
         poll_settings = PollSettings(poll=dependency.poll, least=dependency.min_interval)
         long_poll = LongPoll(
             caller, dependency.method, request, dependency.extract, str(dependency), poll_settings=poll_settings

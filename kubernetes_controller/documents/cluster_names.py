@@ -14,6 +14,7 @@ from kubernetes_controller.gateways.service_ports import resolve_port
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.workloads import RunningGateway, Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.chains import L7_PROTOCOLS
 from mesh.documents.names import INGRESS_NAMESPACES, Callers, Names, Place, Port, Selection, catalog_service
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import configured_protocol
@@ -181,15 +182,16 @@ class ClusterNames(Names):
         self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement] = ()
     ) -> list[str]:
         """Return the namespace's own services that have Pods with these labels, or select such Pods."""
-
-        def matches(actual: Mapping[str, str]) -> bool:
-            return labels.items() <= actual.items() and all(meets(item, actual.get(item.key)) for item in expressions)
-
-        names = {item.service for item in self._workloads.by_namespace.get(namespace, ()) if matches(item.labels)}
+        names = {
+            item.service
+            for item in self._workloads.by_namespace.get(namespace, ())
+            if _matches(item.labels, labels, expressions)
+        }
         names |= {
             item.metadata.name
             for item in self._selectable.get(namespace, ())
-            if matches(item.spec.selector) and all(x.key in item.spec.selector for x in expressions)
+            if _matches(item.spec.selector, labels, expressions)
+            and all(x.key in item.spec.selector for x in expressions)
         }
         own = (name for name in names if not self._owner_of(name, namespace))
         return sorted(service_label(name, self.namespace(namespace)) for name in own)
@@ -235,6 +237,19 @@ class ClusterNames(Names):
         service = self.service(namespace, name)
         return [service] if self.owns(namespace, service) else []
 
+    def served_ports(
+        self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement], port: str
+    ) -> list[tuple[str, Port]]:
+        """Return the services and ports that lead to a port of some Pods, unless their Services declare a protocol."""
+        result = set()
+        for name, pod in self._workloads.by_namespace.get(namespace, ()):
+            service, number = self._services.get((namespace, name)), pod.resolve_port(port)
+            for item in service.spec.ports if service and _matches(pod.metadata.labels, labels, expressions) else ():
+                is_served = item.protocol == "TCP" and number == pod.resolve_port(str(item.target_port or item.port))
+                if number and is_served and not port_protocol(item):
+                    result.add((self.service(namespace, name), self.port(namespace, name, item.port) or Port()))
+        return sorted(result)
+
     def waypoint_users(self, namespace: str, name: str, everywhere: bool) -> list[str]:
         """Return the services that use a namespace's waypoint, or with `*` any waypoint, there or `everywhere`."""
         users = set()
@@ -258,7 +273,8 @@ class ClusterNames(Names):
 
     def is_opaque(self, service: str) -> bool:
         """Return whether a service's Kubernetes Service declares a protocol other than HTTP for its default port."""
-        return service in self._opaque_services
+        # Earlier releases gave it HTTP for a policy even then, and its routes may depend on that.
+        return service in self._opaque_services and self.protocol(service) not in L7_PROTOCOLS
 
     @cached_property
     def _opaque_services(self) -> set[str]:
@@ -303,3 +319,7 @@ class ClusterNames(Names):
             return self._entries.get(key)
 
         return configured_protocol(bind_lookup(find), service, port)
+
+
+def _matches(actual: Mapping[str, str], labels: Mapping[str, str], expressions: Sequence[LabelRequirement]) -> bool:
+    return labels.items() <= actual.items() and all(meets(item, actual.get(item.key)) for item in expressions)

@@ -13,7 +13,7 @@ import msgspec
 from eventloop.fairness import checkpoint
 from kubernetes_controller.client.events import MAX_MESSAGE, EventRecorder
 from kubernetes_controller.client.informer import Objects
-from kubernetes_controller.client.objects import Resource, Service, timestamp
+from kubernetes_controller.client.objects import Metadata, Resource, Service, timestamp
 from kubernetes_controller.documents.definitions import CONDITION_GROUPS
 from kubernetes_controller.documents.watches import Documents, synced_status
 from kubernetes_controller.gateways.attachment import attach
@@ -77,6 +77,9 @@ class StatusWriter:
         for reference, listed in by_document.items():
             if reference[:2] == ("", "Service") and (service := self._services.get(reference[2:])) is not None:
                 await self._events.warn("Service", "v1", service.metadata, _EVENT, _join(listed), is_lasting=True)
+            elif reference[:2] == ("", "Namespace"):
+                about = Metadata(reference.name, reference.name)
+                await self._events.warn("Namespace", "v1", about, _EVENT, _join(listed), is_lasting=True)
 
     async def _report(
         self, path: str, resource: Resource, reference: Reference, problems: Sequence[Problem], is_effective: bool

@@ -43,6 +43,7 @@ from mesh.documents import smi
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio import plugins, security, telemetry
+from mesh.documents.linkerd import authorizations
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.namespaces import label_of
 from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
@@ -57,7 +58,9 @@ log = logging.getLogger("lictor.kubernetes")
 
 GATEWAY_API = "gateway.networking.k8s.io"
 CHANNEL = f"{GATEWAY_API}/channel"
-_POLICY_GROUPS = (f"{security.GROUP}/", f"{smi.ACCESS}/", f"{telemetry.GROUP}/", f"{plugins.GROUP}/")
+_POLICY_GROUPS = tuple(
+    f"{group}/" for group in (security.GROUP, smi.ACCESS, authorizations.GROUP, telemetry.GROUP, plugins.GROUP)
+)
 """The groups of documents that refer to Pods and accounts."""
 DEBOUNCE = 0.05
 """Seconds to wait after a change for further changes."""

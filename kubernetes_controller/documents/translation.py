@@ -31,6 +31,7 @@ from mesh.documents.translation import (
 )
 from mesh.entries.references import chained_services
 from mesh.naming import service_label, split_label
+from mesh.services.labels import DEFAULT_INBOUND_POLICY
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import qualified
@@ -108,6 +109,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         destinations, running = Destinations(cluster.services, backends, binding.istio), binding.running
         documents += binding.documents
     documents += service_documents(resources, cluster.services, cluster.namespaces.is_mirrored)
+    documents += _list_default_policies(cluster) if "linkerd" in cluster.replaced else ()
     providers = {item.metadata.key for item in resources if reference_to(item)[:2] == (consul.GROUP, "JWTProvider")}
 
     consulted: set[str] = set()
@@ -174,6 +176,15 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
     )
 
 
+def _list_default_policies(cluster: Cluster) -> Iterator[dict[str, Any]]:
+    """Yield the documents for Linkerd's default policies: one for all Pods, and the namespaces that have one."""
+    yield {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "inbound-policy", "namespace": cluster.home}}
+    for metadata in (item.metadata for item in cluster.namespace_objects):
+        if (policy := metadata.annotations.get(DEFAULT_INBOUND_POLICY)) is not None:
+            about = {"name": metadata.name, "namespace": metadata.name, "annotations": {DEFAULT_INBOUND_POLICY: policy}}
+            yield {"apiVersion": "v1", "kind": "Namespace", "metadata": about}
+
+
 def _survey(documents: Sequence[Any], names: Names) -> tuple[list[SourceDocument], Translation]:
     """Find what each document is about; each records the names that it looks up."""
     written = [SourceDocument(document, RecordingNames(names)) for document in documents]
@@ -221,7 +232,7 @@ def content_of(resource: Resource) -> dict[str, Any]:
     about["creationTimestamp"] = metadata.creation_timestamp
     if annotations := translated_annotations(metadata.annotations):
         about["annotations"] = annotations
-    if resource.kind == "WorkloadEntry" and metadata.labels:  # ServiceEntries select by them.
+    if resource.kind in ("WorkloadEntry", "Server") and metadata.labels:  # Other documents select by them.
         about["labels"] = metadata.labels
     field = "data" if resource.kind == "ConfigMap" else "spec"
     spec = {field: resource.defect or resource.spec} if resource.defect or resource.spec else {}
@@ -237,7 +248,9 @@ def is_mesh_document(resource: Resource) -> bool:
     if not resource.api_version.startswith(GATEWAY_API):
         return resource.kind not in PEERING_KINDS
     parents = resource.spec.get("parentRefs")
-    return isinstance(parents, list) and all(isinstance(to, dict) and to.get("kind") == "Service" for to in parents)
+    return isinstance(parents, list) and all(
+        isinstance(to, dict) and to.get("kind") in ("Service", "Server") for to in parents
+    )
 
 
 def reference_to(resource: Resource) -> Reference:

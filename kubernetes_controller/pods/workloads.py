@@ -56,8 +56,12 @@ class Workload(NamedTuple):
     """A set of Pods as one of their services."""
 
     service: str
-    account: str
-    labels: Mapping[str, str]
+    pod: Pod
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The labels of the Pods."""
+        return self.pod.metadata.labels
 
 
 class RunningGateway(NamedTuple):
@@ -114,7 +118,7 @@ class Workloads:
             item if item in settings.additional_services else settings.service or item for item in names or [account]
         ):
             if not self._owner_of(name, namespace):
-                yield Workload(name, account, pod.metadata.labels)
+                yield Workload(name, pod)
 
     def _may_lack_accounts(self, namespace: str) -> bool:
         """Return whether a namespace's services may have certificates without accounts: from hosts, or older Pods."""
@@ -126,8 +130,8 @@ class Workloads:
         """The accounts of the Pods of services that may lack them in certificates, by namespace and service."""
         result: dict[str, dict[str, set[str]]] = {}
         for namespace, workloads in self.by_namespace.items():
-            for workload in workloads:
-                result.setdefault(namespace, {}).setdefault(workload.service, set()).add(workload.account)
+            for service, pod in workloads:
+                result.setdefault(namespace, {}).setdefault(service, set()).add(pod.spec.service_account_name)
         granted: dict[Key, set[str]] = {key: set() for key, item in self._services.items() if item.spec.selector}
         for grant in self._grants or ():
             granted.setdefault((grant.namespace, grant.service), set()).add(grant.account)

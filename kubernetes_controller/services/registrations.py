@@ -17,6 +17,7 @@ from mesh.proxy_code import UNPRIVILEGED, is_raw_setting
 from mesh.services.labels import (
     ACCOUNT,
     CONTAINER_PORTS,
+    DEFAULT_INBOUND_POLICY,
     KUBERNETES_NAMESPACE,
     MAIN_SERVICE,
     POD_UID,
@@ -59,9 +60,9 @@ def instance_id(pod: Pod, service: str, namespace: str) -> ID:
 def label_problem(pod: Pod, settings: PodSettings) -> str:
     """Return why a Pod's labels cannot all become metadata, or "". Without one, it could escape a policy."""
     labels: dict[str, str] = {}
-    for label, value in sorted(pod.metadata.labels.items()):
+    for label, value in sorted(_list_labels(pod).items()):
         other = labels.setdefault(metadata_key(label), label)
-        if pod.metadata.labels[other] != value:
+        if _list_labels(pod)[other] != value:
             return f"its labels {other} and {label} differ, but are one key in the catalog, so policies could miss it"
     excess = len({*labels, *settings.meta, *origin_metadata("", pod), MAIN_SERVICE, CONTAINER_PORTS}) - MAX_PAIRS
     if excess > 0:
@@ -69,6 +70,11 @@ def label_problem(pod: Pod, settings: PodSettings) -> str:
     if pairs_problem({CONTAINER_PORTS: _container_ports(pod)}):
         return "its containers have more named ports than fit into the catalog for policies to see"
     return ""
+
+
+def _list_labels(pod: Pod) -> dict[str, str]:
+    policy = pod.metadata.annotations.get(DEFAULT_INBOUND_POLICY)
+    return pod.metadata.labels if policy is None else {**pod.metadata.labels, DEFAULT_INBOUND_POLICY: policy[:63]}
 
 
 def _container_ports(pod: Pod) -> str:
@@ -82,7 +88,7 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
     number = [*settings.additional_services].index(name) + 1 if name in settings.additional_services else 0
     if number:  # It has a proxy of its own. Upstreams and metrics belong to the first one.
         settings = msgspec.structs.replace(settings, upstreams=(), metrics_port=0)
-    labels = {metadata_key(label): value for label, value in pod.metadata.labels.items()}
+    labels = {metadata_key(label): value for label, value in _list_labels(pod).items()}
     meta = {**labels, **settings.meta, **origin_metadata(membership.kubernetes_service or name, pod)}
     meta.pop(MAIN_SERVICE, None)
     meta.pop(CONTAINER_PORTS, None)

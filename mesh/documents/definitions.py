@@ -1,14 +1,19 @@
 """Definitions, other than entries, that documents share with others of the same source."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from mesh.documents.document import Document
+from mesh.documents.linkerd.server_routes import Match
+from mesh.documents.policies.scope import Scope
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayPolicy
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import BackendTLS
+from model.structs.workload_policy import LabelRequirement, PolicyCondition
 
+Clients = Sequence[Sequence[PolicyCondition]]
+"""The clients that meet all conditions of any one item."""
 Key = tuple[str, str]
 """Namespace and name."""
 Section = tuple[str, str, str]
@@ -45,10 +50,33 @@ class ExtensionProvider(NamedTuple):
     settings: Mapping[str, Any]
 
 
+@dataclass
+class LinkerdServer:
+    """A port of some Pods, with its routes, oldest first; an empty `port` stands for all.
+
+    Each of its `grants` has the documents that make it, its clients, and the route that it is limited to, if any.
+    """
+
+    document: Document
+    scope: Scope
+    labels: Mapping[str, str] = field(default_factory=dict)
+    expressions: Sequence[LabelRequirement] = ()
+    port: str = ""
+    protocol: str = ""
+    access_policy: str = "deny"
+    is_closed: bool = True
+    routes: dict[Document, Sequence[Match]] = field(default_factory=dict)
+    grants: list[tuple[Sequence[Document], Clients, Document | None]] = field(default_factory=list)
+
+
 @dataclass(frozen=True)
 class Definitions:
     """The definitions so far."""
 
+    servers: dict[Key, LinkerdServer] = field(default_factory=dict)
+    server_routes: dict[tuple[str, str, str], tuple[Document, list[LinkerdServer]]] = field(default_factory=dict)
+    """By kind, namespace and name, as are Linkerd's `authentications`."""
+    authentications: dict[tuple[str, str, str], tuple[Document, Clients]] = field(default_factory=dict)
     extension_providers: dict[str, ExtensionProvider] = field(default_factory=dict)
     default_providers: dict[str, list[str]] = field(default_factory=dict)
     """The names of Istio's default providers for tracing, metrics and accessLogging."""

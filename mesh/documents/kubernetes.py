@@ -4,6 +4,7 @@ from mesh.documents.document import Document
 from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import describe_host
 from mesh.documents.linkerd.annotations import add_service_settings, traffic_annotations
+from mesh.documents.linkerd.servers import translate_namespace, translate_pod
 
 APP_PROTOCOLS = {
     "http": "",
@@ -38,4 +39,4 @@ def _translate_service(document: Document, draft: Draft) -> None:
     document.fields.ignore()
 
 
-KINDS = {("", "Service"): _translate_service}
+KINDS = {("", "Service"): _translate_service, ("", "Namespace"): translate_namespace, ("", "Pod"): translate_pod}

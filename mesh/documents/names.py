@@ -234,6 +234,12 @@ class Names:
         """Return the services that the Pods behind a Kubernetes Service belong to."""
         return Selection([self.service(namespace, name)])
 
+    def served_ports(
+        self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement], port: str
+    ) -> Sequence[tuple[str, Port]]:
+        """Return the services and ports that lead to a port of some Pods, unless their Services declare a protocol."""
+        return ()
+
     def waypoint_users(self, namespace: str, name: str, everywhere: bool) -> Sequence[str]:
         """Return the services that use a namespace's waypoint, or with `*` any waypoint, there or `everywhere`."""
         return ()

@@ -31,6 +31,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "port_numbers": list[int],
     "services": list[tuple[str, str]],
     "is_opaque": bool,
+    "served_ports": list[tuple[str, Port]],
     "waypoint_users": list[str],
     "replaces": bool,
     "provider": str,
@@ -160,6 +161,12 @@ class _QueriedNames(Names):
         earlier = super().callers(patterns)
         callers: Callers | None = self._query("callers", patterns)
         return callers or earlier
+
+    def served_ports(
+        self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement], port: str
+    ) -> Sequence[tuple[str, Port]]:
+        ports: Sequence[tuple[str, Port]] | None = self._query("served_ports", namespace, labels, expressions, port)
+        return ports or ()
 
     def waypoint_users(self, namespace: str, name: str, everywhere: bool) -> Sequence[str]:
         services: Sequence[str] | None = self._query("waypoint_users", namespace, name, everywhere)

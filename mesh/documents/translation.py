@@ -10,13 +10,14 @@ from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overla
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.gateway_api import kinds, listeners
 from mesh.documents.istio import mesh_config, plugins, security, services, telemetry
-from mesh.documents.linkerd import profiles
+from mesh.documents.linkerd import authorizations, profiles, servers
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import Names
 from mesh.documents.namespaces import LabelledEntries, from_labels, spell_labels
 from mesh.documents.timeouts import Timeouts
 from mesh.entries.plan import key_of, write_sort_key
 from mesh.entries.validation import normalize_entry
+from mesh.services.labels import DEFAULT_INBOUND_POLICY
 from model.errors import RpcError
 from model.names import EntryKey
 
@@ -35,7 +36,12 @@ TRANSLATORS: dict[tuple[str, str], Translator] = {
     **services.KINDS,
     **profiles.KINDS,
     **smi.KINDS,
-    **kinds.KINDS,
+    **authorizations.SERVER_KINDS,
+    **{
+        kind: authorizations.with_server_parents(translator) if kind[1] in ("HTTPRoute", "GRPCRoute") else translator
+        for kind, translator in kinds.KINDS.items()
+    },
+    **authorizations.KINDS,
     **security.KINDS,
     **telemetry.KINDS,
     **plugins.KINDS,
@@ -126,6 +132,8 @@ def translate_all(
     for (source, _), document in sorted(by_reference.items(), key=lambda item: _translation_order(item[1])):
         drafts[source].names = document.names
         _translate(document, drafts[source])
+    for draft in drafts.values():
+        servers.compose_servers(draft)
     draft = Draft(shared)
     Enforcement(draft, shared).finish()
     draft.finish()
@@ -149,7 +157,7 @@ def read_reference(value: Any) -> Reference | None:
 
 def translated_annotations(annotations: Mapping[str, Any]) -> dict[str, Any]:
     """Return the annotations that translators read; no others are stored with a document."""
-    named = {key: annotations[key] for key in security.ANNOTATIONS if key in annotations}
+    named = {key: annotations[key] for key in (*security.ANNOTATIONS, DEFAULT_INBOUND_POLICY) if key in annotations}
     return named | traffic_annotations(annotations)
 
 

@@ -3,6 +3,7 @@
 Source: error texts as recorded from Consul 1.16.
 """
 
+import re
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
@@ -21,6 +22,8 @@ from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequirement
 
 CLOCK_SKEW = 30
+DISCOVERY_PATH = "/.well-known/openid-configuration"
+"""The end of a `Remote.URI` that is an issuer's configuration, in which agents look up the address of the keys."""
 _YEAR = 365 * 86400 * SECOND
 _DISCOVERY_TYPES = ("", "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
 
@@ -85,15 +88,19 @@ def provider_problem(entry: jwt.JWTProviderConfigEntry) -> str:
         problems.append(
             "RetryPolicy.RetryPolicyBackOff.MaxInterval must not be below BaseInterval, which is 1s by default"
         )
+    for header, claim in (entry.claim_headers or {}).items():
+        if not (claim and re.fullmatch("[A-Za-z0-9_-]{1,256}", header)) or header.lower() == "host":
+            problems.append(f"ClaimHeaders: {header[:80]!r} must be the name of a header other than Host, with a claim")
     problems += [problem for name, text in lines.items() if (problem := line_problem(name, text))]
-    if remote.uri and not _is_http_url(remote.uri):
+    if remote.uri and not is_http_url(remote.uri):
         problems.append(
             f"Remote JWKS URI is invalid: {remote.uri} is not an address that begins with http:// or https://"
         )
     return count_problem(counts) or next(iter(problems), "")
 
 
-def _is_http_url(text: str) -> bool:
+def is_http_url(text: str) -> bool:
+    """Return whether a string is a URL that proxies can fetch."""
     try:
         split = urlsplit(text)
         return split.scheme in ("http", "https") and bool(split.hostname) and split.port != 0

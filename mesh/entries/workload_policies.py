@@ -54,8 +54,8 @@ def _problems(entry: WorkloadPolicyConfigEntry) -> Iterator[str]:
     if entry.mutual_tls is not None:
         yield from _choice_problems("MutualTLS.Mode", entry.mutual_tls.mode or "strict", _MODES)
         for port, mode in (entry.mutual_tls.ports or {}).items():
-            if not _is_port(port):
-                yield f"MutualTLS.Ports: {_quote(port)} is not a port number"
+            if not (_is_port(port) if port.isdigit() else _PORT_NAME.fullmatch(port)):
+                yield f"MutualTLS.Ports: {_quote(port)} is neither the number nor the name of a port"
             yield from _choice_problems(f"MutualTLS.Ports[{port}]", mode, _MODES)
     if entry.egress is not None:
         yield from _choice_problems(

@@ -128,10 +128,12 @@ def default_action(policies: Policies) -> str:
     return next((entry.default_action for entry in policies if entry.default_action), "")
 
 
-def mutual_tls_mode(policies: Policies, port: int) -> str:
-    """Return "strict" or "permissive" for a port number; "" if no policy sets it."""
+def mutual_tls_mode(policies: Policies, port: int, names: Mapping[str, int] = {}) -> str:
+    """Return "strict" or "permissive" for a port number, which may be among the `names`; "" if no policy sets it."""
     for settings in filter(None, (entry.mutual_tls for entry in policies)):
-        if mode := (settings.ports or {}).get(str(port)) or settings.mode:
+        ports = settings.ports or {}
+        by_name = (mode for name, mode in ports.items() if port and names.get(name.lower()) == port)
+        if mode := ports.get(str(port)) or next(by_name, "") or settings.mode:
             return mode
     return ""
 

@@ -11,6 +11,8 @@ WORKLOAD = "k8s-workload"
 """The name of what runs the Pod, such as its Deployment."""
 MAIN_SERVICE = "k8s-main-service"
 """Has the value "true" on the one proxy of a Pod as whose service the Pod calls others."""
+DEFAULT_INBOUND_POLICY = "config.linkerd.io/default-inbound-policy"
+"""The one annotation of a Pod that policies see, as if it were a label."""
 CONTAINER_PORTS = "k8s-ports"
 """The named ports of a Pod's containers, such as `grpc=8080,admin=9990`."""
 _KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")

@@ -7,12 +7,12 @@ import msgspec
 
 from mesh import naming
 from mesh.computed_headers import Claim, Port, parse_header
-from mesh.entries.jwt_providers import provider_problem
+from mesh.entries.jwt_providers import DISCOVERY_PATH, provider_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.intentions import plain_intention
 from mesh.policies.rules import compile_policy, named_ports
 from mesh.policies.selection import Policies, Workload, default_action, workload_of
-from mesh.snapshot.dependencies import Entry, PeerRoots
+from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint
 from mesh.snapshot.requests import Authorization, Authorizer, JwtProvider, Permission, Rule
@@ -22,7 +22,7 @@ from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef
-from model.structs.jwt import JWTProviderConfigEntry
+from model.structs.jwt import JSONWebKeySet, JWTProviderConfigEntry
 
 OTHER_PORT = -1
 """Stands for the ports that no policy names."""
@@ -83,6 +83,9 @@ def with_policies(
         default_action=action,
         policies=tuple(policies),
         policy_providers=tuple(names),
+        space_delimited_claims=tuple(
+            sorted({name for entry in entries for name in entry.space_delimited_claims or ()})
+        ),
         providers=tuple(sorted(providers, key=lambda provider: provider.name)),
         validates=authorization.validates or (validates and bool(names)),
     )
@@ -177,5 +180,15 @@ def compose_provider(draft: Draft, name: str) -> JwtProvider:
     if tls is not None and tls.ca_certificate_provider_instance is not None:
         reason = "CaCertificateProviderInstance has no effect, as Envoy knows no certificate providers"
         draft.add_problem(f"the jwt-provider {name}: {reason}; using the system's CA certificates")
+    # Until the address is known, Envoy finds no keys at that of the configuration, so no token is valid.
+    if keys is not None and _is_discovery_url(keys.uri) and (address := draft.require(KeysAddress(keys.uri))):
+        entry = msgspec.structs.replace(
+            entry, json_web_key_set=JSONWebKeySet(remote=msgspec.structs.replace(keys, uri=address))
+        )
     definition = msgspec.structs.replace(entry, hash=0, create_index=0, modify_index=0)
     return JwtProvider(name, json.dumps(to_json(definition), sort_keys=True))
+
+
+def _is_discovery_url(uri: str) -> bool:
+    """Agents fetch it, so it must not lead to any other path."""
+    return uri.endswith(DISCOVERY_PATH) and "?" not in uri and "#" not in uri

@@ -137,6 +137,19 @@ class Identity(Dependency[Leaf], frozen=True):
         return Leaf(issued.cert_pem, issued.private_key_pem, issued.valid_before.unix, issued.service_uri)
 
 
+class KeysAddress(Dependency[str], frozen=True):
+    """The `jwks_uri` in the OpenID configuration at a URL. The agent fetches it; no server is asked."""
+
+    poll = 1200.0
+    url: str
+
+    def request(self) -> DCSpecificRequest:
+        return DCSpecificRequest()
+
+    def extract(self, reply: str) -> str:
+        return reply
+
+
 class Roots(Dependency[TrustBundle], frozen=True):
     """The mesh's CA roots; the first is the active one."""
 

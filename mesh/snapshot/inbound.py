@@ -11,6 +11,7 @@ from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.headers import MAX_HEADERS_KB
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
+from mesh.policies import rules
 from mesh.policies.selection import mutual_tls_mode
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS
 from mesh.snapshot.authorization import (
@@ -138,7 +139,8 @@ def tls_mode(draft: Draft, number: int, fallback: str = "") -> str:
 
     It is that of a policy, else the proxy's own, else the `fallback`, else that of a policy that is only a default.
     """
-    explicit = mutual_tls_mode([policy for policy in draft.policies if not policy.is_default], number)
+    policies = [policy for policy in draft.policies if not policy.is_default]
+    explicit = mutual_tls_mode(policies, number, rules.named_ports(draft.service)) if policies else ""
     return explicit or draft.service.proxy.mutual_tls_mode or fallback or mutual_tls_mode(draft.policies, number)
 
 

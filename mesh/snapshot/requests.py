@@ -362,6 +362,7 @@ class Authorization(Part, frozen=True):
     policies: tuple[Policy, ...] = ()
     port: int = 0
     policy_providers: tuple[str, ...] = ()
+    space_delimited_claims: tuple[str, ...] = ()
     default_action: str = ""
     foreign: bool = False
 

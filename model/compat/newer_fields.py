@@ -52,7 +52,7 @@ from model.structs.config_entries import (
 )
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import Intention, IntentionHTTPHeaderPermission, IntentionRequest
-from model.structs.jwt import RemoteJWKS
+from model.structs.jwt import JWTProviderConfigEntry, RemoteJWKS
 from model.structs.routing import (
     HTTPCors,
     HTTPFault,
@@ -102,6 +102,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         UpstreamConfiguration: ("routers",),
     },
     LogFormat.RELEASE_0_7: {
+        JWTProviderConfigEntry: ("claim_headers",),
         APIGatewayConfigEntry: ("client_address",),
         IngressGatewayConfigEntry: ("client_address",),
         LinkedService: ("external",),

@@ -121,10 +121,11 @@ class JWTCacheConfig(Wire, frozen=True):
 
 
 class JWTProviderConfigEntry(Wire, frozen=True):
-    """jwt-provider: an issuer of tokens."""
+    """jwt-provider: an issuer of tokens. `claim_headers` has the claim that replaces each of some request headers."""
 
     audiences: Annotated[list[str] | None, OMIT] = None
     cache_config: Annotated[JWTCacheConfig | None, OMIT] = None
+    claim_headers: Annotated[dict[str, str] | None, OMIT] = None
     clock_skew_seconds: Annotated[int, OMIT] = 0
     forwarding: Annotated[JWTForwardingConfig | None, OMIT] = None
     issuer: Annotated[str, OMIT] = ""

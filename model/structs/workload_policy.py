@@ -73,7 +73,7 @@ class PolicyAuthorization(Wire, frozen=True):
 
 
 class PolicyMutualTLS(Wire, frozen=True):
-    """Whether callers need mutual TLS: strict or permissive, for all ports and by port number."""
+    """Whether callers need mutual TLS: strict or permissive, for all ports and by number or name."""
 
     mode: Annotated[str, OMIT] = ""
     ports: Annotated[dict[str, str] | None, OMIT] = None
@@ -109,6 +109,8 @@ class WorkloadPolicyConfigEntry(Wire, frozen=True):
     mutual_tls: Annotated[PolicyMutualTLS | None, Name("MutualTLS"), OMIT] = None
     name: str = ""
     selector: WorkloadSelector = WorkloadSelector()
+    space_delimited_claims: Annotated[list[str] | None, OMIT] = None
+    """The claims, with dots between nested names, whose strings are lists of words, as `scope` and `permission` are."""
     hash: Annotated[int, OMIT, WIRE_OMIT] = 0
     create_index: int = 0
     modify_index: int = 0

@@ -6,7 +6,7 @@ from jwt import PyJWKSet
 from jwt.exceptions import PyJWTError
 
 from mesh.documents.document import Fields
-from mesh.entries.jwt_providers import normalize_provider
+from mesh.entries.jwt_providers import DISCOVERY_PATH, is_http_url, normalize_provider
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.structs.jwt import (
@@ -37,20 +37,19 @@ def read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     if forwards and not locations:
         locations = [JWTLocation(header=JWTLocationHeader(name="Authorization", value_prefix="Bearer ", forward=True))]
     payload = rule.string("outputPayloadToHeader")
-    if payload and not forwards:  # Proxies verify twice; the second pass removes the header and finds no token.
-        rule.document.note(rule.path_of("outputPayloadToHeader"), "is set only with forwardOriginalToken")
-    if rule.raw("outputClaimToHeaders"):
-        rule.document.reject(rule.path_of("outputClaimToHeaders"), "has no counterpart, and callers could forge them")
-    if payload and isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):
+    claims = {item.required("header"): item.required("claim") for item in rule.objects("outputClaimToHeaders")}
+    header = payload or next(iter(claims), "")
+    if header and isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):
         # Proxies leave such a provider out, and so would not remove its header from requests.
-        rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {payload}")
+        rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {header}")
     provider = JWTProviderConfigEntry(
         kind=EntryKind.JWT_PROVIDER,
         name=name,
         issuer=issuer,
         audiences=rule.strings("audiences") or None,
+        claim_headers=claims or None,
         locations=locations or None,
-        json_web_key_set=_read_keys(rule),
+        json_web_key_set=_read_keys(rule, issuer),
         forwarding=JWTForwardingConfig(header_name=payload) if payload else None,
     )
     try:
@@ -68,13 +67,14 @@ def _has_keys(text: str) -> bool:
     return True
 
 
-def _read_keys(rule: Fields) -> JSONWebKeySet:
+def _read_keys(rule: Fields, issuer: str) -> JSONWebKeySet:
     local = rule.string("jwks")
     if local:
         rule.report_unsupported("has no effect together with jwks", "jwksUri", "jwks_uri", "timeout")
         return JSONWebKeySet(local=LocalJWKS(jwks=base64.b64encode(local.encode("utf-8", "replace")).decode()))
     timeout = rule.duration("timeout")
-    uri = rule.string("jwksUri")
-    if not uri:
-        raise rule.refuse("jwksUri", "is required, unless jwks has the keys")
+    uri = rule.string("jwksUri") or rule.string("jwks_uri")
+    if not uri and (not is_http_url(issuer) or "?" in issuer or "#" in issuer):
+        raise rule.refuse("jwksUri", "is required, unless jwks has the keys or the issuer is a URL")
+    uri = uri or issuer.rstrip("/") + DISCOVERY_PATH
     return JSONWebKeySet(remote=RemoteJWKS(uri=uri, request_timeout_ms=timeout // 1_000_000))

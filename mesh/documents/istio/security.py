@@ -267,10 +267,15 @@ def _translate_request_authentication(document: Document, draft: Draft) -> None:
         return
     if not providers:
         return
+    if any(provider.claim_headers for provider in providers):  # Agents that would not set the headers must deny.
+        scope = scope._replace(is_exact=False)
     draft.authentications.append(Authentication(tuple(issuers), namespace, scope))
     if scope.is_exact:
         _add_tokens(document, draft, scope, providers)
-    content = WorkloadPolicyConfigEntry(jwt_providers=[provider.name for provider in providers])
+    content = WorkloadPolicyConfigEntry(
+        jwt_providers=[provider.name for provider in providers],
+        space_delimited_claims=sorted({name for item in issuers for name in item.split_claims - _SPLIT_CLAIMS}) or None,
+    )
     draft.add_policy(document, scope, content, scope.is_exact)
 
 

@@ -149,7 +149,9 @@ def _add_entries(draft: Draft, policy: Policy) -> None:
 
 def _require_requests(draft: Draft, state: SharedState, policy: Policy) -> None:
     """Give a policy's services a protocol with requests, unless they are known to have another."""
-    document = policy.document
+    document, authorization = policy.document, policy.content.authorization
+    if authorization is not None and authorization.ports and document.names.in_kubernetes:
+        return  # It may be for another port than the default one, so its translator has done this.
     draft.names = document.names
     for service in (name for name in policy.scope.services if name != WILDCARD):
         protocol = draft.documented_protocol(service)

@@ -11,7 +11,7 @@ callers with a valid token.
 import base64
 import json
 import re
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -64,17 +64,28 @@ def jwt_authentication(
     entries = {provider.name: entry for provider in providers if (entry := _decode_entry(provider)) is not None}
     usable = {name: entry for name, entry in entries.items() if _has_keys(entry)}
     message = config_pb2.JwtAuthentication(providers={name: _provider_message(entry) for name, entry in usable.items()})
+    # Every pass removes the headers that a provider sets, so only the last one may remove the token too.
+    last = {name: name for name in usable} if validates else {}
+    for name, provider in list(message.providers.items()) if validates else ():
+        if (provider.forward_payload_header or provider.claim_to_headers) and not provider.forward:
+            last[name] = f"{name} (last)"
+            message.providers[last[name]].CopyFrom(provider)
+            message.providers[name].forward = True
     if by_route:
-        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**_requirement(usable, validates)))
-    if required := _requirement([name for name in usable if not by_route or name in everywhere], validates):
+        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**_requirement(list(usable), last)))
+    if required := _requirement([name for name in usable if not by_route or name in everywhere], last):
         message.rules.add(match={"prefix": "/"}, requires=required)
     return message
 
 
-def _requirement(providers: Iterable[str], validates: bool) -> dict[str, Any]:
-    named: list[dict[str, Any]] = [{"provider_name": name} for name in providers]
-    requirements = [{"requires_any": {"requirements": [item, {"allow_missing_or_failed": {}}]}} for item in named]
-    if validates and named:  # It comes last, as it stops at the first valid token.
+def _requirement(providers: Sequence[str], last: Mapping[str, str]) -> dict[str, Any]:
+    """`last` has the providers that validate the tokens of each, if any do."""
+    requirements = [
+        {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
+        for name in providers
+    ]
+    if last and providers:  # It comes last, as it stops at the first valid token.
+        named = [{"provider_name": last[name]} for name in providers]
         requirements.append({"requires_any": {"requirements": [*named, {"allow_missing": {}}]}})
     return {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
 
@@ -141,6 +152,8 @@ def _provider_message(entry: JWTProviderConfigEntry) -> Message:
     if entry.forwarding is not None:
         message.forward_payload_header = entry.forwarding.header_name
         message.pad_forward_payload_header = entry.forwarding.pad_forward_payload_header
+    for header, claim in (entry.claim_headers or {}).items():
+        message.claim_to_headers.add(header_name=header, claim_name=claim)
     if entry.cache_config is not None:
         message.jwt_cache_config.jwt_cache_size = entry.cache_config.size
     keys = entry.json_web_key_set or JSONWebKeySet()

@@ -36,7 +36,9 @@ def match_values(authorization: Authorization, condition: Condition, values: Seq
     if attribute in keys.IDENTITY_KEYS:
         return _match_identity(authorization, attribute, values)
     if attribute in keys.TOKEN_KEYS:
-        return any_of(_match_token(provider, condition, values) for provider in authorization.policy_providers)
+        return any_of(
+            _match_token(authorization, provider, condition, values) for provider in authorization.policy_providers
+        )
     return any_of(Term(_matcher(condition, value)) for value in values)
 
 
@@ -131,11 +133,12 @@ def identity_expressions(authorization: Authorization, condition: Condition) -> 
 # Tokens
 
 
-def _match_token(provider: str, condition: Condition, values: Sequence[str]) -> Formula:
+def _match_token(authorization: Authorization, provider: str, condition: Condition, values: Sequence[str]) -> Formula:
     if condition.attribute == keys.REQUEST_PRINCIPAL:
         return any_of(_match_request_principal(provider, value) for value in values)
     path = _CLAIMS.get(condition.attribute, condition.names)
-    return from_message(match_claim_patterns(Claim(provider, path, tuple(values), split=path in _LISTS_OF_WORDS)))
+    is_list = path in _LISTS_OF_WORDS or ".".join(path) in authorization.space_delimited_claims
+    return from_message(match_claim_patterns(Claim(provider, path, tuple(values), split=is_list)))
 
 
 def _match_request_principal(provider: str, value: str) -> Formula:

@@ -14,6 +14,7 @@ from mesh import naming
 from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import OTHER_PORTS_CLUSTER, PERMISSIVE_LISTENER
 from mesh.policies.conditions import PORT
+from mesh.policies.rules import named_ports
 from mesh.snapshot import inbound
 from mesh.snapshot.dependencies import Identity
 from mesh.snapshot.draft import Draft, PodServices
@@ -142,7 +143,10 @@ def _compose_plain_chains(services: Sequence[_Service]) -> dict[int, FilterChain
 def _policy_ports(service: _Service) -> Iterator[int]:
     """Yield the ports for which policies have settings of their own."""
     for entry in service.draft.policies:
-        yield from map(int, (entry.mutual_tls and entry.mutual_tls.ports) or ())
+        for port in (entry.mutual_tls and entry.mutual_tls.ports) or ():
+            yield from filter(
+                None, [int(port) if port.isdigit() else named_ports(service.draft.service).get(port.lower())]
+            )
     for policy in service.authorization.policies:
         yield from policy.ports or ()
         for condition in (item for rule in policy.rules for item in rule.conditions if item.attribute == PORT):

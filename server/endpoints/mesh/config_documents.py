@@ -40,6 +40,7 @@ from server.endpoints.mesh.stored_documents import (
     ConcurrentChange,
     compile_documents,
     explain_refusal,
+    find_idle_policies,
     list_writable_namespaces,
     write_outcome,
 )
@@ -90,6 +91,7 @@ async def _apply_documents(
                 return await _reply(submitted, None, rejected.problems)
             _check_rights(context.fsm.store, authz, submitted, outcome)
             problems = [*outcome.problems, *await _find_invalid_overrides(outcome)]
+            problems += await find_idle_policies(context.fsm.store, submitted.submission, outcome)
             if _is_refused(submitted, problems):
                 return await _reply(submitted, None, problems)
             if submitted.body.dry_run:

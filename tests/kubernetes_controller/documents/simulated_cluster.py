@@ -33,6 +33,7 @@ _GROUPS = {
         "EnvoyFilter",
     ),
     "access.smi-spec.io": ("TrafficTarget",),
+    "policy.linkerd.io": ("Server", "ServerAuthorization", "MeshTLSAuthentication", "NetworkAuthentication"),
     "split.smi-spec.io": ("TrafficSplit",),
     "gateway.networking.k8s.io": ("HTTPRoute",),
 }
@@ -119,8 +120,9 @@ class SimulatedCluster:
         return self.servers.may(source, request, service, account if has_account else "", meta, **options)
 
     def apply(self, kind: str, path: str, spec: Any, **annotations: str) -> None:
-        """Add or replace a document, whose spec may be YAML."""
+        """Add or replace a document, whose spec may be YAML. Its kind may follow a group and a slash."""
         group = next((group for group, kinds in _GROUPS.items() if kind in kinds), "consul.hashicorp.com")
+        group, _, kind = kind.rpartition("/") if "/" in kind else (group, "", kind)
         content = {
             "apiVersion": f"{group}/v1",
             "kind": kind,

@@ -80,7 +80,7 @@ async def test_policies_are_resolved_by_pods(cluster: SimulatedCluster, spec: st
         ("AuthorizationPolicy", f"{{{WEB}, action: DENY, rule: [{{}}]}}", "spec.rule is not a known field"),
         ("AuthorizationPolicy", f"{{{WEB}, rules: [{{from: []}}]}}", "from must not be empty"),
         ("AuthorizationPolicy", f"{{{WEB}, rules: [{{from: [{{source: {{}}}}]}}]}}", "source must not be empty"),
-        ("RequestAuthentication", LOGIN.replace("issuer:", "outputClaimToHeaders: [{header: a}], issuer:"), "forge"),
+        ("RequestAuthentication", LOGIN.replace("issuer:", "outputClaimToHeaders: [{header: a}], issuer:"), "claim"),
         ("AuthorizationPolicy", "{selector: 7}", "spec.selector must be an object"),
         ("AuthorizationPolicy", "[]", "must be an object"),
         ("AuthorizationPolicy", f"{{{WEB}, {NO_POSTS}, comment: {'x' * 600_000}}}", "may have at most 524288"),

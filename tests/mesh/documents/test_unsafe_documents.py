@@ -76,7 +76,6 @@ UNSAFE = [
     (document("PeerAuthentication", f"{WEB}, mtls: {{Mode: STRICT}}"), "mtls.Mode"),
     (document("PeerAuthentication", f"{WEB}, portLevelMtls: {{80: {{Mode: STRICT}}}}"), "80.Mode"),
     (document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, audience: [a]}}]"), "audience"),
-    (document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, outputClaimToHeaders: [{{}}]}}]"), "forge"),
     (
         document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x, outputPayloadToHeader: b}}]"),
         "forge",
@@ -123,11 +122,6 @@ def test_a_policy_does_not_replace_a_manual_tcp(text: str) -> None:
     with pytest.raises(Rejected) as rejected:
         cluster.write(text)
     assert "service-defaults/web has the Protocol tcp" in rejected.value.problems[0].reason
-
-
-def test_a_payload_header_that_is_never_set_is_reported() -> None:
-    text = document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, outputPayloadToHeader: x-user}}]")
-    assert [item.reason for item in translated(text).problems] == ["is set only with forwardOriginalToken"]
 
 
 def test_tokens_for_all_services_leave_a_manual_tcp_alone() -> None:

@@ -5,12 +5,13 @@ from typing import Any, cast
 
 import yaml
 
+from agent.proxies.key_discovery import KeyDiscovery
 from mesh.documents.names import Names
 from mesh.documents.translation import translate
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
-from mesh.snapshot.dependencies import Dependency, Identity, Roots
+from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, Roots
 from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, TrustBundle
 from mesh.snapshot.requests import RouteTable
@@ -117,6 +118,8 @@ class World:
         if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
         try:
+            if isinstance(dependency, KeysAddress):
+                return await KeyDiscovery(dependency.url).call("", dependency.request())
             return dependency.extract(
                 await dispatch(self.server, dependency.method, dependency.args(self.server.store.namespaces.enabled))
             )

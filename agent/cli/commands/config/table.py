@@ -139,7 +139,8 @@ the entry has changed, and the exit code is 1.
 
 The file may also contain documents from other meshes: Istio's VirtualService, DestinationRule, Gateway, ServiceEntry,
 WorkloadEntry, WorkloadGroup, Sidecar, AuthorizationPolicy, PeerAuthentication and RequestAuthentication; SMI's
-TrafficSplit, TrafficTarget and HTTPRouteGroup; the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the
+TrafficSplit, TrafficTarget and HTTPRouteGroup; Linkerd's Server, its authorizations, routes and ServiceProfile;
+the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the
 custom resources of consul-k8s. They are translated into entries with the same effect, and parts without a counterpart
 are reported.
 

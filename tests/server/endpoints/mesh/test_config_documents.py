@@ -281,6 +281,16 @@ async def test_a_dry_run_policy_creates_no_intention() -> None:
     assert (await submit(server, trial))["Written"] and names(server) == ["a.default.authorizationpolicy"]
 
 
+async def test_a_policy_that_selects_no_instance_says_so() -> None:
+    server, document = FakeServer(), policy("a", action="DENY", rules=[{}])
+    document["spec"]["selector"] = {"matchLabels": {"tier": "front"}}
+    assert "selects no instance" in (await submit(server, document))["Problems"][0]["Reason"]
+    service = {"Service": "web", "Meta": {"tier": "front"}}
+    await server.call_wire("Catalog.Register", {"Datacenter": "dc1", "Node": "a", "Address": "::1", "Service": service})
+    document["spec"]["rules"] *= 2
+    assert not (await submit(server, document))["Problems"]
+
+
 async def test_intentions_stay_until_all_servers_know_the_policies_that_replace_them() -> None:
     server = FakeServer()
     await submit(server, policy("a", action="DENY", rules=[{}]))

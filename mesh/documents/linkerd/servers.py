@@ -1,0 +1,139 @@
+"""Composes the workload policies for Linkerd's Servers, and for the ports that have none."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+
+from mesh.documents.definitions import Clients, LinkerdServer
+from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
+from mesh.documents.draft import Draft
+from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES, has_plain_clients
+from mesh.documents.linkerd.server_routes import describe_requests
+from mesh.documents.policies.callers import extend_rule
+from mesh.documents.policies.scope import Scope, select_namespace
+from mesh.entries.defaults import PERMISSIVE
+from mesh.services.labels import DEFAULT_INBOUND_POLICY
+from model.structs.workload_policy import (
+    LabelRequirement,
+    PolicyAlternative,
+    PolicyAuthorization,
+    PolicyCondition,
+    PolicyMutualTLS,
+    PolicyRule,
+    WorkloadPolicyConfigEntry,
+    WorkloadSelector,
+)
+
+
+def compose_servers(draft: Draft) -> None:
+    """Add a policy for each Server of a source, once all its documents are read."""
+    for server in draft.definitions.servers.values():
+        document, ports = server.document, [server.port] if server.port else None
+        draft.names = document.names
+        related = [*server.routes, *(item for documents, _, _ in server.grants for item in documents)]
+        try:
+            for content in _compose_contents(draft, server) if not server.is_closed else ():
+                draft.add_policy(document, server.scope, content, related=related)
+        except DocumentRefused as refusal:
+            with contextlib.suppress(DocumentRefused):
+                document.deny_instead(refusal, "it allows nothing")
+                server.is_closed = True
+        if server.is_closed:
+            closed = WorkloadPolicyConfigEntry(PolicyAuthorization("allow", ports=ports))
+            draft.add_policy(document, server.scope, closed, related=related)
+        else:
+            _require_protocol(draft, server)
+
+
+def _compose_contents(draft: Draft, server: LinkerdServer) -> Iterator[WorkloadPolicyConfigEntry]:
+    document, routes = server.document, list(server.routes.values())
+    routed = [match.list_conditions() for matches in routes for match in matches] if routes else None
+    rules = []
+    for (origin, *_), clients, route in server.grants:
+        requests = routed if route is None else describe_requests(routes, list(server.routes).index(route))
+        if route is not None and requests is None:
+            origin.note("spec.targetRef", "overlaps too many other routes, so the policy allows nothing", DENIES_MORE)
+        else:
+            rules += _compose_rules(origin, draft, clients, requests)
+    if server.access_policy == "audit":
+        yield WorkloadPolicyConfigEntry(PolicyAuthorization("allow", True, ports=[server.port], rules=rules or None))
+    rules = [*rules, *_compose_rules(document, draft, DEFAULT_POLICIES[server.access_policy], routed)]
+    authorization = PolicyAuthorization("allow", ports=[server.port], rules=rules or None)
+    yield WorkloadPolicyConfigEntry(authorization, mutual_tls=_compose_mode(server))
+
+
+def _compose_rules(
+    document: Document, draft: Draft, clients: Clients, requests: Sequence[list[PolicyCondition]] | None = None
+) -> list[PolicyRule]:
+    """Return the rule that lets clients make some requests, or any calls; none if it would match nothing."""
+    if not clients or requests == []:
+        return []
+    sources = [PolicyAlternative(list(conditions) or None) for conditions in clients]
+    operations = None if requests is None else list(map(PolicyAlternative, requests))
+    rule = extend_rule(document, draft, "spec", PolicyRule(operations=operations, sources=sources), True)
+    return [] if rule is None else [rule]
+
+
+def _compose_mode(server: LinkerdServer) -> PolicyMutualTLS | None:
+    """Return the mode that lets in the authorized clients without an identity, unless that is the default."""
+    granted = (DEFAULT_POLICIES[server.access_policy], *(clients for _, clients, _ in server.grants))
+    if not any(map(has_plain_clients, granted)) or server.document.names.replaces("linkerd"):
+        return None
+    return PolicyMutualTLS(ports={server.port: PERMISSIVE})
+
+
+def _require_protocol(draft: Draft, server: LinkerdServer) -> None:
+    """Give the ports of Services that lead to a Server its protocol, unless something else has given them one."""
+    document, protocol = server.document, server.protocol or ("http" if server.routes else "")
+    if protocol in ("", "tcp"):
+        return
+    # A conflict about the protocol must not refuse the Server, which would open its port: the copy takes the problem.
+    copy = Document({}, document.reference, document.position, document.names)
+    served = document.names.served_ports(document.reference.namespace, server.labels, server.expressions, server.port)
+    for service, port in served:
+        if not (draft.documented_protocol(service) or draft.has_manual_tcp(service)) or port.name:
+            with contextlib.suppress(DocumentRefused):
+                if port.name:
+                    draft.require_protocol(copy, [service], protocol, port.name)
+                else:
+                    draft.require_default_protocol(copy, service, protocol, port.named)
+
+
+# Ports without a Server
+
+
+def translate_namespace(document: Document, draft: Draft) -> None:
+    """Translate the default policy of a Kubernetes namespace."""
+    document.mark_restricting()
+    name = str(document.annotations.get(DEFAULT_INBOUND_POLICY, ""))
+    if not document.is_applied:
+        document.note("", "has an effect in Kubernetes only")
+    else:
+        if name not in DEFAULT_POLICIES:
+            reason = f"must be one of {', '.join(DEFAULT_POLICIES)}, so ports without a Server allow nothing"
+            document.note(f"metadata.annotations.{DEFAULT_INBOUND_POLICY}", reason, DENIES_MORE)
+        _add_default(document, draft, select_namespace(document)._replace(gateways=()), name)
+    document.fields.ignore()
+
+
+def translate_pod(document: Document, draft: Draft) -> None:
+    """Add a policy for each default that Pods may ask for, so that it is there before the first one does."""
+    document.mark_restricting()
+    document.fields.ignore()
+    if not document.is_applied:
+        document.note("", "is registered with agents, not written")
+        return
+    requirements = {name: [LabelRequirement(DEFAULT_INBOUND_POLICY, "In", [name])] for name in DEFAULT_POLICIES}
+    requirements["invalid"] = [
+        LabelRequirement(DEFAULT_INBOUND_POLICY, "Exists"),
+        LabelRequirement(DEFAULT_INBOUND_POLICY, "NotIn", list(DEFAULT_POLICIES)),
+    ]
+    for name, expressions in requirements.items():
+        selector = WorkloadSelector(all_namespaces=True, expressions=expressions, kubernetes_namespace="*")
+        _add_default(document, draft, Scope([("", selector)]), name)
+
+
+def _add_default(document: Document, draft: Draft, scope: Scope, name: str) -> None:
+    clients = DEFAULT_POLICIES.get(name, [])
+    rules = [PolicyRule()] if clients is ANYONE else _compose_rules(document, draft, clients)
+    authorization = PolicyAuthorization("allow", is_fallback=True, rules=rules or None)
+    draft.add_policy(document, scope._replace(services=()), WorkloadPolicyConfigEntry(authorization))
