@@ -212,9 +212,6 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
     f"{_FILTERS}http.ext_authz.v3.ExtAuthz": (
         _Change((1, 25), "allowed_headers", _has("allowed_headers"), _move_allowed_headers),
     ),
-    f"{_FILTERS}http.jwt_authn.v3.JwtProvider": (
-        _Change((1, 25), "claims in headers", lambda provider: provider.claim_to_headers),
-    ),
     f"{_FILTERS}network.http_connection_manager.v3.HttpConnectionManager.Tracing": (
         _Change((1, 28), "tracing with OpenTelemetry", _sends_spans_by_http, _clear("provider"), is_equivalent=False),
     ),

@@ -23,7 +23,14 @@ from mesh.envoy.extensions.apply import (
 )
 from mesh.envoy.extensions.plugins import plugin_resources
 from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
-from mesh.envoy.http.jwt import CLAIM_ROUTES, jwt_authentication, key_clusters, route_by_claims
+from mesh.envoy.http.jwt import (
+    CLAIM_HEADERS,
+    CLAIM_ROUTES,
+    jwt_authentication,
+    key_clusters,
+    refuse_all_requests,
+    route_by_claims,
+)
 from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.http.normalization import refuse_unnormalized
 from mesh.envoy.http.routes import refusing_table_message, route_table_message
@@ -139,6 +146,9 @@ def translate_snapshot(
                 route_by_claims(config)
             else:
                 problem(f"{describe_requirement('routing by claims', CLAIM_ROUTES)}: such routes match no request")
+        if release < CLAIM_HEADERS and any(item.claim_to_headers for item in config.providers.values()):
+            problem(f"{describe_requirement('passing claims in headers', CLAIM_HEADERS)}: all requests are refused")
+            refuse_all_requests(config)
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
     result[FILTER] += plugin_resources(combined, release)

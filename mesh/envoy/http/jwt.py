@@ -34,6 +34,9 @@ REQUIREMENT = "tokens"
 """The requirement name with which gateway routes request token verification; other routes leave tokens untouched."""
 CLAIM_ROUTES = (1, 29)
 """The first release whose filter can have the route chosen again."""
+CLAIM_HEADERS = (1, 25)
+"""The first release of Envoy that sets headers from claims."""
+_NO_KEYS = json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "NothingUpMySleeveNobodyHasThePrivateKey0000"}]})
 _WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
 """Expressions for a word that matches a pattern, by its kind."""
 
@@ -102,6 +105,14 @@ def route_by_claims(config: Message) -> None:
     """Make the filter have the route chosen again, once it has stored the claims."""
     for provider in config.providers.values():
         provider.clear_route_cache = True
+
+
+def refuse_all_requests(config: Message) -> None:
+    """Make the filter refuse every request, for an Envoy that would let callers forge the headers with claims."""
+    config.Clear()
+    config.providers["none"].local_jwks.inline_string = _NO_KEYS
+    config.rules.add(match={"prefix": "/"}, requires={"provider_name": "none"})
+    config.requirement_map[REQUIREMENT].provider_name = "none"
 
 
 def verifying_route() -> Message:

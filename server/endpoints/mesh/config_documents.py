@@ -90,8 +90,9 @@ async def _apply_documents(
                         require_read(authz, *key)
                 return await _reply(submitted, None, rejected.problems)
             _check_rights(context.fsm.store, authz, submitted, outcome)
+            idle = await find_idle_policies(context.fsm.store, submitted.submission, outcome)
+            outcome = outcome._replace(problems=[*outcome.problems, *idle])
             problems = [*outcome.problems, *await _find_invalid_overrides(outcome)]
-            problems += await find_idle_policies(context.fsm.store, submitted.submission, outcome)
             if _is_refused(submitted, problems):
                 return await _reply(submitted, None, problems)
             if submitted.body.dry_run:

@@ -22,7 +22,7 @@ from tests.mesh.envoy.fields import RELEASES, sent_fields, unknown_fields
 from tests.mesh.envoy.issuer import issuer
 
 TOKEN = requests.JwtRequirement("okta", ((("role",), "admin"),))
-PROVIDER = requests.JwtProvider("okta", json.dumps(issuer("okta")[0]))
+PROVIDER = requests.JwtProvider("okta", json.dumps({**issuer("okta")[0], "ClaimHeaders": {"x-user": "sub"}}))
 RULES = requests.Authorization(
     "web", "a.consul", (requests.Rule("shop", action="allow", jwt=(TOKEN,)),), False, providers=(PROVIDER,)
 )
@@ -102,6 +102,7 @@ def test_the_snapshot_has_every_field_of_later_releases() -> None:
         ("CORS", 24),
         ("session persistence by a header", 24),
         ("a target port without a resolution", 25),
+        ("passing claims in headers", 25),
         ("UDP between sidecars", 28),
         ("tracing with OpenTelemetry", 28),
         ("a subset's own hash policy", 35),
