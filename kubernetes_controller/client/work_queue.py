@@ -30,15 +30,17 @@ class WorkQueue(Generic[K]):
         self._backoffs: dict[K, Backoff] = {}
         self._errors: dict[K, str] = {}
         self._delayed: dict[K, asyncio.TimerHandle] = {}
-        self._wakeup = asyncio.Event()
+        self._idle_workers: list[asyncio.Event] = []
+        """Each waits for its own event: waking all for one key would cost more than most keys do."""
 
     def add(self, key: K) -> None:
         """Add a key whose state has changed."""
         timer = self._delayed.pop(key, None)
         if timer is not None:
             timer.cancel()
+        if self._idle_workers and key not in self._pending and key not in self._running:
+            self._idle_workers.pop().set()
         self._pending[key] = None
-        self._wakeup.set()
 
     def add_after(self, key: K, seconds: float) -> None:
         """Add a key after a delay, unless it changes first."""
@@ -62,14 +64,15 @@ class WorkQueue(Generic[K]):
                     workers.create_task(self._run_worker())
         finally:
             self._running.clear()
+            self._idle_workers.clear()
 
     async def _run_worker(self) -> None:
         while True:
             await checkpoint()
             key = next((pending for pending in self._pending if pending not in self._running), None)
             if key is None:
-                self._wakeup.clear()
-                await self._wakeup.wait()
+                self._idle_workers.append(wakeup := asyncio.Event())
+                await wakeup.wait()
                 continue
             del self._pending[key]
             self._running.add(key)
@@ -81,7 +84,6 @@ class WorkQueue(Generic[K]):
                 self._retry(key, error)
             finally:
                 self._running.discard(key)
-                self._wakeup.set()
 
     def _retry(self, key: K, error: Exception) -> None:
         backoff = self._backoffs.setdefault(key, Backoff(MIN_PAUSE, MAX_PAUSE, UP_TO_HALF_LESS))

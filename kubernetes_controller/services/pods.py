@@ -165,7 +165,7 @@ class PodSync:
         uid, handover = self._handovers.pop(key, ("", Handover()))
         before = handover.current
         self.problems.pop(key, None)
-        if pod is None:
+        if pod is None or (not before and self._awaits_endpoint(pod)):
             self._report_services(key, before, [], {})
             self._policies.release(key)
             await self._catalog.write(source, {})
@@ -195,6 +195,12 @@ class PodSync:
             self._report_services(key, before, wanted, by_membership)
         finally:
             await self._report(pod, settings, problems)
+
+    def _awaits_endpoint(self, pod: Pod) -> bool:
+        """Return whether Services select a Pod, but none lists it yet. Registering it now would only cost a write."""
+        namespace, name = pod.metadata.key
+        is_listed = (namespace, name) in self._listings or (namespace, pod.status.pod_ip) in self._listings
+        return not is_listed and any(self._selections(pod))
 
     def _memberships(self, pod: Pod, settings: PodSettings) -> tuple[list[Membership], list[str]]:
         """Return what a Pod is registered as, and why it is not registered as more. Claims the names."""
@@ -315,7 +321,9 @@ class PodSync:
             return f"it cannot be registered: {error}"
         if self._catalog.has_source(Source(POD, *key)):
             return ""
-        return self.problems.get(key) or ("" if _is_placed(pod) else "Kubernetes has not reported its address yet")
+        if not _is_placed(pod) or self._awaits_endpoint(pod):
+            return "Kubernetes has not reported its address yet, or not in the endpoints of its Services"
+        return self.problems.get(key, "")
 
 
 def _is_placed(pod: Pod) -> bool:

@@ -196,6 +196,17 @@ async def test_a_pod_without_a_service_is_in_the_mesh_under_its_accounts_name() 
         assert not cluster.events
 
 
+async def test_a_new_pod_is_not_written_before_its_service_lists_it() -> None:
+    cluster = Cluster(catalog := Catalog())
+    run_pods(cluster, "a")
+    cluster.informers.slices._store(("shop", "web"), None)
+    async with cluster.controller():
+        await cluster.settle()
+        assert not catalog.rows
+        run_pods(cluster, "a")
+        await until_async(lambda: catalog.instances == {"a-web": "passing"})
+
+
 async def test_a_foreign_name_stops_a_new_pod_but_not_a_running_one() -> None:
     cluster = Cluster(catalog := Catalog(), "pods")
     run_pods(cluster, "a")
