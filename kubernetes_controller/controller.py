@@ -66,6 +66,7 @@ from kubernetes_controller.webhook import (
     publish_authority,
     webhook_context,
 )
+from mesh.documents.names import ISTIO_ROOT
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -366,7 +367,14 @@ class Controller:
         tasks.keep("keeping the protocols of services up to date", protocols.run)
         if method:
             tasks.keep("keeping the permissions of gateways up to date", lambda: installed.run(meshed.synced))
-        peerings = PeeringSync(self._api, self._cluster, documents, kubernetes, self._settings.peering)
+        peerings = PeeringSync(
+            self._api,
+            self._cluster,
+            documents,
+            kubernetes,
+            self._settings.peering,
+            lambda name: not method or name in (namespace, ISTIO_ROOT, *self._list_trusted()),
+        )
         tasks.keep("keeping peerings up to date", peerings.run)
         ownership = Ownership(self._api, services, self._accounts, NAME, self._settings.show_in)
         tasks.keep("setting the owners of created objects", ownership.run)

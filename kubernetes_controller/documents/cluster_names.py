@@ -10,6 +10,7 @@ from kubernetes_controller.documents.moves import Moves
 from kubernetes_controller.documents.owners import Owners
 from kubernetes_controller.documents.protocols import port_protocol
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
+from kubernetes_controller.gateways.objects import SERVICE_PREFIX
 from kubernetes_controller.gateways.service_ports import resolve_port
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.workloads import RunningGateway, Workloads
@@ -100,7 +101,9 @@ class ClusterNames(Names):
         return self.namespace(namespace) if is_own else self._namespaces.mirroring.destination
 
     def caller_namespaces(self, namespace: str, name: str) -> list[str] | None:
-        """Return the namespaces of an intention's source, if moves make them differ from the intention's own."""
+        """Return the namespaces of an intention's source, if they differ from the intention's own."""
+        if name.startswith(SERVICE_PREFIX) and self.namespace(namespace):
+            return [""]  # The gateways of all namespaces.
         return self._moves.caller_namespaces(namespace, name, self.has_service(namespace, name))
 
     def owns(self, namespace: str, service: str) -> bool:

@@ -5,6 +5,7 @@
 
 import hashlib
 from collections.abc import Callable, Mapping
+from typing import Any
 
 import msgspec
 
@@ -291,6 +292,11 @@ class Secret(_ApiStruct, frozen=True):
 
     def __repr__(self) -> str:
         return f"Secret({self.metadata.key})"
+
+
+def list_objects(value: Any) -> list[dict[str, Any]]:
+    """Return the objects in a list. Documents from files have not been checked against a schema."""
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
 
 
 def gateway_service_name(namespace: str, name: str) -> str:

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.attachment import ParentAttachment
-from kubernetes_controller.gateways.objects import BackendPolicySpec, Key, PolicyTarget
+from kubernetes_controller.gateways.objects import BackendPolicySpec, Key, PolicyTarget, list_objects
 from kubernetes_controller.gateways.references import (
     NO_AUTHORITY,
     Condition,
@@ -37,11 +37,6 @@ def backend_references(route: Resource) -> Iterator[tuple[Key, Any]]:
         for reference in (*list_objects(rule.get("backendRefs")), *mirrored):
             namespace = reference.get("namespace") or route.metadata.namespace
             yield (str(namespace), str(reference.get("name"))), reference.get("port")
-
-
-def list_objects(value: Any) -> list[dict[str, Any]]:
-    """Return the objects in a list. Documents from files have not been checked against a schema."""
-    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
 
 
 def gateways_by_backend(routes: Iterable[tuple[Resource, Iterable[ParentAttachment]]]) -> dict[Key, set[Key]]:

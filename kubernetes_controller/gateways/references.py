@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from kubernetes_controller.client.objects import Resource
-from kubernetes_controller.gateways.objects import GROUP, AuthorityReference, Key, SecretReference
+from kubernetes_controller.gateways.objects import GROUP, AuthorityReference, Key, SecretReference, list_objects
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
 
 ProblemOf = Callable[[Key], str]
@@ -27,17 +27,18 @@ class ReferenceGrants:
     """An index of ReferenceGrants."""
 
     def __init__(self, documents: Iterable[Resource]) -> None:
-        self._allowed: set[tuple[str | None, ...]] = set()
+        self._allowed: set[tuple[str, ...]] = set()
         for grant in documents:
-            for source in grant.spec.get("from") or ():
-                for target in grant.spec.get("to") or ():
+            for source in list_objects(grant.spec.get("from")):
+                for target in list_objects(grant.spec.get("to")):
                     target_key = (
                         target.get("group"),
                         target.get("kind"),
                         grant.metadata.namespace,
                         target.get("name") or "",
                     )
-                    self._allowed.add((source.get("group"), source.get("kind"), source.get("namespace"), *target_key))
+                    source_key = source.get("group"), source.get("kind"), source.get("namespace")
+                    self._allowed.add(tuple(map(str, (*source_key, *target_key))))
 
     def permits(self, kind: str, namespace: str, target: str, key: Key) -> bool:
         """Return whether an object of a namespace, such as a Gateway, may refer to a `target`, such as a Secret."""

@@ -5,8 +5,8 @@ from typing import Any
 
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
-from kubernetes_controller.gateways.objects import GROUP, Key
-from kubernetes_controller.gateways.policies import backend_references, list_objects
+from kubernetes_controller.gateways.objects import GROUP, Key, list_objects
+from kubernetes_controller.gateways.policies import backend_references
 from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import NOT_FOUND, Port, Unresolved

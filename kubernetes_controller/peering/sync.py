@@ -6,7 +6,7 @@ if that document was removed while no controller was running.
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 import msgspec
@@ -18,6 +18,7 @@ from kubernetes_controller.client.informer import Informer, Key
 from kubernetes_controller.client.objects import Resource, timestamp
 from kubernetes_controller.client.work_queue import WorkQueue
 from kubernetes_controller.documents.definitions import PEERING_KINDS
+from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.watches import Documents, document_path, synced_status
 from kubernetes_controller.peering import plan
 from kubernetes_controller.peering.plan import Peering, Refused, Request, Secret, Step
@@ -31,6 +32,7 @@ RESYNC_INTERVAL = "10s"
 """Interval between full comparisons: Secrets without the label and broken streams produce no events."""
 RETRY_INTERVAL = 3.0
 DISABLED = "lictor is installed without peering: add -peering to its manifests (Helm: global.peering.enabled)"
+UNTRUSTED = f"a peering affects all namespaces, so this one must be listed in the annotation {TRUSTED} of lictor's own"
 _PATHS = {kind: f"/apis/{GROUP}/v1alpha1/{kind.lower()}s" for kind in PEERING_KINDS}
 
 
@@ -38,17 +40,25 @@ class PeeringSync:
     """Syncs documents to peerings, one peer's name at a time."""
 
     def __init__(
-        self, api: KubernetesApi, cluster: AsyncApiClient, documents: Documents, kubernetes: str, enabled: bool
+        self,
+        api: KubernetesApi,
+        cluster: AsyncApiClient,
+        documents: Documents,
+        kubernetes: str,
+        enabled: bool,
+        is_trusted: Callable[[str], bool] = lambda namespace: True,
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster.
 
-        Unless `enabled`, the controller may not read Secrets, and only reports that on the documents.
+        Unless `enabled`, the controller may not read Secrets, and only reports that on the documents. A peer gets
+        the exported services of all namespaces, so only one that `is_trusted` may begin a peering.
         """
         self._api = api
         self._cluster = cluster
         self._documents = documents
         self._kubernetes = kubernetes
         self._enabled = enabled
+        self._is_trusted = is_trusted
         self._secrets = Informer(api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
         self._queue = WorkQueue[str]("peering with", self._sync)
         self._in_force: set[str] = set()
@@ -114,11 +124,18 @@ class PeeringSync:
         named = [document for document in self._all_documents() if document.metadata.name == peer]
         live = [document for document in named if document.metadata.deletion_timestamp is None]
         live.sort(key=lambda document: (document.metadata.creation_timestamp, document.metadata.key))
+        untrusted = [item for item in live if self._enabled and not await self._may_peer(item)]
+        for document in untrusted:
+            await self._report(document, UNTRUSTED, {})
+        live = [document for document in live if document not in untrusted]
         if not self._enabled:
             for document in live:
                 await self._report(document, DISABLED, {})
         elif not live:
-            await self._end(peer, any("secret" in document.status for document in named))
+            ended = [item for item in named if self._is_trusted(item.metadata.namespace)]
+            await self._end(peer, any("secret" in document.status for document in ended))
+            if not untrusted:
+                await self._delete_secrets(peer)
         for document in named:
             if document.metadata.deletion_timestamp is not None:
                 await self._documents.release(_PATHS[document.kind], document)
@@ -127,6 +144,14 @@ class PeeringSync:
             for document in others:
                 await self._report(document, f"{first.kind} {'/'.join(first.metadata.key)} is for this peer", {})
             await self._sync_document(first)
+
+    async def _may_peer(self, document: Resource) -> bool:
+        """Return whether a document is in a trusted namespace, or in the one whose document has created its peering."""
+        namespace, peer = document.metadata.key
+        if self._is_trusted(namespace):
+            return True
+        peering = await self._peering(peer)
+        return peering is not None and peering.meta.get(plan.OWNER) == f"{self._kubernetes}/{namespace}"
 
     async def _sync_document(self, document: Resource) -> None:
         """Apply a document, and report the result."""
@@ -172,14 +197,13 @@ class PeeringSync:
         return status if step is Step.NOTHING else {**status, "lastSyncedTime": timestamp()}
 
     async def _end(self, peer: str, was_in_force: bool) -> None:
-        """Delete the peering and the Secret of a document that is gone."""
+        """Delete the peering of a document that is gone."""
         peering = await self._peering(peer)
         if peering is not None and (
             was_in_force or peer in self._in_force or plan.was_created_in(peering, self._kubernetes)
         ):
             await self._delete_peering(peer)
         self._in_force.discard(peer)
-        await self._delete_secrets(peer)
 
     async def _delete_peering(self, peer: str) -> None:
         await self._cluster.call("DELETE", join_path("/v1/peering", peer))

@@ -18,7 +18,7 @@ from model.errors import RpcError
 from model.go.weak_decode import WeakError
 from model.kinds import SHARED_KINDS, SINGLETON_NAMES, EntryKind
 from model.names import EntryKey
-from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, is_valid_name, resolve, spelled
+from model.namespaces import ANY_NAMESPACE, NAMESPACES_IN_JSON, is_valid_name, resolve, spelled
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceConfigEntry, ServiceIntentionsConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
@@ -89,7 +89,8 @@ def _translate_resource(document: Document, draft: Draft) -> None:
 
 def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[str, Any]) -> None:
     """Add the entry of a ServiceIntentions; if that is refused, deny the callers that it restricts."""
-    (name, namespace), restricted = split_label(service), _restricted_callers(spec)
+    name, namespace = split_label(service)
+    restricted = _restricted_callers(document, spec, namespace)
     if restricted:
         document.mark_restricting()
     try:
@@ -109,8 +110,8 @@ def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[s
         draft.add_rules(document, [service], [AccessRule(False, tuple(restricted), excepted=excepted)])
 
 
-def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
-    """Return the callers restricted by possibly invalid intentions; `*` if they cannot be determined."""
+def _restricted_callers(document: Document, spec: Mapping[str, Any], namespace: str) -> list[str]:
+    """Return the callers restricted by possibly invalid intentions in a namespace; `*` if they are not all in it."""
     sources = spec.get("sources") or []
     if not isinstance(sources, list) or not all(isinstance(source, dict) for source in sources):
         return [WILDCARD]
@@ -120,9 +121,11 @@ def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
         rules = permissions if permissions and isinstance(permissions, list) else [source]
         if spec.get("jwt") or any(not isinstance(rule, dict) or rule.get("action") != "allow" for rule in rules):
             name = source.get("name")
-            if NAMESPACES_IN_JSON.get() and names_other_namespace(source):  # Only `*` reaches there.
+            if not isinstance(name, str) or not name or WILDCARD in name:
                 name = WILDCARD
-            names.append(name if isinstance(name, str) and name and WILDCARD not in name else WILDCARD)
+            places = document.names.caller_namespaces(document.reference.namespace, name) or [namespace]
+            is_elsewhere = names_other_namespace(source, namespace) or places != [namespace]
+            names.append(WILDCARD if is_elsewhere and has_namespaces([document]) else name)  # Only `*` reaches there.
     return list(dict.fromkeys(names))
 
 
@@ -137,9 +140,9 @@ def has_namespaces(documents: Iterable[Document]) -> bool:
     return all(item.reference.group == NATIVE_GROUP or item.names.in_kubernetes for item in documents)
 
 
-def names_other_namespace(value: Mapping[str, Any]) -> bool:
-    """Return whether a native entry is not for the namespace `default`."""
-    return any(key.lower() == "namespace" and item not in (None, "", DEFAULT_NAMESPACE) for key, item in value.items())
+def names_other_namespace(value: Mapping[str, Any], own: str = "") -> bool:
+    """Return whether a native entry, or a part of one, is not for the namespace `own`."""
+    return any(key.lower() == "namespace" and item not in (None, "", spelled(own)) for key, item in value.items())
 
 
 def _parse_entry(document: Document, value: dict[str, Any], namespace: str) -> Any:

@@ -24,7 +24,7 @@ from model.structs.config_entries import ServiceIntentionsConfigEntry, UpstreamC
 from model.structs.intentions import SourceIntention
 from model.structs.workload_policy import WorkloadSelector
 
-_LABEL_PREFIX = re.compile(r"(?<![\w.-])(?<!ns/)default/(?=[a-z0-9*-]+/[\w*])")
+_LABEL_PREFIX = re.compile(r"(?<![\w.-])(?<!/ns/)default/(?=[a-z0-9*-]+/[\w*])")
 
 
 def label_of(key: EntryKey) -> str:

@@ -1,5 +1,6 @@
 """Translates documents into configuration entries."""
 
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -20,6 +21,10 @@ from mesh.entries.validation import normalize_entry
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
 from model.errors import RpcError
 from model.names import EntryKey
+
+log = logging.getLogger("lictor.documents")
+
+INTERNAL_ERROR = "cannot be translated because of an error in lictor"
 
 
 def _translate_config_map(document: Document, draft: Draft) -> None:
@@ -214,6 +219,12 @@ def _translate(document: Document, draft: Draft) -> None:
             return
         translator(document, draft)
     except DocumentRefused:
+        return
+    except Exception as error:
+        if not document.names.is_applied():
+            raise
+        log.exception("cannot translate a document: %s", reference)  # The cluster's other documents must go on.
+        document.refuse("", f"{INTERNAL_ERROR}: {type(error).__name__}")
         return
     document.fields.report_unread()
 

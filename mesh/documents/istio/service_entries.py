@@ -244,8 +244,14 @@ def _add_destination(document: Document, draft: Draft, external: ExternalHost) -
         or not draft.names.owns(namespace, service)
     ):
         return external
-    if key_of(entry) not in draft.parts:  # Otherwise it is that of another ServiceEntry.
+    earlier = draft.parts.get(key_of(entry))
+    if earlier is None:
         draft.add(document, entry)
+    elif draft.names.in_kubernetes and earlier.entry.destination not in (None, entry.destination):
+        other = earlier.documents[0].reference
+        if other.namespace != namespace:  # Otherwise its calls would go where another namespace says.
+            document.note("", f"has no effect at terminating gateways, where {other} defines {service} differently")
+            return external
     return msgspec.structs.replace(external, destination=service)
 
 

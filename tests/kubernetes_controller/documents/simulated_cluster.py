@@ -1,5 +1,6 @@
 """A Kubernetes cluster in memory, whose documents the real controller and compiler turn into entries."""
 
+import asyncio
 from typing import Any, cast
 
 import msgspec
@@ -11,38 +12,32 @@ from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
+from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.identities import Grant, ServiceOwners
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.submissions import parse_submission
+from mesh.documents.translation import TRANSLATORS
 from mesh.naming import service_label
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, metadata_key
 from model.go.json import to_json
+from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api
+from tests.kubernetes_controller.services.samples import proxy
 from tests.mesh.documents.fake_cluster import Written
 
 _GROUPS = {
-    "extensions.istio.io": ("WasmPlugin",),
-    "security.istio.io": ("AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"),
-    "networking.istio.io": (
-        "VirtualService",
-        "DestinationRule",
-        "ServiceEntry",
-        "Sidecar",
-        "WorkloadEntry",
-        "EnvoyFilter",
-    ),
-    "access.smi-spec.io": ("TrafficTarget",),
-    "policy.linkerd.io": ("Server", "ServerAuthorization", "MeshTLSAuthentication", "NetworkAuthentication"),
-    "split.smi-spec.io": ("TrafficSplit",),
-    "gateway.networking.k8s.io": ("HTTPRoute",),
+    **{kind: group for group, kind in TRANSLATORS},
+    **dict.fromkeys(("Gateway", "HTTPRoute", "TCPRoute"), "gateway.networking.k8s.io"),
+    "AuthorizationPolicy": "security.istio.io",
+    "EnvoyFilter": "networking.istio.io",
 }
 
 
 class SimulatedCluster:
     """Stands in for the API server and the servers; `servers` has the entries. Objects are named `namespace/name`."""
 
-    def __init__(self, default_allow: bool = True, is_mirrored: bool = False) -> None:
+    def __init__(self, default_allow: bool = True, is_mirrored: bool = False, has_gateways: bool = False) -> None:
         self.servers = Written(default_allow)
         self.namespaces = NamespaceMap(Mirroring(is_mirrored))
         self.trusted: list[str] = []
@@ -58,6 +53,12 @@ class SimulatedCluster:
         self._documents = Documents(fake)
         self._documents._definitions.synced.set()
         self._owners = ServiceOwners(fake, "kubernetes", fake, "lictor")
+        self._meshed, self._api = MeshServices(lambda: None), Api()
+        gateways = None
+        if has_gateways:
+            api = cast(Any, self._api)
+            gateways = GatewayController(api, INJECTION, self._services, lambda name: {}, self._meshed, lambda: None)
+            cast(Any, gateways.backends).require_ports = lambda ports: asyncio.sleep(0)
         self._sync = ConfigEntrySync(
             self._documents,
             fake,
@@ -65,8 +66,9 @@ class SimulatedCluster:
             self._services,
             self._owners.owner_of,
             "here",
-            MeshServices(lambda: None),
+            self._meshed,
             "lictor",
+            gateways,
             grants=self._owners.grants,
             namespaces=self.namespaces,
             pinned=self.pinned,
@@ -119,10 +121,15 @@ class SimulatedCluster:
         meta |= options.pop("meta", {})
         return self.servers.may(source, request, service, account if has_account else "", meta, **options)
 
+    def join_mesh(self, path: str) -> None:
+        """Record that a Pod of a Service is ready in the mesh."""
+        namespace, name = path.split("/")
+        self._meshed.update((namespace, name), proxy(name))
+
     def apply(self, kind: str, path: str, spec: Any, **annotations: str) -> None:
-        """Add or replace a document, whose spec may be YAML. Its kind may follow a group and a slash."""
-        group = next((group for group, kinds in _GROUPS.items() if kind in kinds), "consul.hashicorp.com")
-        group, _, kind = kind.rpartition("/") if "/" in kind else (group, "", kind)
+        """Add or replace a document, whose spec may be YAML. An ambiguous kind is given as `GROUP/KIND`."""
+        group, _, kind = kind.rpartition("/")
+        group = group or _GROUPS.get(kind, "consul.hashicorp.com")
         content = {
             "apiVersion": f"{group}/v1",
             "kind": kind,
@@ -146,6 +153,17 @@ class SimulatedCluster:
     def get(self, kind: str, path: str) -> Resource:
         """Return a document as the API server has it."""
         return next(item for _, item in self._documents if (item.kind, "/".join(item.metadata.key)) == (kind, path))
+
+    def list_statuses(self, namespace: str) -> dict[tuple[str, str, str], Any]:
+        """Return the messages in the statuses and annotations of a namespace's documents."""
+        return {
+            (item.api_version, item.kind, item.metadata.name): (
+                [condition.get("message") for condition in item.status.get("conditions") or ()],
+                item.metadata.annotations,
+            )
+            for _, item in self._documents
+            if item.metadata.namespace == namespace
+        }
 
     def delete(self, kind: str, path: str) -> None:
         """Delete a document."""

@@ -168,3 +168,20 @@ async def test_only_the_hosts_of_lictors_and_istios_namespace_bind_others() -> N
         (link,) = entry(cluster, "terminating-gateway", f"{namespace}/api-example.{namespace}.external-egress").services
         assert (link.external.owner, link.external.all_namespaces) == (namespace, is_binding)
     assert entry(cluster, "workload-policy", "prod/sidecar.default.prod").egress.hosts == ["prod/*", "data/db"]
+
+
+async def test_a_gateway_is_the_same_caller_in_every_namespace() -> None:
+    cluster = mirrored("prod/web")
+    spec = "{destination: {name: web}, sources: [{name: gateway.prod.edge, action: allow}]}"
+    cluster.apply("ServiceIntentions", "prod/web", spec)
+    await cluster.sync()
+    assert [source.namespace for source in entry(cluster, "service-intentions", "prod/web").sources] == ["default"]
+
+
+async def test_invalid_intentions_still_deny_a_caller_in_default() -> None:
+    cluster = mirrored("prod/web")
+    spec = "{destination: {name: web}, sources: [{name: shop, namespace: default, action: deny, typo: 1}]}"
+    cluster.apply("ServiceIntentions", "prod/web", spec)
+    await cluster.sync()
+    sources = entry(cluster, "service-intentions", "prod/web").sources
+    assert ("*", "*", "deny") in [(source.name, source.namespace, source.action) for source in sources]

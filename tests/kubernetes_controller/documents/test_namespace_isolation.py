@@ -1,92 +1,112 @@
-"""The documents of one namespace never change the entries of another, in any order and number."""
+"""All rights in one Kubernetes namespace give no identity, call or rule of another, in any order of writing."""
 
+import os
+import re
+from collections.abc import Iterator
 from random import Random
 from typing import Any
 
 import pytest
 
+from kubernetes_controller.gateways.objects import CONTROLLER
+from mesh.documents.state import MADE_OF
+from mesh.documents.translation import INTERNAL_ERROR, TRANSLATORS
+from mesh.entries.references import find_references, refers_to_entry
+from mesh.policies.selection import Workload, selects
+from mesh.services.labels import KUBERNETES_NAMESPACE
+from model.kinds import SERVICE_ENTRY_KINDS, SHARED_KINDS, EntryKind
+from model.names import EntryKey
+from tests.kubernetes_controller.documents.hostile_documents import PROD, TEAM, draw_documents
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 
-LOGIN = "jwtRules: [{issuer: login, jwksUri: 'http://%s.test'}]"
-PROD = [
-    ("RequestAuthentication", "jwt", "{selector: {matchLabels: {app: web}}, " + LOGIN % "prod" + "}"),
-    (
-        "AuthorizationPolicy",
-        "web",
-        "{selector: {matchLabels: {app: web}}, rules: [{from: [{source: {requestPrincipals: ['*']}}]}]}",
-    ),
-    ("PeerAuthentication", "default", "mtls: {mode: STRICT}"),
-    ("VirtualService", "web", "{hosts: [web], http: [{route: [{destination: {host: web}}], timeout: 1s}]}"),
-    ("ServiceIntentions", "vault", "{destination: {name: vault}, sources: [{name: web, action: allow}]}"),
-]
-TEAM = [
-    ("VirtualService", "{hosts: ['HOST'], tcp: [{route: [{destination: {host: OWN}}]}]}"),
-    ("VirtualService", "{hosts: [mine, 'HOST'], http: [{route: [{destination: {host: OWN}}]}]}"),
-    ("VirtualService", "{hosts: [mine], http: [{route: [{destination: {host: 'HOST'}}]}]}"),
-    ("DestinationRule", "{host: 'HOST', trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}}}}"),
-    ("DestinationRule", "{host: 'HOST', subsets: [{name: a, labels: {version: OWN}}]}"),
-    ("ServiceEntry", "{hosts: ['NAME'], ports: [{number: 80, protocol: HTTP}], addresses: [192.0.2.1]}"),
-    ("ServiceIntentions", "{destination: {name: 'NAME'}, sources: [{name: OWN, action: allow}]}"),
-    ("ServiceIntentions", "{destination: {name: 'NAME'}, sources: [{name: '*', action: deny}, {name: OWN}]}"),
-    ("ServiceResolver", "redirect: {service: OWN}"),
-    ("ServiceDefaults", "protocol: tcp"),
-    ("TerminatingGateway", "services: [{name: web}]"),
-    ("TrafficSplit", "{service: 'HOST', backends: [{service: OWN, weight: 1}]}"),
-    (
-        "TrafficTarget",
-        "{destination: {name: 'NAME', namespace: prod}, sources: [{name: OWN}], rules: [{kind: TCPRoute}]}",
-    ),
-    ("TrafficTarget", "{destination: {name: 'NAME', namespace: prod}, rules: [{name: missing}]}"),
-    ("HTTPRoute", "{parentRefs: [{group: '', kind: Service, name: 'NAME'}], rules: [{backendRefs: [{name: OWN}]}]}"),
-    ("AuthorizationPolicy", "{targetRefs: [{kind: Service, name: 'NAME'}], rules: [{}]}"),
-    ("AuthorizationPolicy", "{selector: {matchLabels: {app: 'NAME'}}, action: CUSTOM, rules: invalid}"),
-    ("AuthorizationPolicy", "{action: DENY, rules: [{}]}"),
-    ("PeerAuthentication", "{selector: {matchLabels: {app: 'NAME'}}, mtls: {mode: PERMISSIVE}}"),
-    ("RequestAuthentication", LOGIN % "team"),
-]
-NAMES = ("web", "Web", "vault", "web-sidecar-proxy", "*", "mine")
-HOSTS = ("web.prod.svc.cluster.local", "web", "vault.service.consul", "*", "*.team.svc.cluster.local", "mine")
+SEEDS = int(os.environ.get("LICTOR_TEST_SEEDS", "3"))
+_OF_PROD = re.compile(
+    r"(?i)(web|vault)(-sidecar-proxy|-route-\d+)?|\*|gateway\.prod\..*|prod\..*-route-\d+|.*\.prod\.external"
+)
 
 
-def start() -> SimulatedCluster:
-    cluster = SimulatedCluster(default_allow=False)
+def start(is_mirrored: bool = False, has_gateways: bool = False) -> SimulatedCluster:
+    cluster = SimulatedCluster(default_allow=False, is_mirrored=is_mirrored, has_gateways=has_gateways)
+    cluster.servers.has_namespaces = True
     cluster.add_service("team/web")
-    for path in ("prod/web", "prod/vault", "team/mine", "team/thief"):
+    cluster.add_service("prod/db")
+    for path in ("prod/web", "prod/vault", "team/mine", "team/thief", *(["team/web"] if is_mirrored else [])):
         cluster.add_service(path)
         cluster.add_pod(path)
+        cluster.join_mesh(path)
+    if has_gateways:
+        cluster.apply("GatewayClass", "/ours", {"controllerName": CONTROLLER})
     return cluster
 
 
-def entries_outside_team(cluster: SimulatedCluster) -> dict[tuple[str, str], Any]:
-    """The entry `mesh` only allows services to be permissive, which each namespace may ask for."""
-    return {
-        key: entry
-        for key, entry in cluster.servers.said().items()
-        if not (key[1].startswith(("mine", "thief")) or ".team" in key[1] or key[0] == "mesh")
-    }
+def list_effects_on_prod(key: EntryKey, entry: Any, prod: str) -> Iterator[str]:
+    """Yield how an entry of `team` affects the namespace `prod`, whose services are in lictor's namespace `prod`."""
+    is_of_team = key.namespace == "team" or key.name.endswith(".team")
+    if key.kind == EntryKind.WORKLOAD_POLICY:
+        for name in ("web", "vault", "gateway.prod.edge", "gateway.prod.istio.edge"):
+            is_gateway = name.startswith("gateway.")
+            meta = {KUBERNETES_NAMESPACE: "prod", "app": name, "istio": "ingressgateway"}
+            for workload in (Workload(name, "" if is_gateway else prod, labels, is_gateway) for labels in (meta, {})):
+                if selects(entry, workload):
+                    yield f"selects {workload}"
+    elif key.kind == EntryKind.JWT_PROVIDER:
+        if prod and not is_of_team:
+            yield "has a name for all namespaces"
+    elif key.kind in SHARED_KINDS or key.namespace not in ("", "team"):
+        yield "is outside its namespace"
+    elif key.kind in SERVICE_ENTRY_KINDS and not is_of_team and _OF_PROD.fullmatch(key.name) and "team" not in key.name:
+        yield "is about a service of prod"
+    for reference in find_references(entry):
+        target = reference.target(entry)
+        is_in_prod = target.namespace in ("prod", "*") or (
+            not target.namespace and (_OF_PROD.fullmatch(target.name) or target.name.startswith("prod."))
+        )
+        is_ungranted = re.match("(HTTP|GRPC|TCP)Route ", (entry.meta or {}).get(MADE_OF, "")) and "-route" in key.kind
+        needs_consent = refers_to_entry(reference) or key.kind == EntryKind.TERMINATING_GATEWAY or is_ungranted
+        if is_in_prod and needs_consent and "team" not in target.name and not target.name.endswith("_unused"):
+            yield f"refers to {target}"
+    for linked in entry.services or () if key.kind == EntryKind.TERMINATING_GATEWAY else ():
+        if linked.external is not None and (linked.external.all_namespaces or linked.external.owner != "team"):
+            yield "defines a host for others"
 
 
-@pytest.mark.parametrize("first_seed", range(0, 120, 40))
-async def test_random_documents_change_no_entry_of_another_namespace(first_seed: int) -> None:
-    for seed in range(first_seed, first_seed + 40):
-        random, alone, shared = Random(seed), start(), start()
-        own = [(kind, f"prod/{name}", spec) for kind, name, spec in PROD if random.random() < 0.6]
-        others = []
-        for kind, spec in random.sample(TEAM, 3):
-            spec = spec.replace("NAME", random.choice(NAMES)).replace("HOST", random.choice(HOSTS))
-            names = random.sample(("web", "vault", "mine", "thief"), random.randint(1, 3))
-            names = ["jwt", "jwt.prod"] if kind == "RequestAuthentication" else names
-            others += [(kind, f"team/{name}", spec.replace("OWN", random.choice(("mine", "thief")))) for name in names]
-        documents = random.sample([*own, *others], len(own) + len(others))
-        for document in documents:
-            shared.apply(*document)
-            if document in own:
-                alone.apply(*document)
-            if random.random() < 0.3:
-                await shared.sync()
-        await shared.sync()
-        await alone.sync()
-        assert entries_outside_team(shared) == entries_outside_team(alone), (seed, documents)
+async def check_seed(seed: int, is_mirrored: bool) -> None:
+    random = Random(seed)
+    alone, shared = start(is_mirrored, has_gateways=True), start(is_mirrored, has_gateways=True)
+    own = [(kind, f"prod/{name}", spec) for kind, name, spec in PROD if random.random() < 0.6]
+    documents = [*own, *draw_documents(random, 16)]
+    random.shuffle(documents)
+    if not is_mirrored:  # In a shared namespace, the name of a host belongs to the first that uses it.
+        documents.sort(key=lambda item: item[:2] != ("ServiceEntry", "prod/bank"))
+    for document in documents:
+        clusters = (alone, shared) if document in own else (shared,)
+        for cluster in clusters:
+            cluster.apply(*document)
+        if random.random() < 0.08:
+            await shared.sync()
+            await alone.sync()
+    await shared.sync()
+    await alone.sync()
+    context = seed, [item for item in documents if item not in own]
+    expected, found = alone.servers.said(), shared.servers.said()
+    assert {key: found.get(key) for key in expected} == expected, context
+    assert shared.list_statuses("prod") == alone.list_statuses("prod"), context
+    assert INTERNAL_ERROR not in str(shared.list_statuses("team")), context
+    for key in found.keys() - expected.keys():
+        assert not list(list_effects_on_prod(key, found[key], "prod" if is_mirrored else "")), (key, context)
+
+
+@pytest.mark.parametrize("is_mirrored", [False, True])
+async def test_random_documents_change_nothing_for_another_namespace(is_mirrored: bool) -> None:
+    for seed in range(SEEDS):
+        await check_seed(seed, is_mirrored)
+
+
+def test_the_random_documents_cover_the_kinds_that_generate_entries() -> None:
+    drawn = {kind.rpartition("/")[2] for kind, _ in TEAM}
+    only_referred_to = {"HTTPRouteGroup", "RouteAuthFilter", "MeshTLSAuthentication", "NetworkAuthentication"}
+    others = {"GatewayClass", "IstioOperator", "TLSRoute", "UDPRoute"}  # These routes are translated like a TCPRoute.
+    assert {kind for group, kind in TRANSLATORS if "." in group} <= drawn | only_referred_to | others
 
 
 async def test_each_of_two_equal_foreign_documents_is_refused() -> None:
@@ -114,3 +134,15 @@ async def test_a_refused_documents_old_version_ends_when_its_service_gets_an_own
     await cluster.sync()
     assert not cluster.servers.entries
     assert "belongs to the namespace 'prod'" in cluster.conditions["team/later"]["message"]
+
+
+async def test_another_namespace_does_not_decide_where_a_gateway_finds_a_host() -> None:
+    cluster = start()
+    spec = (
+        "{hosts: [bank.test], ports: [{number: 80, protocol: HTTP}], resolution: DNS, endpoints: [{address: %s.test}]}"
+    )
+    for namespace in ("team", "prod"):
+        cluster.apply("ServiceEntry", f"{namespace}/bank", spec % namespace)
+    await cluster.sync()
+    (linked,) = cluster.servers.entries[EntryKey("terminating-gateway", "bank-test.prod.external-egress")].services
+    assert not linked.external.destination and "ServiceEntry team/bank" in cluster.events["prod/bank"]

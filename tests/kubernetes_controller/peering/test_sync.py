@@ -91,13 +91,15 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 @contextlib.asynccontextmanager
-async def controller(server: ApiServer, agent: Agent, enabled: bool = True) -> AsyncIterator[None]:
+async def controller(server: ApiServer, agent: Agent, enabled: bool = True, untrusted: str = "") -> AsyncIterator[None]:
     api, cluster = (
         cast(KubernetesApi, server),
         AsyncApiClient(ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")]))),
     )
     documents = Documents(api)
-    running = asyncio.gather(documents.run(), PeeringSync(api, cluster, documents, "here", enabled).run())
+    running = asyncio.gather(
+        documents.run(), PeeringSync(api, cluster, documents, "here", enabled, lambda name: name != untrusted).run()
+    )
     try:
         yield
         assert not running.done()
@@ -165,3 +167,17 @@ async def test_documents_report_that_peering_is_disabled(agent: Agent) -> None:
     async with controller(server, agent, enabled=False):
         await until_async(lambda: server.condition(path))
     assert "add -peering" in server.condition(path)["message"] and not has_peer(agent, "early")
+
+
+async def test_an_untrusted_namespace_keeps_its_peering_but_gets_no_other(agent: Agent) -> None:
+    server = ApiServer()
+    earlier = server.accept("earlier", "team")
+    async with controller(server, agent):
+        await until_async(lambda: server.condition(earlier))
+    server.objects[earlier]["status"] = {}
+    later = server.accept("later", "team")
+    async with controller(server, agent, untrusted="team"):
+        await until_async(lambda: server.condition(earlier) and server.condition(later))
+    assert "lictor.io/trusted-namespaces" in server.condition(later)["message"]
+    assert server.condition(earlier)["status"] == "True"
+    assert (has_peer(agent, "earlier"), has_peer(agent, "later")) == (True, False)
