@@ -56,6 +56,8 @@ from model.structs.catalog import ServiceRef
 
 MAX_ROUNDS = 100
 """Maximum number of translation passes; each omits the documents that the previous one rejected."""
+MAX_SINGLE_ROUNDS = 10
+"""Passes after which a namespace whose documents still fail has all its changes refused, so that others go on."""
 _LEADING_KINDS = (*ROUTING_KINDS, EntryKind.INGRESS_GATEWAY)
 
 
@@ -103,6 +105,8 @@ class _Compilation:
         """Entries that stay unchanged, since they or one of their documents are refused."""
         self._dropped: set[EntryKey] = set()
         """Entries that are removed, since they would keep another namespace from changing its service."""
+        self._undroppable: set[EntryKey] = set()
+        """Those of them that manual entries need."""
         self._unusable: dict[str, str] = {}
         """See `Baseline.unusable`."""
 
@@ -113,8 +117,11 @@ class _Compilation:
         unknown = self._remove_unknown()
         self._apply_documents()
         self._raise_if_refused()
-        for _ in range(MAX_ROUNDS):
-            generated = generate_entries(self._documents, self._baseline)
+        generated, candidates = previous, dict(self._documents)
+        for number in range(MAX_ROUNDS):
+            if number > MAX_SINGLE_ROUNDS:
+                self._restore_namespaces(generated, candidates)
+            generated, candidates = generate_entries(self._documents, self._baseline), dict(self._documents)
             affected = self._find_affected(previous, generated) | unknown | self._dropped
             self._affected |= affected
             if self._take_over_entries(generated, affected):
@@ -353,7 +360,7 @@ class _Compilation:
                 desired[key] = by_hand
             elif submission.prune and submission.source != FILES and self._is_abandoned(by_hand):
                 desired[key] = None
-        return desired | dict.fromkeys(self._dropped)
+        return desired | dict.fromkeys(self._dropped - self._undroppable)
 
     def _merge_entry(self, generated: GeneratedEntries, item: Entry) -> Any:
         """Merge the documented and the manual part of an entry. Raises ConflictingFields with the reason."""
@@ -514,6 +521,15 @@ class _Compilation:
             self._documents[document] = previous
         return True
 
+    def _restore_namespaces(self, generated: GeneratedEntries, candidates: Mapping[DocumentId, Any]) -> None:
+        """Restore all documents of the namespaces in which some `candidates` were restored, except restricting ones."""
+        namespaces = {item[1].namespace for item, stored in candidates.items() if self._documents.get(item) != stored}
+        applied = {item for key in generated.entries for item in generated.applied_documents(key)}
+        changed = [item for item, stored in self._documents.items() if stored != self._before.get(item)]
+        for item in changed:
+            if item[1].namespace in namespaces and item not in applied and self._restore_document(item):
+                self._add_problem([item], "is refused, as too many changes in its namespace contradict one another")
+
     def _drop_foreign_routes(self, error: PlanError, generated: GeneratedEntries) -> bool:
         """Remove other Kubernetes namespaces' routes that contradict a service's change; returns whether any do."""
         records, source, count = self._state.records, self._submission.source, len(self._dropped)
@@ -523,19 +539,20 @@ class _Compilation:
 
         for key, involved in error.involved.items() if source != FILES else ():
             service, owners = ServiceRef(key.name, key.namespace), {item.namespace for _, item in authors(key)}
-            others = {
-                EntryKey(kind, item.name, item.namespace)
-                for item in involved
-                if item != service
-                for kind in _LEADING_KINDS
-            }
+            others = {EntryKey(kind, item.name, item.namespace) for item in involved for kind in _LEADING_KINDS}
             for other in sorted(others - self._dropped - self._manual.keys()) if owners else ():
-                documents = authors(other)
+                documents, is_own = authors(other), other[1:] == key[1:]
+                leads_here = service in chained_services(self._state.entries.get(other))
                 is_foreign = all(origin == source and item.namespace not in owners for origin, item in documents)
-                if is_foreign and service in chained_services(self._state.entries.get(other)):
+                # What depends on a dropped entry has to go before it.
+                if documents and (
+                    leads_here or is_own if key in self._dropped else leads_here and is_foreign and not is_own
+                ):
                     self._dropped.add(other)
                     text = f"leads to {qualified(key.name, key.namespace)}, which has changed: {error.reasons[key]}"
                     self._add_problem(sorted(documents), text)
+        if len(self._dropped) == count:
+            self._undroppable |= self._dropped & error.reasons.keys()
         return len(self._dropped) > count
 
     def _exclude_documents(self, error: PlanError, generated: GeneratedEntries) -> None:

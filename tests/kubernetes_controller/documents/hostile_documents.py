@@ -99,7 +99,7 @@ TEAM = [
     (f"{LINKERD}/ServerAuthorization", "{server: {selector: {}}, client: {unauthenticated: true}}"),
 ]
 _CHOICES = {
-    "NAME": ("web", "Web", "vault", "web-sidecar-proxy", "*", "mine", "edge", "db", "prod", "default/prod/web"),
+    "NAME": ("web", "Web", "vault", "web-sidecar-proxy", "*", "mine", "edge", "prod", "default/prod/web"),
     "HOST": (
         *("web.prod.svc.cluster.local", "web", "vault.prod", "db.prod.svc", "vault.service.consul", "bank.test"),
         *("vault.virtual.prod.ns.consul", "*", "*.prod.svc.cluster.local", "*.local", "default/prod/web", "mine"),

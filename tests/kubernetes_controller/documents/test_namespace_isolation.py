@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kubernetes_controller.gateways.objects import CONTROLLER
+from mesh.documents import compiler
 from mesh.documents.state import MADE_OF
 from mesh.documents.translation import INTERNAL_ERROR, TRANSLATORS
 from mesh.entries.references import find_references, refers_to_entry
@@ -146,3 +147,35 @@ async def test_another_namespace_does_not_decide_where_a_gateway_finds_a_host() 
     await cluster.sync()
     (linked,) = cluster.servers.entries[EntryKey("terminating-gateway", "bank-test.prod.external-egress")].services
     assert not linked.external.destination and "ServiceEntry team/bank" in cluster.events["prod/bank"]
+
+
+async def test_a_namespaces_own_routes_for_a_service_give_way_when_that_changes() -> None:
+    cluster = start(is_mirrored=True)
+    cluster.apply("ServiceDefaults", "prod/vault", "protocol: http")
+    cluster.apply(
+        "VirtualService", "team/vault", "{hosts: [vault.prod], http: [{route: [{destination: {host: mine}}]}]}"
+    )
+    await cluster.sync()
+    assert ("service-router", "vault.prod.team.consumer", "team") in cluster.servers.entries
+    cluster.apply("ServiceDefaults", "prod/vault", "protocol: tcp")
+    await cluster.sync()
+    assert cluster.servers.entries[EntryKey("service-defaults", "vault", "prod")].protocol == "tcp"
+
+
+async def test_many_documents_that_fail_one_after_the_other_stop_no_other_namespace(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(compiler, "MAX_ROUNDS", 6)
+    monkeypatch.setattr(compiler, "MAX_SINGLE_ROUNDS", 1)
+    cluster = start(is_mirrored=True)
+    cluster.apply("ServiceDefaults", "team/web", "protocol: tcp")
+    for number in range(8):
+        rule = f"{{matches: [{{path: {{value: /{number}}}}}], backendRefs: [{{name: mine, port: 8080}}]}}"
+        cluster.apply(
+            "HTTPRoute",
+            f"team/r{number}",
+            f"{{parentRefs: [{{group: '', kind: Service, name: web}}], rules: [{rule}]}}",
+        )
+    cluster.apply("ServiceDefaults", "prod/vault", "protocol: http")
+    await cluster.sync()
+    assert ("service-defaults", "vault", "prod") in cluster.servers.entries
