@@ -218,6 +218,21 @@ LABEL_PREFIX_PATTERN = f"{DEFAULT_PARTITION}/{{}}/"
 """The part of a `service_label` before the name; format it with a regular expression for the namespace."""
 
 
+def account_pattern(trust_domain: str, namespace: str, account: str) -> str:
+    """Return a regular expression for the identities of service accounts, given those for their parts."""
+    return uri_pattern(f"{trust_domain}/ns/{namespace}/sa/{account}")
+
+
+def uri_pattern(principal: str) -> str:
+    """Return a regular expression for SPIFFE IDs, given one for what follows the scheme."""
+    return f"spiffe://{principal}"
+
+
+def namespace_pattern(namespace: str) -> str:
+    """Return a regular expression for all identities of some namespaces, in any trust domain."""
+    return uri_pattern(f".*/ns/{namespace}/.*")
+
+
 def name_pattern(service: str) -> str:
     """Return a regular expression for exactly this name in a SPIFFE ID."""
     return re.escape(quote_name(service))

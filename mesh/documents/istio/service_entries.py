@@ -28,6 +28,7 @@ from mesh.entries.external_hosts import (
     parse_network,
 )
 from mesh.entries.plan import key_of
+from mesh.naming import account_pattern
 from mesh.services.labels import metadata_key
 from model.kinds import EntryKind
 from model.structs.config_entries import (
@@ -47,7 +48,7 @@ _TCP_PROTOCOLS = ("", "TCP", "MONGO", "MYSQL", "REDIS")
 _RESOLUTIONS = {"NONE": NONE, "STATIC": STATIC, "DNS": DNS, "DNS_ROUND_ROBIN": DNS_ROUND_ROBIN}
 _TLS_MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
-_ACCOUNT = re.compile(r"spiffe://[^/]+/ns/([^/]+)/sa/([^/]+)")
+_ACCOUNT = re.compile(account_pattern("[^/]+", "([^/]+)", "([^/]+)"))
 _NOT_SELECTED = "has no effect: no ServiceEntry of its namespace selects it"
 
 

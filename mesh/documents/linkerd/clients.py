@@ -15,7 +15,7 @@ _MESHED = PolicyCondition(keys.PRINCIPAL, values=["*"])
 _CLUSTER = PolicyCondition(
     keys.SOURCE_IP, values=["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fd00::/8"]
 )
-"""Linkerd's default `clusterNetworks`."""
+"""The networks that Linkerd takes for the cluster's by default."""
 DEFAULT_POLICIES: dict[str, Clients] = {
     "deny": [],
     "audit": ANYONE,

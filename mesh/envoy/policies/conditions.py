@@ -76,7 +76,7 @@ def _has_name(expressions: Iterable[str]) -> Formula:
 
 
 def _account_expression(namespace: str, name: str, trust_domain: str = re.escape(ACCOUNT_DOMAIN)) -> str:
-    return f"spiffe://{trust_domain}/ns/{namespace}/sa/{name}"
+    return naming.account_pattern(trust_domain, namespace, name)
 
 
 def _peer_expressions(authorization: Authorization, attribute: str, values: Sequence[str]) -> Iterator[str]:
@@ -115,10 +115,10 @@ def _foreign_expression(attribute: str, value: str) -> str:
         return _account_expression(re.escape(namespace), re.escape(name), ANY_SEGMENT)
     if attribute == keys.PRINCIPAL:
         kind, text = parse_pattern(value)
-        forms = {"exact": "spiffe://{}", "prefix": "spiffe://{}.*", "suffix": "spiffe://.*{}", "any": ".+"}
-        return forms[kind].format(re.escape(text))
+        forms = {"exact": "{}", "prefix": "{}.*", "suffix": ".*{}"}
+        return naming.uri_pattern(forms[kind].format(re.escape(text))) if kind in forms else ".+"
     segment = "[^/]*".join(map(re.escape, value.split("*")))
-    return f"spiffe://{segment}/.*" if attribute == keys.TRUST_DOMAIN else f"spiffe://.*/ns/{segment}/.*"
+    return naming.uri_pattern(f"{segment}/.*") if attribute == keys.TRUST_DOMAIN else naming.namespace_pattern(segment)
 
 
 def identity_expressions(authorization: Authorization, condition: Condition) -> Iterator[str]:

@@ -27,10 +27,14 @@ def defaults(path: str, spec: str) -> dict[str, Any]:
 
 
 def compiled(*objects: dict[str, Any], problems: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Return the entries as JSON by `KIND NAMESPACE/NAME`; `problems` are the fields that are expected to have one."""
+    """Return the entries as JSON by `KIND NAMESPACE/NAME`; `problems` are the fields that are expected to have one.
+
+    Linkerd's default policies, which every survey has, are left out.
+    """
     found = survey(objects)
     assert tuple(problem.field for problem in found.problems) == problems, found.problems
-    return {f"{key.kind} {key.namespace}/{key.name}": to_json(entry) for key, entry in found.entries.items()}
+    entries = ((key, entry) for key, entry in found.entries.items() if not key.name.startswith("inbound-policy."))
+    return {f"{key.kind} {key.namespace}/{key.name}": to_json(entry) for key, entry in entries}
 
 
 def routes(entry: Any) -> list[tuple[str, str, str]]:
@@ -171,4 +175,5 @@ def test_a_malformed_route_does_not_stop_other_documents() -> None:
         f"{{parentRefs: {parents}, rules: [7, {{backendRefs: [{{name: []}}], filters: a}}]}}",
     ):
         route = {**document("HTTPRoute", "shop/web", spec), "apiVersion": "gateway.networking.k8s.io/v1"}
-        assert [key.kind for key in survey([route, service("data/web"), rule]).entries] == ["service-resolver"]
+        keys = survey([route, service("data/web"), rule]).entries
+        assert [key.kind for key in keys if not key.name.startswith("inbound-policy.")] == ["service-resolver"]

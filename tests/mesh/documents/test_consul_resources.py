@@ -51,7 +51,7 @@ spec: {routes: [{match: {http: {pathPrefix: /a}}, destination: {numRetries: many
     assert [str(one) for one in found.problems] == [
         "ServiceRouter shop/web: spec is not valid: cannot parse 'Routes[0].Destination.NumRetries' as int: "
         'strconv.ParseInt: parsing "many": invalid syntax',
-        "Pod default/web: is of a kind without counterpart (core)",
+        "Pod default/web: is registered with agents, not written",
         "document #3: is not an object",
     ]
 

@@ -83,7 +83,7 @@ def api(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("config read -kind=mesh -name=mesh", "GET /v1/config/mesh/mesh"),
         ("config delete -kind=mesh -name=mesh -cas -modify-index=4", "DELETE /v1/config/mesh/mesh?cas=4"),
         ("intention check default/a b", "GET /v1/connect/intentions/check?source=default%2Fa&destination=b"),
-        ("intention match -source a", "GET /v1/connect/intentions/match?by=source&name=a"),
+        ("intention match -source a", "GET /v1/connect/intentions/match?by=source&name=a&enforces-policies="),
         ("snapshot save -stale x.snap", "GET /v1/snapshot?stale="),
         ("watch -type=checks -state=warning", "GET /v1/health/state/warning"),
         (

@@ -77,7 +77,9 @@ async def test_another_namespace_opens_a_host_but_does_not_divert_it(world: Worl
 
 
 async def test_istio_system_decides_for_namespaces_without_their_own_entry(world: World) -> None:
-    await world.write_documents(api("istio-system") + api("prod", "resolution: DNS"), OneNamespace())
+    await world.write_documents(
+        api("istio-system") + api("prod", "resolution: DNS"), OneNamespace(), "has no effect at terminating gateways"
+    )
     assert called(await pod(world, "team")).endpoints == (Endpoint("192.0.2.1", 80),)
     own = called(await pod(world, "prod"))
     assert (own.discovery, own.endpoints) == ("strict-dns", (Endpoint("api.example", 80),))

@@ -161,7 +161,7 @@ def test_entries_generated_from_documents_can_be_deleted(agent: Agent, config: C
     file = tmp_path / "a.yaml"
     pod = "---\n{apiVersion: v1, kind: Pod, metadata: {name: web}}\n"
     file.write_text(SPLIT % ("web", "web", "web") + pod)
-    assert "Pod default/web: is of a kind without counterpart" in config("write", file).err
+    assert "Pod default/web: is registered with agents, not written" in config("write", file).err
     assert sorted(config("delete", f"-filename={file}").out.splitlines()) == [
         f"Config entry deleted: {name}"
         for name in ("service-defaults/web", "service-defaults/web-new", "service-splitter/web")
@@ -171,7 +171,7 @@ def test_entries_generated_from_documents_can_be_deleted(agent: Agent, config: C
     assert config("apply", "-prune", file) == (
         1,
         "",
-        f"{file}:2: Pod default/web: is of a kind without counterpart (core)\n"
+        f"{file}:2: Pod default/web: is registered with agents, not written\n"
         "No configuration entries or documents found\n",
     )
 
