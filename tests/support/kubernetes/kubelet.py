@@ -109,6 +109,8 @@ class PodRun:
         self._mounts: dict[str, Path] = {}
         self._probes: list[asyncio.Task[None]] = []
         self._told = ""
+        self._telling = asyncio.Lock()
+        """Held while a status is sent: an earlier one must not arrive after a later one."""
 
     @property
     def spec(self) -> Mapping[str, Any]:
@@ -322,7 +324,8 @@ class PodRun:
         text = json.dumps([self.phase, states, running])
         if text != self._told:
             self._told = text
-            await insist(lambda: self.kubelet.api.merge(f"{self.path}/status", {"status": status}))
+            async with self._telling:
+                await insist(lambda: self.kubelet.api.merge(f"{self.path}/status", {"status": status}))
 
     async def end(self, seconds: float) -> None:
         """Terminate the Pod gracefully: hooks, then signals, the sidecars last."""
