@@ -69,7 +69,7 @@ def workload(
         "ports": [{"name": "http", "containerPort": 8080}],
         "readinessProbe": {"httpGet": {"path": "/", "port": "http"}},
     }
-    ports: list[dict[str, Any]] = [{"name": "http", "port": 80, "targetPort": "http"}]
+    ports: list[dict[str, Any]] = [{"name": "main", "port": 80, "targetPort": "http"}]  # The name implies no protocol.
     if admin:
         ports.append({"name": "admin", "port": admin, "targetPort": 8081})
     labels = {"app": name, "version": version}
