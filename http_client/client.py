@@ -6,7 +6,7 @@ async with asyncio.timeout(10), send(Request("GET", url)) as response:
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from http_client.connection import Connection, connect, connect_socket
@@ -135,11 +135,14 @@ async def send(
     redirects: int = 0,
     socket_path: str = "",
     pool: ConnectionPool | None = None,
+    check_peer: Callable[[str], None] | None = None,
 ) -> AsyncIterator[Response]:
     """Send a request, following up to `redirects` redirects. The caller must enforce a timeout.
 
     With `socket_path` it connects to that socket, regardless of the URL's host. The connection comes from `pool`, or is
     opened for this request only. Raises ExchangeError when there is no response.
+
+    `check_peer` gets the server's IP address, or "" behind a proxy, and may raise to keep the request from being sent.
     """
     remaining = redirects
     while True:
@@ -154,6 +157,8 @@ async def send(
             )
         reader = ResponseReader(request.method)
         try:
+            if check_peer is not None:
+                check_peer(connection.peer_address if route.proxy is None else "")
             connection.write(route.head + request.body)
             while reader.head is None:
                 await _receive(connection, reader)

@@ -46,6 +46,14 @@ class Connection(asyncio.Protocol):
         """The server's verified certificate, once TLS has started."""
         return cast("dict[str, Any] | None", self._transport.get_extra_info("peercert"))
 
+    @property
+    def peer_address(self) -> str:
+        """The IP address that it is connected to. Raises ExchangeError if there is none."""
+        peer = self._transport.get_extra_info("peername")
+        if not isinstance(peer, tuple):
+            raise ExchangeError("EOF")
+        return str(peer[0])
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Called by the event loop."""
         self._transport = cast(asyncio.Transport, transport)

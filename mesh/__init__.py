@@ -11,6 +11,7 @@ Pure.
     chains         compiles the discovery chain of a service
     snapshot/      composes the full configuration of one proxy; envoy/ translates it
     extensions/    the arguments of `EnvoyExtensions`
+    wasm/          pulls the modules of plugins from registries, sans-IO
     documents/     generates configuration entries from documents of Istio, SMI, the Gateway API and consul-k8s
     explain/       explains why a call works or fails
 

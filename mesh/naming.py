@@ -570,6 +570,19 @@ def name_server_stats(name: str) -> str:
 # One Envoy for several proxies
 
 
+_MODULE_FILTER = "lictor.plugin.module."
+
+
+def plugin_filter(arguments_hash: str, is_pulled: bool) -> str:
+    """Return the name of a plugin's filter and its configuration; `is_pulled`: that contains the module."""
+    return f"{_MODULE_FILTER if is_pulled else 'lictor.plugin.'}{arguments_hash}"
+
+
+def is_module_filter(name: str) -> bool:
+    """Return whether a filter's configuration contains a module; all proxies of one Envoy share it."""
+    return name.startswith(_MODULE_FILTER) and "~" not in name
+
+
 def owner_name(proxy_id: str) -> str:
     """Return the `service_label` of a proxy's ID in a form that metric tags can separate from the rest of a name."""
     return re.sub(r"[.~:]", "_", proxy_id)

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from agent.proxies.key_discovery import KeyDiscovery
+from agent.proxies.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
 from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.change_counter import ChangeCounter
@@ -23,7 +24,7 @@ from eventloop.offload import BudgetExceeded, run_within_budget
 from eventloop.tasks import Tasks
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
-from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress
+from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule
 from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
@@ -177,6 +178,7 @@ class ProxySnapshots:
         self._proxies = proxies
         self._leafs = leafs
         self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
+        self._modules = ModuleStore()
         self._cluster = cluster
         self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}
         self._user_counts: dict[_ProxyKey, int] = {}
@@ -239,6 +241,7 @@ class ProxySnapshots:
         """Stop following the cluster: the last snapshots stay available."""
         self._frozen = True
         self._tasks.cancel()
+        self._modules.stop()
         for shared in self._long_polls.values():
             shared.long_poll.close()
 
@@ -466,6 +469,8 @@ class ProxySnapshots:
         caller: Caller = self._leafs if isinstance(dependency, Identity) else self._caller
         if isinstance(dependency, KeysAddress):
             caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
+        elif isinstance(dependency, PluginModule):
+            caller = self._modules.acquire(dependency)
         poll_settings = PollSettings(poll=dependency.poll, least=dependency.min_interval)
         long_poll = LongPoll(
             caller, dependency.method, request, dependency.extract, str(dependency), poll_settings=poll_settings
@@ -484,6 +489,8 @@ class ProxySnapshots:
             shared.users.discard(proxy)
             if not shared.users:
                 del self._long_polls[key]
+                if isinstance(key[0], PluginModule):
+                    self._modules.release(key[0])
                 defer(shared.long_poll.close)  # A gateway has thousands, and each close costs a loop iteration.
 
 

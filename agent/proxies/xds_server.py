@@ -404,7 +404,7 @@ class DeltaXdsStream:
             if not self._is_withdrawn and not self._update_target():
                 return
             for response in self._delta.responses():
-                self._call.send(response.encode())
+                self._call.send(response.encode(), response.tail)
         except RpcError as error:
             self._reject(error)
             return
@@ -432,7 +432,9 @@ class DeltaXdsStream:
                 return False
             self.snapshots = snapshots
             if undecided := set(map(naming.owner_name, source.undecided)):
-                self._delta.set_target(resources, lambda name: naming.owner_of(name) in undecided)
+                self._delta.set_target(
+                    resources, lambda name: naming.owner_of(name) in undecided or naming.is_module_filter(name)
+                )
             else:
                 self._delta.set_target(resources)
             self._version = source.version

@@ -10,7 +10,7 @@ wait for anything: to delay them until the clusters are acknowledged would be a 
 
 A request for a resource by name always gets a response, even if it was sent before: after a change of its cluster,
 and after a reconnect, Envoy may have dropped it. Missing resources are reported as removed, or Envoy would wait for
-them.
+them. The exceptions are modules that Envoy still has after a reconnect, and the placeholders for those.
 
 Rejected resources are sent again when something other than endpoints has changed, since that may have been the reason,
 and after some time, since the reason may lie on Envoy's host: a port that is in use, a file that is missing.
@@ -21,7 +21,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, Resource, Resources
-from model.codec.protobuf import BYTES, Message, converted
+from model.codec.protobuf import BYTES, Message, begin_field, converted
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds for which a proxy gets all resources; it requests the other kinds by name."""
@@ -49,8 +49,16 @@ class Response(NamedTuple):
     removed: tuple[str, ...]
     nonce: str
 
+    @property
+    def tail(self) -> bytes:
+        """What has to be sent after the result of `encode`."""
+        return self.resources[0].tail if self.resources else b""
+
     def encode(self) -> bytes:
         """Encode a `DeltaDiscoveryResponse`: its fields around resources that are encoded already."""
+        if self.tail:
+            (resource,) = self.resources
+            return _RESPONSE.encode(self._replace(resources=())) + begin_field(2, resource.encoded, len(self.tail))
         return _RESPONSE.encode(self)
 
 
@@ -115,6 +123,13 @@ class _Subscription:
 
 def _is_never_undecided(name: str) -> bool:
     return False
+
+
+def _is_kept(resource: Resource | None, version: str | None) -> bool:
+    """Return whether an Envoy that has a version of a module, or of its placeholder, must not get this resource."""
+    if resource is None or version is None:
+        return False
+    return resource.is_placeholder or (bool(resource.tail) and resource.version == version)
 
 
 class DeltaStream:
@@ -227,6 +242,9 @@ class DeltaStream:
             state.is_known = state.is_active = True
             state.versions = dict(request.known)
             self._is_resuming = self._is_resuming or (request.kind == CLUSTER and bool(request.known))
+        elif request.kind == FILTER:  # Envoy has dropped what it requests anew.
+            for name in request.subscribe:
+                state.versions.pop(name, None)
         if request.nonce:
             if request.problem is not None and not self.has_rejections:
                 self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
@@ -298,6 +316,9 @@ class DeltaStream:
         state, resources_by_name = self._subscriptions[kind], self._endpoints if kind == ENDPOINTS else target[kind]
         if not state.is_active:
             return None
+        if kind == FILTER and state.pending:
+            kept = (name for name in state.pending if _is_kept(resources_by_name.get(name), state.versions.get(name)))
+            state.pending = state.pending.difference(kept) or _NONE
         names = state.pending | (state.names & resources_by_name.keys()) - state.versions.keys()
         removed = [name for name in names if name not in resources_by_name and not self._is_undecided(name)]
         if not state.pending_nonce:
@@ -346,7 +367,8 @@ class DeltaStream:
     def _outdated_names(self, kind: str, resources: Mapping[str, Resource]) -> set[str]:
         state = self._subscriptions[kind]
         names: Iterable[str] = resources if kind in _WILDCARD_KINDS else state.names & resources.keys()
-        return {name for name in names if state.versions.get(name) != resources[name].version}
+        outdated = (name for name in names if state.versions.get(name) != resources[name].version)
+        return {name for name in outdated if not _is_kept(resources[name], state.versions.get(name))}
 
     def _clusters_pending(self, target: Resources) -> bool:
         state = self._subscriptions[CLUSTER]

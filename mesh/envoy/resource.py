@@ -38,6 +38,10 @@ class Resource(NamedTuple):
     """The features that it lacks because its Envoy is too old."""
     comes_alone: bool = False
     """Whether it has a response to itself: if Envoy rejects it, it may not apply the others in that response."""
+    tail: bytes = b""
+    """The end of the encoding, which `encoded` lacks: a module, too large to be copied or hashed. It comes alone."""
+    is_placeholder: bool = False
+    """Whether it is only for an Envoy that has no version yet: another agent may have given it the real one."""
 
     def __repr__(self) -> str:  # It may hold a key.
         return f"Resource({self.name!r}, {self.version!r}, {len(self.encoded)} bytes)"

@@ -3,6 +3,7 @@
 Envoy finds clusters, route tables and secrets by name, and two proxies have many in common: both call their service
 `local_app`, and both may call `web`, though each with its own certificate. So every such name, wherever it occurs in a
 resource, is prefixed with the proxy's name: `shop-sidecar-proxy~local_app`. Listeners are told apart by their address.
+The configurations that contain modules are large and reference nothing, so they keep their names and are shared.
 
 Each Pod's proxy is in the Pod's network namespace: all their sockets are created there, so both sides
 of a connection see the same addresses as if the proxy ran in the Pod.
@@ -95,8 +96,11 @@ class HostResources:
                 problems.append(f"{proxy_id} is left out: {owners[owner]} has the same names")
                 continue
             for kind in ORDER:
-                if kind != LISTENER:
+                if kind not in (LISTENER, FILTER):
                     result[kind].update(proxy.renamed[kind])
+            for name, item in proxy.renamed[FILTER].items():
+                if not (item.is_placeholder and name in result[FILTER]):
+                    result[FILTER][name] = item
             for name, address in proxy.places.items():
                 if (other := listening.setdefault(address, proxy_id)) != proxy_id:
                     problems.append(f"{name} of {proxy_id} is left out: {other} listens there")
@@ -116,7 +120,10 @@ def rename_resources(proxy_id: str, resources: Resources, network: Network | Non
     for kind in ORDER:
         # Keys are only held in their snapshot, not in a cache.
         rename = _rename_resource if kind == SECRET else _rename_cached
-        prefixed = (rename(owner, kind, item, network) for item in resources[kind].values())
+        prefixed = (
+            item if item.tail or item.is_placeholder else rename(owner, kind, item, network)
+            for item in resources[kind].values()
+        )
         renamed[kind] = {item.name: item for item in prefixed}
     return ProxyResources(renamed, {name: _listener_address(item) for name, item in renamed[LISTENER].items()})
 
@@ -174,7 +181,7 @@ def _prefix_names(message: Message, owner: str) -> None:
         return
     has_reference = message.DESCRIPTOR.full_name in _NAMED_MESSAGES
     if isinstance(message, HttpFilter | Filter):  # A filter finds its separate configuration by name.
-        has_reference = message.HasField("config_discovery")
+        has_reference = message.HasField("config_discovery") and not naming.is_module_filter(message.name)
     for field, value in message.ListFields():
         kind = field.message_type
         if kind is not None and kind.GetOptions().map_entry:

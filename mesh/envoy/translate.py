@@ -151,7 +151,7 @@ def translate_snapshot(
             refuse_all_requests(config)
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
-    result[FILTER] += plugin_resources(combined, release)
+    result[FILTER] += plugin_resources(combined, snapshot.modules, release)
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}
     return update_endpoints(by_name, snapshot, problem, envoy_version, admin)
 

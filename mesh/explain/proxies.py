@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Findings
+from mesh.extensions.plugins import MODULE_PROBLEM
 from mesh.naming import PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
 from model.errors import AccessDenied, classify
@@ -56,7 +57,9 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
         else:
             findings.warn("envoy-refuses", text)
     for problem in state.problems or ():
-        if not (service in problem or PUBLIC_LISTENER in problem or problem.startswith(_PROXY_CONTEXT)):
+        if not (
+            service in problem or PUBLIC_LISTENER in problem or problem.startswith((_PROXY_CONTEXT, MODULE_PROBLEM))
+        ):
             continue  # It is about another upstream.
         text = f"The proxy {proxy_id} has an incomplete configuration: {problem}"
         if service in problem and isinstance(classify(problem), AccessDenied):

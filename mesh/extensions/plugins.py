@@ -5,11 +5,15 @@ from typing import Annotated
 from urllib.parse import urlsplit
 
 from mesh.extensions.base import DIRECTIONS, Arguments
+from mesh.wasm.references import LATEST, SCHEME, parse_image
 from model.codec.wire import Name, Wire
 
 PHASES = ("authn", "authz", "stats", "")
 """In their order: before tokens are verified, before calls are authorized, and twice after that."""
 ON_FAILURE = ("close", "open", "reload")
+PULL_POLICIES = ("", "always", "if-not-present")
+MODULE_PROBLEM = "a plugin's module"
+"""The beginning of a proxy's problems with pulls."""
 _URL = re.compile(r"file:///[!-~]+|https?://(?:[A-Za-z0-9_.-]{1,253}|\[[0-9a-fA-F:]+\])(?::[0-9]{1,5})?(?:/[!-~]*)?")
 
 
@@ -24,7 +28,7 @@ class Plugin(Arguments, frozen=True):
     """Runs the WebAssembly module at `url`, or a `lua` script. Without either, it refuses the calls that it matches.
 
     Of one phase, plugins of a higher `priority` come first. `local_ports` is set by lictor: the service's own ports by
-    the names of their clusters and route tables.
+    the names of their clusters and route tables. For an image, `sha256` is its digest.
     """
 
     configuration: str = ""
@@ -38,6 +42,7 @@ class Plugin(Arguments, frozen=True):
     phase: str = ""
     priority: int = 0
     protocol: str = "http"
+    pull_policy: str = ""
     root_id: str = ""
     sha256: Annotated[str, Name("SHA256")] = ""
     url: str = ""
@@ -45,7 +50,20 @@ class Plugin(Arguments, frozen=True):
     @property
     def is_remote(self) -> bool:
         """Whether the proxy has to download the module."""
-        return self.url.startswith("http")
+        return self.url.startswith("http") and bool(self.sha256)
+
+    @property
+    def is_pulled(self) -> bool:
+        """Whether the agent has to download the module: Envoy knows no images, and needs a checksum."""
+        return self.url.startswith((SCHEME, "http")) and not self.is_remote
+
+    @property
+    def is_pulled_always(self) -> bool:
+        """Whether a change of the plugin makes the agent pull again. As in Kubernetes, the default for `latest`."""
+        image = parse_image(self.url)
+        if self.sha256 or (image is not None and image.digest):
+            return False
+        return self.pull_policy == "always" or (not self.pull_policy and image is not None and image.tag == LATEST)
 
     def without_code(self) -> "Plugin":
         """Return the plugin for proxies that cannot run it."""
@@ -55,6 +73,7 @@ class Plugin(Arguments, frozen=True):
         choices = [
             ("Phase", self.phase, PHASES),
             ("OnFailure", self.on_failure, ON_FAILURE),
+            ("PullPolicy", self.pull_policy, PULL_POLICIES),
             ("Protocol", self.protocol, ("http",) if self.lua else ("http", "tcp")),
             *(("Listener", item.listener, ("", *DIRECTIONS)) for item in self.match or ()),
         ]
@@ -63,8 +82,8 @@ class Plugin(Arguments, frozen=True):
             result.append("only one of URL and Lua may be set")
         if self.url and (problem := url_problem(self.url)):
             result.append(f"URL {problem}")
-        elif self.is_remote and not is_checksum(self.sha256):
-            result.append("SHA256 must be the checksum of the module")
+        elif problem := checksum_problem(self.url, self.sha256):
+            result.append(f"SHA256 {problem}")
         if (self.environment or {}).keys() & set(self.host_environment or ()):
             result.append("Environment and HostEnvironment must not have the same variable")
         return result
@@ -72,13 +91,20 @@ class Plugin(Arguments, frozen=True):
 
 def url_problem(url: str) -> str:
     """Return why a proxy cannot load a module from a URL; "" if it can."""
+    if url.startswith(SCHEME):
+        return "" if parse_image(url) else "must name an image as REGISTRY/REPOSITORY:TAG or …@sha256:DIGEST"
     try:
         is_valid = _URL.fullmatch(url) is not None and urlsplit(url).port != 0
     except ValueError:
         is_valid = False
-    return "" if is_valid else "must be a URL with file, http or https"
+    return "" if is_valid else "must be a URL with oci, file, http or https"
 
 
-def is_checksum(text: str) -> bool:
-    """Return whether a string is a SHA-256 checksum as Envoy compares it."""
-    return re.fullmatch("[0-9a-f]{64}", text) is not None
+def checksum_problem(url: str, checksum: str) -> str:
+    """Return why a checksum cannot be that of the module or image at a URL; "" if it can, or is not used."""
+    if not checksum or not url.startswith((SCHEME, "http")):
+        return ""
+    if not re.fullmatch("[0-9a-f]{64}", checksum):
+        return "must be 64 hexadecimal digits in lower case"
+    image = parse_image(url)
+    return "must be the digest in the URL" if image is not None and image.digest not in ("", checksum) else ""

@@ -98,6 +98,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         problems=tuple(draft.problems),
         has_unprivileged_code=any(map(_has_unprivileged_code, (draft, *draft.further))),
         namespace=draft.namespace,
+        modules=draft.modules,
         further_services=tuple(
             ServiceRef(item.service.proxy.destination_service_name, item.namespace) for item in draft.further
         ),

@@ -26,11 +26,11 @@ from mesh.snapshot.endpoints import (
     is_ip_address,
     named_ports,
 )
-from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
+from mesh.snapshot.parts import Endpoint, Leaf, Module, TrustBundle
 from mesh.snapshot.requests import Part, Rule
 from model.kinds import CRITICAL, ServiceKind
 from model.namespaces import spelled
-from model.structs.base import Query
+from model.structs.base import Meta, Query
 from model.structs.catalog import (
     VIRTUAL_TAG,
     CheckServiceNode,
@@ -148,6 +148,40 @@ class KeysAddress(Dependency[str], frozen=True):
 
     def extract(self, reply: str) -> str:
         return reply
+
+
+class ModuleState(NamedTuple):
+    """A plugin's module if there is one, and why it is missing or may be outdated."""
+
+    module: Module | None = None
+    problem: str = ""
+
+
+class ModuleReply(Meta, frozen=True):
+    """The reply to a `PluginModule`; it never leaves the agent."""
+
+    state: ModuleState = ModuleState()
+
+
+class PluginModule(Dependency[ModuleState], frozen=True):
+    """The module at a URL, from an image with the digest `checksum` if that is set. The agent pulls it.
+
+    It is pulled again for each new `revision`; without one, only if the agent does not have it.
+    """
+
+    url: str
+    checksum: str = ""
+    revision: str = ""
+
+    def __str__(self) -> str:
+        """The URL without its query, which may be a signature."""
+        return re.split("[?#]", self.url)[0][:300]
+
+    def request(self) -> DCSpecificRequest:
+        return DCSpecificRequest()
+
+    def extract(self, reply: ModuleReply) -> ModuleState:
+        return reply.state
 
 
 class Roots(Dependency[TrustBundle], frozen=True):

@@ -23,6 +23,7 @@ from mesh.snapshot.parts import (
     Extension,
     KeyPair,
     Listener,
+    Module,
     NameServer,
     TlsVersions,
     TrustBundle,
@@ -113,6 +114,7 @@ class Draft:
         self.peers: dict[str, TrustBundle] = {}
         """The CA roots of each peer whose services call or are called."""
         self.extensions: list[Extension] = []
+        self.modules: dict[str, Module] = {}
         self.name_servers: list[NameServer] = []
         self.udp_listeners: list[UdpListener] = []
         self.problems: list[str] = []
@@ -138,6 +140,7 @@ class Draft:
         self.dependencies |= draft.dependencies  # Those of its upstreams.
         draft.dependencies, draft.routes, draft.peers = self.dependencies, self.routes, self.peers
         draft.clusters, draft.endpoints, draft.certificates = self.clusters, self.endpoints, self.certificates
+        draft.modules = self.modules
         self.further.append(draft)
         return draft
 

@@ -3,6 +3,7 @@
 The other extensions of called services are part of clusters and routes; see `mesh.snapshot.calls.extensions`.
 """
 
+import hashlib
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -15,7 +16,7 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Wasm
 from mesh.extensions.own import Jwt, PlainCallers
-from mesh.extensions.plugins import Plugin
+from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
 from mesh.extensions.rules import (
     CALL_EXTENSIONS,
     COMBINED,
@@ -28,6 +29,7 @@ from mesh.extensions.rules import (
 )
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
+from mesh.snapshot.dependencies import PluginModule
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Extension
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
@@ -104,7 +106,7 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
         draft.add_problem(f"extension {extension.name}: {problems[0]}")
         if kind is not Plugin:
             return
-        extension = EnvoyExtension(name=PLUGIN)  # It refuses calls.
+        extension, decoded = EnvoyExtension(name=PLUGIN), Plugin()  # It refuses calls.
     target = _called_service(decoded)
     if kind in (Jwt, PlainCallers):  # They are part of the inbound side itself.
         return
@@ -123,11 +125,29 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
         main = draft.registration.pod.main if draft.registration.pod is not None else draft.service
         settings.setdefault("ServiceName", main.proxy.destination_service_name or main.service)
     arguments = json.dumps(settings, sort_keys=True)
+    if isinstance(decoded, Plugin) and decoded.is_pulled and draft.registration.reads_http:
+        _add_module(draft, decoded, arguments)
     label = naming.service_label(upstream.destination_name, namespace) if upstream is not None else ""
     context = namespace if draft.has_namespaces else None
     draft.extensions.append(
         Extension(extension.name, arguments, extension.required, extension.envoy_version, label, cluster, context)
     )
+
+
+def _add_module(draft: Draft, plugin: Plugin, arguments: str) -> None:
+    """Add the module of a plugin, or the reason why it is missing."""
+    revision = ""
+    if plugin.is_pulled_always:  # The same in all proxies, unlike `arguments`.
+        revision = hashlib.sha256(json.dumps(plugin.to_arguments(), sort_keys=True).encode()).hexdigest()
+    dependency = PluginModule(plugin.url, plugin.sha256, revision)
+    if (state := draft.require(dependency)) is None:
+        return
+    effect = "is skipped" if plugin.on_failure == "open" else "refuses its calls"
+    effect += " unless Envoy has the module already"
+    if state.module is not None:
+        draft.modules[arguments], effect = state.module, "runs the one that was pulled earlier"
+    if state.problem:  # The reason comes first, since reports between agents are shortened.
+        draft.add_problem(f"{MODULE_PROBLEM} {state.problem}; {plugin.name[:200] or PLUGIN} ({dependency}) {effect}")
 
 
 def _called_service(arguments: Arguments) -> ServiceRef:

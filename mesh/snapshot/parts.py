@@ -426,6 +426,16 @@ class Extension(Part, frozen=True):
     """If set, the only clusters and route tables that it applies to, with the chains that lead to them."""
 
 
+class Module(msgspec.Struct, frozen=True):
+    """A WebAssembly module that the agent has pulled; `digest` is the SHA-256 of the layer or file that it came in."""
+
+    digest: str
+    code: bytes
+
+    def __repr__(self) -> str:
+        return f"Module({self.digest!r}, {len(self.code)} bytes)"
+
+
 class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """The whole configuration of one proxy.
 
@@ -458,6 +468,8 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """That of the proxy and its service, in stored form."""
     further_services: tuple[ServiceRef, ...] = ()
     """The other services of a Pod, whose calls the proxy also accepts."""
+    modules: dict[str, Module] = {}
+    """By the `arguments` of their plugins. Those that are not pulled yet are missing."""
 
     @property
     def service_ref(self) -> ServiceRef:

@@ -386,6 +386,11 @@ TIMESTAMP = converted(_SECONDS, lambda time: _Seconds(time.seconds, time.nanosec
 """A `google.protobuf.Timestamp` that is sent even for Go's zero time, unlike that of a plain `GoTime` attribute."""
 
 
+def begin_field(number: int, head: bytes, tail_size: int) -> bytes:
+    """Encode a field of bytes or a message without its last `tail_size` bytes, which the caller sends after it."""
+    return _encode_varint(number << 3 | _BYTES) + _encode_varint(len(head) + tail_size) + head
+
+
 def _length_delimited(number: int, data: bytes) -> bytes:
     return _encode_varint(number << 3 | _BYTES) + _encode_varint(len(data)) + data
 

@@ -6,6 +6,7 @@ can wait too. A client that violates the protocol loses its call, or the connect
 The `h2` package needs too much memory and CPU time for thousands of Envoys: `docs/decisions/libraries.md`.
 """
 
+from collections import deque
 from typing import NamedTuple
 
 from hpack import Decoder, HPACKError
@@ -36,6 +37,8 @@ MAX_RESETS = 1000
 
 Opening calls only to reset them is a known attack.
 """
+FEED_SIZE = 256 << 10
+"""Bytes of a backlog that are copied at a time."""
 _PREFIX = 5
 _PSEUDO = frozenset((":method", ":scheme", ":path", ":authority"))
 _RESPONSE_HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
@@ -81,7 +84,16 @@ CallEvent = Opened | Message | HalfClosed | Aborted | ReadConfirmed
 class _Call:
     """The state of one call."""
 
-    __slots__ = ("buffer", "credit", "has_response", "is_half_closed", "outgoing", "status", "unacknowledged")
+    __slots__ = (
+        "backlog",
+        "buffer",
+        "credit",
+        "has_response",
+        "is_half_closed",
+        "outgoing",
+        "status",
+        "unacknowledged",
+    )
 
     def __init__(self) -> None:
         self.buffer = bytearray()
@@ -92,6 +104,8 @@ class _Call:
         """True once the client sends no more messages."""
         self.outgoing = bytearray()
         """The bytes to be sent."""
+        self.backlog: deque[memoryview] | None = None
+        """What follows `outgoing`, and is not copied yet."""
         self.credit = 0
         """The client's window minus that of a new call; usually negative."""
         self.has_response = False
@@ -103,7 +117,7 @@ class Connection:
 
     __slots__ = (
         *("_block", "_calls", "_decoder", "_initial_window", "_given_up", "_largest", "_last", "_max_calls", "_out"),
-        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "closed"),
+        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "_backlogs", "closed"),
     )
 
     def __init__(self, max_calls: int = MAX_CALLS) -> None:
@@ -115,6 +129,8 @@ class Connection:
         self._has_settings = False
         """True once the client has sent its settings, which must come first."""
         self._calls: dict[int, _Call] = {}
+        self._backlogs: tuple[int, ...] = ()
+        """The calls that may have a backlog."""
         self._last = 0
         """The newest call."""
         self._room = frames.WINDOW
@@ -155,17 +171,45 @@ class Connection:
             self._calls.clear()
         return events
 
-    def send(self, call: int, message: bytes) -> None:
-        """Send a message. Nothing happens once the call is over."""
+    def send(self, call: int, message: bytes, tail: bytes = b"") -> None:
+        """Send a message. Nothing happens once the call is over.
+
+        `tail` is its end, if that is large and shared by many calls: it is copied only by `feed`.
+        """
         state = self._calls.get(call)
         if state is None or state.status is not None:
             return
         if not state.has_response:
             state.has_response = True
             self._out += frames.encode_headers(call, _RESPONSE_HEADERS, last=False)
-        state.outgoing += b"\0" + len(message).to_bytes(4, "big")
+        prefix = b"\0" + (len(message) + len(tail)).to_bytes(4, "big")
+        if tail and state.backlog is None:
+            state.backlog, self._backlogs = deque(), (*self._backlogs, call)
+        if state.backlog is not None:
+            state.backlog.extend(map(memoryview, (prefix, message, tail)))
+            return
+        state.outgoing += prefix
         state.outgoing += message
         self._flush(call, state)
+
+    @property
+    def can_feed(self) -> bool:
+        """Whether `feed` has something to do."""
+        return any(number not in self._calls or not self._calls[number].outgoing for number in self._backlogs)
+
+    def feed(self) -> None:
+        """Send the next part of each backlog for which the client has room. Call it when `output` has been written."""
+        for number in self._backlogs:
+            if (state := self._calls.get(number)) is None:
+                continue
+            while state.backlog and (room := FEED_SIZE - len(state.outgoing)) > 0:
+                part = state.backlog.popleft()
+                state.outgoing += part[:room]
+                if len(part) > room:
+                    state.backlog.appendleft(part[room:])
+            state.backlog = state.backlog or None
+            self._flush(number, state)
+        self._backlogs = tuple(item for item in self._backlogs if item in self._calls and self._calls[item].backlog)
 
     def finish(self, call: int, code: Code = Code.OK, text: str = "") -> None:
         """End a call once all queued messages have been sent."""
@@ -181,7 +225,7 @@ class Connection:
     def unsent(self, call: int) -> int:
         """Return the bytes of a call for which the client has no room yet."""
         state = self._calls.get(call)
-        return len(state.outgoing) if state is not None else 0
+        return len(state.outgoing) + sum(map(len, state.backlog or ())) if state is not None else 0
 
     def shut_down(self) -> None:
         """Announce that no more calls are accepted on this connection."""
@@ -377,7 +421,7 @@ class Connection:
             del waiting[:size]
             state.credit -= size
             self._room -= size
-        if state.status is not None:
+        if state.status is not None and state.backlog is None:
             code, text = state.status
             trailers = [("grpc-status", str(int(code)))] + ([("grpc-message", encode_text(text))] if text else [])
             self._out += frames.encode_headers(

@@ -57,9 +57,9 @@ class Call:
         """The client's address without its port."""
         return self.client.rpartition(":")[0]
 
-    def send(self, message: bytes) -> None:
-        """Send a message; it is queued until the client has room."""
-        self._connection.http.send(self._number, message)
+    def send(self, message: bytes, tail: bytes = b"") -> None:
+        """Send a message; it is queued until the client has room. It ends with `tail`, which is copied only then."""
+        self._connection.http.send(self._number, message, tail)
         self._connection.flush()
 
     def finish(self, code: Code = Code.OK, text: str = "") -> None:
@@ -100,6 +100,8 @@ class _GrpcProtocol(asyncio.Protocol):
         "_client",
         "_connections",
         "_handlers",
+        "_is_feeding",
+        "_is_full",
         "_methods",
         "_on_close",
         "_paused_calls",
@@ -130,6 +132,10 @@ class _GrpcProtocol(asyncio.Protocol):
         self._waiters: list[asyncio.Future[None]] = []
         self._read_callbacks: dict[int, Callable[[], None]] = {}
         """By call, the callbacks for when the client has read everything."""
+        self._is_feeding = False
+        """Whether `_feed` is scheduled."""
+        self._is_full = False
+        """Whether the transport takes no more for now."""
         self._transport: asyncio.Transport
         self.http = Connection(max_calls)
 
@@ -240,6 +246,14 @@ class _GrpcProtocol(asyncio.Protocol):
             self._transport.write(data)
         if self.http.closed:
             self._transport.close()
+        elif self.http.can_feed and not (self._is_feeding or self._is_full or self._transport.is_closing()):
+            self._is_feeding = True
+            defer(self._feed)
+
+    def _feed(self) -> None:
+        self._is_feeding = False
+        self.http.feed()
+        self.flush()
 
     async def wait_for_progress(self) -> None:
         """Wait until the client has read something, or is gone."""
@@ -251,10 +265,14 @@ class _GrpcProtocol(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Pause reading, too: otherwise the pings of a client that reads nothing could fill the memory."""
+        self._is_full = True
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """Resume reading."""
+        """Resume reading, and sending backlogs."""
+        self._is_full = False
+        if self.http.can_feed:
+            defer(self.flush)
         if not self._unread and not self._paused_calls:
             self._transport.resume_reading()
 

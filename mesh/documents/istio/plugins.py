@@ -8,13 +8,15 @@ from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.istio.extensions import add_extensions, read_choice, read_mode
 from mesh.documents.istio.policy_scope import read_scope
-from mesh.extensions.plugins import Plugin, PluginMatch, is_checksum, url_problem
+from mesh.extensions.plugins import Plugin, PluginMatch, checksum_problem, url_problem
 from mesh.extensions.rules import PLUGIN
+from mesh.wasm.references import SCHEME
 from model.structs.catalog import EnvoyExtension
 
 GROUP = "extensions.istio.io"
 _PHASES = {"UNSPECIFIED_PHASE": "", "UNSPECIFIED": "", "AUTHN": "authn", "AUTHZ": "authz", "STATS": "stats"}
 _STRATEGIES = {"FAIL_CLOSE": "close", "FAIL_OPEN": "open", "FAIL_RELOAD": "reload"}
+_PULL_POLICIES = {"UNSPECIFIED_POLICY": "", "IfNotPresent": "if-not-present", "Always": "always"}
 _PROTOCOLS = {"UNSPECIFIED_PLUGIN_TYPE": "http", "HTTP": "http", "NETWORK": "tcp"}
 
 
@@ -62,14 +64,20 @@ def _read_code(spec: Fields, wasm: Fields | None, plugin: Plugin) -> Plugin:
 
 def _read_wasm(wasm: Fields, plugin: Plugin) -> Plugin:
     url, checksum = wasm.required("url"), wasm.string("sha256")
-    if url.startswith("oci://") or "://" not in url:
-        raise wasm.refuse("url", "is an OCI image, which Envoy cannot pull: serve the module by HTTPS, or mount it")
+    url = url if "://" in url else SCHEME + url
     if problem := url_problem(url):
         raise wasm.refuse("url", problem)
-    is_remote = not url.startswith("file:")
-    if is_remote and not is_checksum(checksum):
-        raise wasm.refuse("sha256", "must be the checksum of the module: Envoy downloads none without it")
-    wasm.ignore("imagePullPolicy", "imagePullSecret")  # The checksum determines the module. Files have none in Istio.
+    if problem := checksum_problem(url, checksum):
+        raise wasm.refuse("sha256", problem)
+    checksum = "" if url.startswith("file:") else checksum  # Istio verifies no files.
+    plugin = msgspec.structs.replace(plugin, url=url, sha256=checksum)
+    if plugin.is_pulled:
+        plugin = msgspec.structs.replace(plugin, pull_policy=read_choice(wasm, "imagePullPolicy", _PULL_POLICIES))
+    if url.startswith(SCHEME):
+        effect = "the plugin is skipped" if plugin.on_failure == "open" else "the plugin's calls are refused"
+        reason = f"is not read: the image is pulled without credentials, and if the registry needs them, {effect}"
+        wasm.report_unsupported(reason, "imagePullSecret")
+    wasm.ignore("imagePullPolicy", "imagePullSecret")  # In Istio, too, they have no effect for the other URLs.
     settings = wasm.raw("pluginConfig")
     try:
         configuration = "" if settings is None else json.dumps(settings)
@@ -82,8 +90,6 @@ def _read_wasm(wasm: Fields, plugin: Plugin) -> Plugin:
         variables[name] = None if read_choice(item, "valueFrom", {"INLINE": False, "HOST": True}) else value
     return msgspec.structs.replace(
         plugin,
-        url=url,
-        sha256=checksum if is_remote else "",
         root_id=wasm.string("pluginName"),
         configuration=configuration,
         environment={name: value for name, value in variables.items() if value is not None} or None,

@@ -2,22 +2,28 @@
 
 A plugin's configuration is a resource of its own. Envoy rejects one whose code it cannot load; as a part of a listener,
 that would keep the earlier listener in use, without the plugin. This way the filter refuses calls until it has loaded.
+
+A module that the agent has pulled is inside that resource. Envoy could download it from the agent instead, but that
+request has no token, may reach another server than the stream, and is not repeated once it has failed.
 """
 
 import functools
 import hashlib
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
+from envoy.config.core.v3 import extension_pb2
 from envoy.extensions.filters.http.lua.v3 import lua_pb2
 from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
 from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as network_wasm_pb2
 from envoy.extensions.wasm.v3 import wasm_pb2
-from google.protobuf import wrappers_pb2
+from envoy.service.discovery.v3 import discovery_pb2
+from google.protobuf import any_pb2, wrappers_pb2
 
+from mesh import naming
 from mesh.envoy.extensions.external_services import remote_cluster, retry_policy
 from mesh.envoy.extensions.filters import FindPosition, change_chain_proxies, insert_filter, speaks_http
 from mesh.envoy.messages import ADS, Message, duration, encode_resource, extension_config, named_config, pack
@@ -26,7 +32,8 @@ from mesh.envoy.versions import Release, describe_requirement
 from mesh.extensions.base import BackOff, RetryPolicy
 from mesh.extensions.plugins import PHASES, Plugin
 from mesh.extensions.rules import PLUGIN
-from mesh.snapshot.parts import Cluster, Extension
+from mesh.snapshot.parts import Cluster, Extension, Module
+from model.codec.protobuf import begin_field
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown
 
@@ -42,8 +49,8 @@ _LATER_FILTERS = {"authn": (".jwt_authn", ".rbac"), "authz": (".rbac",)}
 @functools.lru_cache(1024)
 def _decode(arguments: str) -> tuple[str, Plugin]:
     """Return a plugin and the name of its filter. A changed plugin is another one, so the old code never remains."""
-    name = f"lictor.plugin.{hashlib.sha256(arguments.encode()).hexdigest()[:16]}"
-    return name, decode_ignoring_unknown(Plugin, json.loads(arguments))
+    plugin = decode_ignoring_unknown(Plugin, json.loads(arguments))
+    return naming.plugin_filter(hashlib.sha256(arguments.encode()).hexdigest()[:16], plugin.is_pulled), plugin
 
 
 def _plugins(extensions: Sequence[Extension]) -> list[tuple[str, Plugin]]:
@@ -64,17 +71,51 @@ def _store(plugin: Plugin) -> Cluster:
     return remote_cluster(url.hostname or "", url.port or (443 if has_tls else 80), "http", has_tls)
 
 
-def plugin_resources(extensions: Sequence[Extension], release: Release) -> Iterator[Resource]:
-    """Yield the configurations of the plugins' filters."""
+def plugin_resources(
+    extensions: Sequence[Extension], modules: Mapping[str, Module], release: Release
+) -> Iterator[Resource]:
+    """Yield the configurations of the plugins' filters; `modules` are those of the snapshot."""
+    pulled = {_decode(arguments)[0]: module for arguments, module in modules.items()}
     for name, plugin in _plugins(extensions):
-        if plugin.url or plugin.lua:
+        if name in pulled:
+            yield _encode_with_module(name, _config(plugin, release), pulled[name])
+        elif plugin.is_pulled:
+            resource = encode_resource(name, extension_config(name, _substitute(plugin)))
+            yield resource._replace(comes_alone=True, is_placeholder=True)
+        elif plugin.url or plugin.lua:
             yield encode_resource(name, extension_config(name, _config(plugin, release)))._replace(comes_alone=True)
+
+
+def _encode_with_module(name: str, config: Message, module: Module) -> Resource:
+    """Encode a resource so that the module is its last bytes, which all proxies then share."""
+    size, packed, head = len(module.code), pack(config), b""
+    version = hashlib.blake2b(packed.value + module.digest.encode(), digest_size=8).hexdigest()
+    for number in (2, 1, 3, 3, 1):  # config.vm_config.code.local.inline_bytes, from the inside.
+        head = begin_field(number, head, size)
+    head = packed.value + head  # A parser merges the two occurrences of `config`.
+    wrapper = extension_pb2.TypedExtensionConfig(name=name)
+    for outer in (
+        any_pb2.Any(type_url=packed.type_url),
+        wrapper,
+        any_pb2.Any(type_url=pack(wrapper).type_url),
+        discovery_pb2.Resource(name=name, version=version),
+    ):
+        head = outer.SerializeToString() + begin_field(2, head, size)  # Each has its content in field 2.
+    return Resource(name, version, head, comes_alone=True, tail=module.code)
+
+
+def _substitute(plugin: Plugin) -> Message:
+    """Return the filter in place of a plugin without code: it refuses calls, unless the plugin fails open."""
+    is_open = plugin.on_failure == "open"
+    if plugin.protocol == "http":
+        return lua_pb2.Lua(default_source_code=None if is_open else {"inline_string": _REFUSE})
+    return rbac_pb2.RBAC(stat_prefix="plugin", rules=None if is_open else {})
 
 
 def _config(plugin: Plugin, release: Release) -> Message:
     if plugin.lua:
         return lua_pb2.Lua(default_source_code={"inline_string": plugin.lua})
-    code: dict[str, Any] = {"local": {"filename": plugin.url.removeprefix("file://")}}
+    code: dict[str, Any] = {} if plugin.is_pulled else {"local": {"filename": plugin.url.removeprefix("file://")}}
     if plugin.is_remote:
         uri = {"uri": plugin.url, "cluster": _store(plugin).name, "timeout": duration(30)}
         code = {"remote": {"http_uri": uri, "sha256": plugin.sha256, "retry_policy": retry_policy(_RETRIES)}}
@@ -95,14 +136,15 @@ def _config(plugin: Plugin, release: Release) -> Message:
 def _filter(name: str, plugin: Plugin, release: Release) -> dict[str, Any]:
     is_http = plugin.protocol == "http"
     if not (plugin.url or plugin.lua):
-        refusing = lua_pb2.Lua(default_source_code={"inline_string": _REFUSE})
-        return named_config(name, refusing if is_http else rbac_pb2.RBAC(stat_prefix="plugin", rules={}))
+        return named_config(name, _substitute(plugin))
     if not is_http and release < _NETWORK_DISCOVERY:
         raise ValueError(describe_requirement("a plugin for connections", _NETWORK_DISCOVERY))
     source: dict[str, Any] = {"config_source": ADS, "type_urls": [pack(_config(plugin, release)).type_url]}
+    substitute = pack(_substitute(plugin))
     if plugin.on_failure == "open":
-        source["default_config"] = nothing = pack(lua_pb2.Lua() if is_http else rbac_pb2.RBAC(stat_prefix="plugin"))
-        source["type_urls"].append(nothing.type_url)
+        source["default_config"] = substitute
+    if plugin.on_failure == "open" or plugin.is_pulled:
+        source["type_urls"].append(substitute.type_url)
     return {"name": name, "config_discovery": source}
 
 

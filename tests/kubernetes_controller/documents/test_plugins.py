@@ -22,6 +22,6 @@ async def test_only_the_root_namespace_has_privileged_code() -> None:
 
 
 async def test_a_plugin_that_cannot_run_refuses_its_calls_unless_it_fails_open() -> None:
-    (policy,) = await policies("shop/filter", "{url: 'oci://a.example/b', match: [{mode: SERVER}]}")
+    (policy,) = await policies("shop/filter", "{url: 'ftp://a.example/b', match: [{mode: SERVER}]}")
     assert [item.arguments for item in policy.envoy_extensions] == [{"Match": [{"Listener": "inbound"}]}]
-    assert not await policies("shop/filter", "{url: 'oci://a.example/b', failStrategy: FAIL_OPEN}")
+    assert not await policies("shop/filter", "{url: 'ftp://a.example/b', failStrategy: FAIL_OPEN}")

@@ -55,6 +55,29 @@ def test_an_empty_target_gets_an_empty_response() -> None:
     assert said(made.responses()) == ["Listener"]
 
 
+PLACEHOLDER = resource("p", "0")._replace(is_placeholder=True, comes_alone=True)
+MODULE = resource("p", "1")._replace(tail=b"code", comes_alone=True)
+
+
+@pytest.mark.parametrize(
+    ("known", "wanted", "expected"),
+    [
+        ({}, PLACEHOLDER, ["TypedExtensionConfig p=0"]),
+        ({"p": "1"}, PLACEHOLDER, []),
+        ({"p": "1"}, MODULE, []),
+        ({"p": "0"}, MODULE, ["TypedExtensionConfig p=1"]),
+    ],
+)
+def test_envoy_keeps_its_module_after_a_reconnect(known: dict[str, str], wanted: Resource, expected: list[str]) -> None:
+    made = DeltaStream("a")
+    made.set_target({**target(), FILTER: {"p": wanted}})
+    made.receive(Request(FILTER, ("p",), known=known))
+    assert said(sent := made.responses()) == expected
+    assert acknowledge(made, sent) == []
+    made.receive(Request(FILTER, ("p",)))
+    assert said(made.responses()) == [f"TypedExtensionConfig p={wanted.version}"], "it has dropped what it asks for"
+
+
 @pytest.fixture
 def stream() -> DeltaStream:
     """An Envoy that has `web` with its endpoints, one listener and its routes."""

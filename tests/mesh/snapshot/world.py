@@ -11,7 +11,7 @@ from mesh.documents.translation import translate
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
-from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, Roots
+from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
 from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, TrustBundle
 from mesh.snapshot.requests import RouteTable
@@ -53,6 +53,7 @@ class World:
         self.has_ipv6 = False
         self.reads_http = True
         self.recursors: tuple[Endpoint, ...] | None = None
+        self.modules: dict[str, ModuleState] = {}
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
 
@@ -118,6 +119,8 @@ class World:
             )
         if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
+        if isinstance(dependency, PluginModule):
+            return self.modules.get(dependency.url, ModuleState(problem="is being pulled"))
         try:
             if isinstance(dependency, KeysAddress):
                 return await KeyDiscovery(dependency.url).call("", dependency.request())

@@ -30,6 +30,21 @@ def test_an_oversized_or_compressed_message_ends_only_its_call() -> None:
         assert not server.closed
 
 
+def test_a_tail_is_not_fed_to_a_client_without_room_or_after_its_reset() -> None:
+    client, server = connected()
+    client.send_headers(1, HEAD)
+    server.receive(client.data_to_send())
+    server.send(1, b"a", bytes(10_000_000))
+    assert server.can_feed
+    server.feed()
+    assert not server.can_feed
+    assert server.unsent(1) > 9_000_000
+    client.reset_stream(1)
+    server.receive(client.data_to_send())
+    server.feed()
+    assert not server.can_feed
+
+
 def test_nothing_is_sent_on_a_finished_call() -> None:
     client, server = connected()
     client.send_headers(1, HEAD)

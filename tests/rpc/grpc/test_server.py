@@ -58,6 +58,11 @@ async def many(request: bytes, call: Call) -> None:
         await call.drain()
 
 
+async def with_tail(request: bytes, call: Call) -> None:
+    call.send(request, b"b" * 3_000_000)
+    call.send(b"next")
+
+
 async def fail(request: bytes, call: Call) -> None:
     raise CallError(Code.NOT_FOUND, f"no {request.decode()} here")
 
@@ -73,6 +78,7 @@ async def channel() -> AsyncIterator[grpc.aio.Channel]:
         "/t.T/Slow": Slow,
         "/t.T/Asking": Asking,
         "/t.T/Many": coroutine(many),
+        "/t.T/Tail": coroutine(with_tail),
         "/t.T/Fail": coroutine(fail),
         "/t.T/Bug": coroutine(break_down),
     }
@@ -92,6 +98,10 @@ async def test_a_stream_goes_both_ways(channel: grpc.aio.Channel) -> None:
     await call.done_writing()
     assert await call.read() is grpc.aio.EOF
     assert await call.code() is grpc.StatusCode.OK
+
+
+async def test_a_tail_arrives_whole_and_before_what_follows(channel: grpc.aio.Channel) -> None:
+    assert [item async for item in channel.unary_stream("/t.T/Tail")(b"a")] == [b"a" + b"b" * 3_000_000, b"next"]
 
 
 async def test_the_server_learns_when_a_caller_has_read_everything(channel: grpc.aio.Channel) -> None:

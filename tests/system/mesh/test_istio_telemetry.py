@@ -12,6 +12,7 @@ import pytest
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from tests.mesh.envoy.apps import Handler, HttpServer
+from tests.mesh.wasm.modules import teapot_module
 from tests.support.mesh import Mesh, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.waiting import until
@@ -93,33 +94,6 @@ def test_both_sides_count_calls_with_istios_labels(world: World) -> None:
     until(lambda: world.series("web", "istio_request_duration_milliseconds_bucket", le="+Inf", **common))
     until(lambda: world.series("db", "istio_tcp_sent_bytes_total", source_canonical_service="shop"))
     assert world.series("shop", "istio_tcp_connections_opened_total", destination_workload="db-v2")
-
-
-def teapot_module() -> bytes:
-    """Return a WebAssembly plugin that responds with 418."""
-
-    def sized(data: bytes) -> bytes:
-        return bytes([len(data)]) + data
-
-    def section(kind: int, *items: bytes) -> bytes:
-        return bytes([kind]) + sized(bytes([len(items)]) + b"".join(items))
-
-    signatures = ((8, 1), (0, 0), (1, 1), (2, 0), (3, 1))  # The numbers of parameters and results, all i32.
-    names = (b"proxy_abi_version_0_2_1", b"malloc", b"proxy_on_context_create", b"proxy_on_request_headers")
-    respond = b"\x41\xa2\x03" + b"\x41\x00" * 6 + b"\x41\x7f" + b"\x10\x00\x1a" + b"\x41\x01"
-    return b"".join(
-        (
-            b"\x00asm\x01\x00\x00\x00",
-            section(1, *(b"\x60" + sized(b"\x7f" * given) + sized(b"\x7f" * results) for given, results in signatures)),
-            section(2, sized(b"env") + sized(b"proxy_send_local_response") + b"\x00\x00"),
-            section(3, b"\x01", b"\x02", b"\x03", b"\x04"),
-            section(5, b"\x00\x01"),
-            section(
-                7, sized(b"memory") + b"\x02\x00", *(sized(name) + bytes([0, n]) for n, name in enumerate(names, 1))
-            ),
-            section(10, *(sized(b"\x00" + code + b"\x0b") for code in (b"", b"\x41\x08", b"", respond))),
-        )
-    )
 
 
 @pytest.fixture

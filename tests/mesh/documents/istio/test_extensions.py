@@ -79,6 +79,18 @@ def test_a_plugin_keeps_its_settings() -> None:
 
 
 @pytest.mark.parametrize(
+    ("spec", "expected"),
+    [
+        ("url: 'a.example:5000/b:1'", {"URL": "oci://a.example:5000/b:1"}),
+        (f"url: 'oci://a.example/b', sha256: {CHECKSUM}", {"URL": "oci://a.example/b", "SHA256": CHECKSUM}),
+        ("url: 'https://a.example/b', imagePullPolicy: Always", {"URL": "https://a.example/b", "PullPolicy": "always"}),
+    ],
+)
+def test_images_and_urls_without_a_checksum_are_translated(spec: str, expected: dict[str, str]) -> None:
+    assert arguments("WasmPlugin", spec) == {"Name": "istio-system.it", **expected}
+
+
+@pytest.mark.parametrize(
     ("kind", "spec", "problem", "has_entry"),
     [
         ("Telemetry", "accessLogging: [{providers: [{name: x}]}]", "providers has 'x', which is not in mesh", False),
@@ -86,8 +98,13 @@ def test_a_plugin_keeps_its_settings() -> None:
         ("Telemetry", "accessLogging: [{filter: {expression: 'a b'}}]", "so all calls are logged", True),
         ("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: upstream_peer.app}}}]}]", "reads upst", True),
         ("Telemetry", "tracing: [{disableContextPropagation: true}]", "Propagation has no counterpart", True),
-        ("WasmPlugin", "url: 'oci://a.example/b'", "spec.url is an OCI image", False),
-        ("WasmPlugin", "url: 'https://a.example/b'", "spec.sha256 must be the checksum", False),
+        ("WasmPlugin", "url: 'oci://a.example/B'", "spec.url must name an image", False),
+        ("WasmPlugin", "url: 'ftp://a.example/b'", "spec.url must be a URL", False),
+        ("WasmPlugin", "url: 'https://a.example/b', sha256: ab", "spec.sha256 must be 64", False),
+        ("WasmPlugin", f"url: 'a.example/b@sha256:{'0' * 64}', sha256: {CHECKSUM}", "must be the digest in", False),
+        ("WasmPlugin", "url: a.example/b, imagePullPolicy: Never", "imagePullPolicy must be one of", False),
+        ("WasmPlugin", "url: a.example/b, imagePullSecret: c", "needs them, the plugin's calls are refused", True),
+        ("WasmPlugin", "url: a.example/b, imagePullSecret: c, failStrategy: FAIL_OPEN", "plugin is skipped", True),
     ],
 )
 def test_what_has_no_effect_is_reported(kind: str, spec: str, problem: str, has_entry: bool) -> None:

@@ -8,11 +8,14 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from envoy.service.discovery.v3 import discovery_pb2
 
+from mesh.envoy.delta import Response
 from mesh.envoy.messages import Message, unpack
 from mesh.envoy.resource import FILTER, LISTENER, Resources
-from mesh.envoy.shared_envoy import rename_resources
+from mesh.envoy.shared_envoy import HostResources, rename_resources
 from mesh.envoy.translate import translate_snapshot
 from mesh.proxy_code import UNPRIVILEGED, code_of_entry
+from mesh.snapshot.dependencies import ModuleState, PluginModule
+from mesh.snapshot.parts import Module
 from model.structs.catalog import EnvoyExtension
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from tests.mesh.snapshot.world import World
@@ -70,6 +73,71 @@ async def test_a_gateway_with_keys_refuses_calls_in_place_of_unprivileged_code()
     filters = http_filters(translate_snapshot(await world.compose(gateway)), "80")
     assert not {"required", "optional"} & set(filters)
     assert sum('"503"' in item for item in filters) == 1
+
+
+IMAGE = "oci://a.example/b:1"
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+async def test_a_pulled_module_is_sent_once_for_all_proxies_of_an_envoy(protocol: str) -> None:
+    world = await with_plugins({"URL": IMAGE, "Protocol": protocol, "Configuration": "x"})
+    world.modules[IMAGE] = ModuleState(module := Module("digest", b"code" * 1000))
+    host = HostResources()
+    for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
+        snapshot = await world.compose(await world.sidecar(name, address, Config={"bind_address": address}))
+        host.add(name, rename_resources(name, translate_snapshot(snapshot)))
+    (resource,) = (item for name, item in host.resources()[FILTER].items() if "plugin" in name)
+    assert resource.tail is module.code
+    assert [item.encoded.count(resource.name.encode()) for item in host.resources()[LISTENER].values()] == [1, 1]
+    assert all(b"~lictor.plugin" not in item.encoded for item in host.resources()[LISTENER].values())
+    response = Response(FILTER, (resource,), ("gone",), "7")
+    sent = discovery_pb2.DeltaDiscoveryResponse.FromString(response.encode() + response.tail)
+    assert (sent.nonce, sent.removed_resources, sent.resources[0].version) == ("7", ["gone"], resource.version)
+    config = unpack(unpack(sent.resources[0].resource).typed_config).config
+    assert (config.vm_config.code.local.inline_bytes, config.vm_config.runtime) == (
+        module.code,
+        "envoy.wasm.runtime.v8",
+    )
+    assert unpack(config.configuration).value == "x"
+
+
+@pytest.mark.parametrize(("on_failure", "effect"), [("close", "refuses its calls"), ("open", "is skipped")])
+async def test_a_missing_module_is_reported_and_changes_no_listener(on_failure: str, effect: str) -> None:
+    url = "https://a.example/b?signature=secret"
+    world = await with_plugins({"URL": url, "OnFailure": on_failure, "Name": "p"})
+    proxy = await world.sidecar("web")
+    snapshot = await world.compose(proxy)
+    assert snapshot.problems[0].startswith(f"a plugin's module is being pulled; p (https://a.example/b) {effect}")
+    before = translate_snapshot(snapshot)
+    assert any('"503"' in item for item in http_filters(before, "public_listener")) == (on_failure == "close")
+    world.modules[url] = ModuleState(Module("digest", b"code"))
+    snapshot = await world.compose(proxy)
+    assert (translate_snapshot(snapshot)[LISTENER], snapshot.problems) == (before[LISTENER], ())
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_pulled_again"),
+    [
+        ({"URL": IMAGE}, False),
+        ({"URL": IMAGE, "PullPolicy": "always"}, True),
+        ({"URL": "oci://a.example/b"}, True),
+        ({"URL": "oci://a.example/b:latest", "PullPolicy": "if-not-present"}, False),
+        ({"URL": "oci://a.example/b:latest", "SHA256": "0" * 64}, False),
+        ({"URL": f"oci://a.example/b@sha256:{'0' * 64}", "PullPolicy": "always"}, False),
+        ({"URL": "https://a.example/b:latest"}, False),
+    ],
+)
+async def test_a_changed_plugin_is_pulled_again_by_its_policy(arguments: dict[str, str], is_pulled_again: bool) -> None:
+    world = await with_plugins({**arguments, "Configuration": "a"}, {**arguments, "Configuration": "b"})
+    await world.compose(await world.sidecar("web"))
+    assert sum(isinstance(item, PluginModule) for item in world.answers) == 1 + is_pulled_again
+
+
+async def test_nothing_is_pulled_for_the_built_in_proxy() -> None:
+    world = await with_plugins({"URL": IMAGE})
+    world.reads_http = False
+    await world.compose(await world.sidecar("web"))
+    assert not any(isinstance(item, PluginModule) for item in world.answers)
 
 
 @pytest.mark.parametrize(
