@@ -427,7 +427,7 @@ class Extension(Part, frozen=True):
 
 
 class Module(msgspec.Struct, frozen=True):
-    """A WebAssembly module that the agent has pulled; `digest` is the SHA-256 of the layer or file that it came in."""
+    """A WebAssembly module that the agent has pulled; `digest` is the SHA-256 of its image's layer, or else its own."""
 
     digest: str
     code: bytes

@@ -58,7 +58,7 @@ Steps = Generator[Get, Reply, T]
 def pull(url: str, checksum: str = "", known: Module | None = None) -> Steps[Module]:
     """Pull the module at a URL; `checksum` is the digest that an image must have. Raises PullError.
 
-    `known` is the result of an earlier pull, which is returned if nothing has changed.
+    `known` is the result of an earlier pull, which is returned if an image still has its layer.
     """
     try:
         if (image := parse_image(url)) is not None:
@@ -67,8 +67,8 @@ def pull(url: str, checksum: str = "", known: Module | None = None) -> Steps[Mod
         reply = yield from _follow(request, (yield Get(request, MAX_MODULE, Peers())), MAX_MODULE)
     except (ExchangeError, UnicodeError):
         raise PullError("it leads to an invalid URL") from None
-    digest = _hash(_body(reply))
-    return known if known is not None and known.digest == digest else Module(digest, unpack_module(reply.chunks))
+    code = unpack_module(_body(reply))
+    return Module(_hash([code]), code)  # Not the archive's digest: as a layer, that could mean another file in it.
 
 
 def _follow(request: Request, reply: Reply, limit: int, is_verified: bool = False) -> Steps[Reply]:

@@ -85,7 +85,10 @@ def test_a_plugin_fails_until_its_image_is_there_and_outlives_the_registry(world
     world.settles(418)
     assert len(registry.storage.requests) == 1
 
+    world.write(url=f"{registry.url}/plugin.wasm", type="NETWORK")
+    world.settles(503)
     registry.answers["/plugin.wasm"] = Answer(teapot_module(402))
+    world.settles(200)  # The module does nothing with connections.
     world.write(url=f"{registry.url}/plugin.wasm")
     world.settles(402)
     registry.push("latest", teapot_module(410))
@@ -99,5 +102,7 @@ def test_a_plugin_fails_until_its_image_is_there_and_outlives_the_registry(world
     (port,) = free_ports(1)
     upstreams = [{"DestinationName": name, "LocalBindPort": number} for name, number in world.ports.items()]
     world.register("shop", [*upstreams, {"DestinationName": "shop", "LocalBindPort": port}])
-    until(lambda: ask(port)[0] == 410, logs=lambda: world.mesh.log("web"))  # A new listener, from the new agent.
+    for check in agent.json("GET", "/v1/agent/checks"):
+        agent.json("PUT", f"/v1/agent/check/pass/{check}")
+    until(lambda: ask(port)[0] == 410, logs=lambda: str(ask(port)))  # A new listener, from the new agent.
     assert [ask(port)[0] for port in world.ports.values()] == [410, 410]
