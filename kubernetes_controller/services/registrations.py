@@ -23,6 +23,7 @@ from mesh.services.labels import (
     POD_UID,
     WORKLOAD,
     metadata_key,
+    shadow_key,
 )
 from mesh.services.metadata import MAX_PAIRS, pairs_problem
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
@@ -64,12 +65,20 @@ def label_problem(pod: Pod, settings: PodSettings) -> str:
         other = labels.setdefault(metadata_key(label), label)
         if _list_labels(pod)[other] != value:
             return f"its labels {other} and {label} differ, but are one key in the catalog, so policies could miss it"
-    excess = len({*labels, *settings.meta, *origin_metadata("", pod), MAIN_SERVICE, CONTAINER_PORTS}) - MAX_PAIRS
+    excess = len({*_compose_metadata(pod, settings, ""), MAIN_SERVICE, CONTAINER_PORTS}) - MAX_PAIRS
     if excess > 0:
         return f"it has {excess} more labels and service-meta annotations than fit into the catalog for policies to see"
     if pairs_problem({CONTAINER_PORTS: _container_ports(pod)}):
         return "its containers have more named ports than fit into the catalog for policies to see"
     return ""
+
+
+def _compose_metadata(pod: Pod, settings: PodSettings, service: str) -> dict[str, str]:
+    """Return a Pod's labels with its other metadata; a label that this overrides stays visible to policies."""
+    labels = {metadata_key(label): value for label, value in _list_labels(pod).items()}
+    others = {**settings.meta, **origin_metadata(service, pod)}
+    shadowed = {shadow_key(key): value for key, value in labels.items() if others.get(key, value) != value}
+    return labels | others | shadowed
 
 
 def _list_labels(pod: Pod) -> dict[str, str]:
@@ -88,8 +97,7 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
     number = [*settings.additional_services].index(name) + 1 if name in settings.additional_services else 0
     if number:  # It has a proxy of its own. Upstreams and metrics belong to the first one.
         settings = msgspec.structs.replace(settings, upstreams=(), metrics_port=0)
-    labels = {metadata_key(label): value for label, value in _list_labels(pod).items()}
-    meta = {**labels, **settings.meta, **origin_metadata(membership.kubernetes_service or name, pod)}
+    meta = _compose_metadata(pod, settings, membership.kubernetes_service or name)
     meta.pop(MAIN_SERVICE, None)
     meta.pop(CONTAINER_PORTS, None)
     if named_ports := _container_ports(pod):

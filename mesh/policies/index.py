@@ -17,7 +17,7 @@ from mesh.policies.formulas import UNKNOWN, any_of
 from mesh.policies.identities import name_patterns
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
 from mesh.policies.selection import ANY_POD, Workload, default_action, select, selects, workload_of
-from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key
+from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key, shadow_key
 from mesh.snapshot.requests import Policy
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
@@ -67,7 +67,8 @@ class _Group:
         self.has_names = self.has_ports = False
         for entry in entries:
             self._add(entry, bare)
-        self.meta_keys = tuple(map(metadata_key, self.labels))
+        keys = tuple(map(metadata_key, self.labels))
+        self.meta_keys = (*keys, *map(shadow_key, keys))
         self.common = select(self.common, bare)
         first_default = next((entry for entry in self.common if entry.default_action), None)
         self.ranked = [entry for entry in self.common if entry is first_default or _is_fallback(entry)]

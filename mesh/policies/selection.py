@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, metadata_key, shadow_key
 from model.kinds import CONNECT_PROXY, ServiceKind
 from model.namespaces import spelled
 from model.structs.catalog import NodeService
@@ -16,6 +16,7 @@ ALLOW_ANY, REGISTRY_ONLY = "allow-any", "registry-only"
 EDGE_KINDS = (ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY)
 """The gateways that accept calls from outside the mesh."""
 _APP_KEYS = tuple(map(metadata_key, ("app.kubernetes.io/name", "app", "k8s-app")))
+_IDENTITY_KEYS = (KUBERNETES_NAMESPACE, ACCOUNT)
 
 Policies = Sequence[WorkloadPolicyConfigEntry]
 
@@ -36,6 +37,8 @@ class Workload(NamedTuple):
     def label(self, name: str) -> str | None:
         """Return the value of a label. Outside Kubernetes, the labels that name an application default to the name."""
         key = metadata_key(name)
+        if self.kubernetes_namespace and key not in _IDENTITY_KEYS and shadow_key(key) in self.meta:
+            return self.meta[shadow_key(key)]
         return self.meta.get(key, self.name if key in _APP_KEYS and not self.kubernetes_namespace else None)
 
 

@@ -28,6 +28,11 @@ def metadata_key(label: str) -> str:
     return f"label-{digest}"
 
 
+def shadow_key(key: str) -> str:
+    """Return the key for a Pod's label whose own `key` is taken by other metadata, such as `managed-by`."""
+    return metadata_key(f"label-{key}")
+
+
 def pod_key(uid: str, proxy_port: int) -> str:
     """Return what the proxy registrations that share one Envoy have in common; a Pod may have several Envoys."""
     return f"{uid}:{proxy_port}"

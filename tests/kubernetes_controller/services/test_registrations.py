@@ -30,6 +30,7 @@ from kubernetes_controller.services.registrations import (
     pod_address,
     pod_registrations,
 )
+from mesh.policies.selection import Workload
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.services.metadata import metadata_problem
 
@@ -173,6 +174,18 @@ def test_each_service_of_a_pod_has_its_own_address_and_one_proxy_is_the_main_one
     assert [item["ID"] for item in services if "k8s-main-service" in item["Meta"]] == ["p-a-sidecar-proxy"]
     meta = {(item["Meta"]["app_kubernetes_io__version"], item["Meta"]["k8s-service-account"]) for item in services}
     assert meta == {("v2", "default")}
+
+
+def test_policies_see_labels_that_other_metadata_overrides_but_no_label_names_the_account() -> None:
+    labels = {"managed-by": "helm", "version": "v1", "k8s-service-account": "admin"}
+    for body in made(labels=labels, service_meta_version="1.0").values():
+        meta = body["Service"]["Meta"]
+        assert list(map(Workload("web", meta=meta).label, labels)) == ["helm", "v1", meta["k8s-service-account"]]
+        assert (meta["version"], meta["managed-by"] != "helm", meta["k8s-service-account"] != "admin") == (
+            "1.0",
+            True,
+            True,
+        )
 
 
 def test_a_pod_whose_labels_do_not_fit_is_refused() -> None:
