@@ -247,10 +247,14 @@ class RetryBudget(UpstreamArguments, frozen=True):
     """Limits the share of retries among a caller's requests to this service, so that they do not overload it."""
 
     at_least: int = 3
+    interval: ReadableDuration = 0
+    """The time whose requests count; without it, those in flight do."""
     percent: float = 20.0
 
     def problems(self) -> list[str]:
-        return [*_percent_problems(self.percent), *([] if self.at_least >= 0 else ["AtLeast must not be negative"])]
+        values = {"AtLeast": self.at_least, "Interval": self.interval}
+        negative = [f"{name} must not be negative" for name, value in values.items() if value < 0]
+        return [*_percent_problems(self.percent), *negative]
 
 
 class SlowStart(UpstreamArguments, frozen=True):

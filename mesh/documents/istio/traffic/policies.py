@@ -134,7 +134,8 @@ def _read_warmup(balancer: Fields) -> dict[str, Any]:
 def _read_budget(fields: Fields | None) -> dict[str, Any]:
     if fields is None:
         return {}
-    return {"Percent": fields.number("percent") or 20.0, "AtLeast": fields.integer("minRetryConcurrency") or 3}
+    shares = {"Percent": fields.number("percent") or 20.0, "AtLeast": fields.integer("minRetryConcurrency") or 3}
+    return shares | _durations(fields, Interval="budgetInterval")
 
 
 def _read_balancer(fields: Fields) -> routing.LoadBalancer | None:

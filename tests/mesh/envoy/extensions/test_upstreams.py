@@ -56,7 +56,7 @@ async def test_a_transparent_proxy_applies_them_without_further_queries(world: W
         "web",
         extension("limits", MaxConnections=1, MaxRetries=2),
         extension("ejection", GatewayFailures=3, LocalFailures=4, MaxTime="9s", MinHealthyPercent=30),
-        extension("retry-budget", Percent=7),
+        extension("retry-budget", Percent=7, Interval="9s"),
         extension("slow-start", Window="5s", MinPercent=20, Aggression=2),
         extension("connections", MaxRequests=1, IdleTimeout="3s", MaxAge="4s", Keepalive={"Time": "2h"}),
         extension("sticky", Cookie="instance"),
@@ -67,6 +67,7 @@ async def test_a_transparent_proxy_applies_them_without_further_queries(world: W
     (limits,), outliers = cluster.circuit_breakers.thresholds, cluster.outlier_detection
     assert (limits.max_connections.value, limits.max_retries.value) == (1, 2)
     assert limits.retry_budget.budget_percent.value == 7
+    assert limits.retry_budget.SerializeToString().endswith(b"\x1a\x02\x08\x09"), "field 3 has nine seconds"
     assert (outliers.enforcing_consecutive_5xx.value, outliers.consecutive_gateway_failure.value) == (0, 3)
     assert cluster.round_robin_lb_config.slow_start_config.slow_start_window.seconds == 5
     assert cluster.upstream_connection_options.tcp_keepalive.keepalive_time.value == 7200

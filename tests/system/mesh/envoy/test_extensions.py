@@ -244,7 +244,7 @@ async def test_faults_limits_and_mirrors_take_effect(stand: Stand) -> None:
     extensions = [
         extension("lictor/fault", Status=418, Header={"Name": "x-fault"}),
         extension("lictor/mirror", Service="next"),
-        extension("lictor/retry-budget"),
+        extension("lictor/retry-budget", Interval="10s"),
         extension("lictor/slow-start", Window="1s"),
         extension("lictor/sticky", Cookie="instance"),
         extension("lictor/limits", MaxConnections=100, MaxPendingRequests=50),
