@@ -43,6 +43,7 @@ from model.structs.config_entries import (
 GROUP = "networking.istio.io"
 MAX_ITEMS = 20_000
 """Maximum product of a document's hosts, ports, and addresses and endpoints."""
+EAST_WEST_PORT = 15443
 _PROTOCOLS = {"HTTP": "http", "HTTP2": "http2", "GRPC": "grpc", "GRPC-WEB": "http", "HTTPS": TLS, "TLS": TLS}
 _TCP_PROTOCOLS = ("", "TCP", "MONGO", "MYSQL", "REDIS")
 _RESOLUTIONS = {"NONE": NONE, "STATIC": STATIC, "DNS": DNS, "DNS_ROUND_ROBIN": DNS_ROUND_ROBIN}
@@ -117,6 +118,8 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
     ports = [port for item in listed if (port := _read_port(item, common, workloads)) is not None]
     if not ports:
         raise spec.refuse("ports", "has no port that can be kept")
+    if location == "MESH_INTERNAL" and (common.accounts or document.names.replaces("istio")):
+        _note_east_west(document, "spec.endpoints", ports)
     ports.sort(key=lambda port: port.protocol not in L7_PROTOCOLS)
     part = _select_service(document, draft, labels, selected) if labels is not None else None
     for host in hosts:
@@ -144,6 +147,12 @@ def _read_hosts(spec: Fields) -> list[str]:
             reason = "is the name of a Service: calls to its address, routes and rules stay those of the Service"
             spec.document.note(spec.path_of(f"hosts[{number}]"), reason)
     return list(dict.fromkeys(hosts))
+
+
+def _note_east_west(document: Document, field: str, ports: Sequence[ExternalPort]) -> None:
+    if any(endpoint.port == EAST_WEST_PORT for port in ports for endpoint in port.endpoints or ()):
+        reason = "Istio's east-west gateways do not accept lictor's calls; peer the clusters instead"
+        document.note(field, f"leads to port {EAST_WEST_PORT}, where {reason}")
 
 
 def _read_common(spec: Fields, workloads: Sequence[Workload], is_internal: bool, selects: bool) -> ExternalPort:
@@ -288,6 +297,8 @@ def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, p
     if "credentialName" in tls:
         raise tls.refuse("credentialName", "has no counterpart for the calls of sidecars")
     external = draft.external.by_service[service]
+    if mode == "mesh":
+        _note_east_west(document, tls.path_of("mode"), external.ports or ())
     setting = ExternalTLS(
         mode="insecure" if tls.flag("insecureSkipVerify") and mode == "simple" else mode,
         port=port,

@@ -177,3 +177,12 @@ def test_a_malformed_route_does_not_stop_other_documents() -> None:
         route = {**document("HTTPRoute", "shop/web", spec), "apiVersion": "gateway.networking.k8s.io/v1"}
         keys = survey([route, service("data/web"), rule]).entries
         assert [key.kind for key in keys if not key.name.startswith("inbound-policy.")] == ["service-resolver"]
+
+
+def test_calls_through_an_east_west_gateway_of_istio_are_reported() -> None:
+    ports = "ports: [{name: http, number: 80, protocol: HTTP}], endpoints: [{address: 192.0.2.1, ports: {http: 15443}}]"
+    spec = f"{{hosts: [web.shop.global], location: MESH_INTERNAL, resolution: STATIC, {ports}}}"
+    rule = document("DestinationRule", "shop/it", "{host: web.shop.global, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}")
+    compiled(
+        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "spec.endpoints")
+    )
