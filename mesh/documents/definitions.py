@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from mesh.documents.document import Document
 from mesh.documents.linkerd.server_routes import Match
 from mesh.documents.policies.scope import Scope
+from mesh.documents.selectors import LabelSelector
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayPolicy
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import BackendTLS
@@ -86,6 +87,9 @@ class Definitions:
     """The certificates in ConfigMaps."""
     gateways: dict[Key, APIGatewayConfigEntry] = field(default_factory=dict)
     """Gateways of the Gateway API, without their policies."""
+    route_namespaces: dict[Section, LabelSelector | None] = field(default_factory=dict)
+    """The namespaces whose routes their listeners accept; None for only their own."""
+    namespace_labels: dict[str, Mapping[str, str]] = field(default_factory=dict)
     listener_policies: dict[Section, ListenerPolicy] = field(default_factory=dict)
     backend_policies: dict[Section, BackendPolicy] = field(default_factory=dict)
     auth_filters: dict[Key, IntentionJWTRequirement] = field(default_factory=dict)

@@ -160,8 +160,6 @@ class Draft:
         """The first field of SMI's routes that is not understood, by their kind, namespace and name."""
         self.grants: set[tuple[tuple[str, str, str], tuple[str, str, str, str]]] = set()
         """Allowed references to other namespaces: (group, kind, namespace) to (group, kind, namespace, name or "")."""
-        self.open_listeners: dict[tuple[str, str, str], str] = {}
-        """The namespaces whose routes listeners accept, by namespace, gateway and listener: All, Same or Selector."""
         self.delegates: dict[tuple[str, str], tuple[list[Any], list[str] | None]] = {}
         """The routes of VirtualServices without hosts, and the namespaces that they are exported to."""
         self.ruled_services: set[str] = set()

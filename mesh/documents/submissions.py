@@ -228,7 +228,7 @@ def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:
     if not isinstance(value.get("metadata"), dict):  # A native entry, or an IstioOperator.
         return content
     metadata = {key: value["metadata"].get(key) for key in ("name", "namespace", "creationTimestamp")}
-    if value.get("kind") in ("WorkloadEntry", "Server"):  # ServiceEntries select by them.
+    if value.get("kind") in ("WorkloadEntry", "Server", "Namespace"):  # Other documents select by them.
         metadata["labels"] = value["metadata"].get("labels")
     annotations = value["metadata"].get("annotations")
     if isinstance(annotations, dict):

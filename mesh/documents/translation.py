@@ -167,9 +167,9 @@ def translated_annotations(annotations: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def is_supported(reference: Reference, source: str = "") -> bool:
-    """Return whether a document can generate entries. Kubernetes Services can only be resolved by their cluster."""
+    """Return whether a document can generate entries. Services and Pods can only be resolved by their cluster."""
     kind = reference.group, reference.kind
-    return kind in TRANSLATORS and (bool(source) or kind not in kubernetes.KINDS)
+    return kind in TRANSLATORS and (bool(source) or kind not in kubernetes.KINDS or kind[1] == "Namespace")
 
 
 def _translation_order(document: Document) -> tuple[int, ...]:

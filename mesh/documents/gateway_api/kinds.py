@@ -57,10 +57,7 @@ def _read_parents(draft: Draft, spec: Fields) -> _Parents:
             result.services.append(read_service_parent(draft, reference, group, namespace, name))
         elif kind == "Gateway":
             section = reference.string("sectionName")
-            if namespace != own_namespace and not _accepts_all_namespaces(draft, namespace, name, section):
-                raise reference.refuse(
-                    "namespace", f"is {namespace!r}, whose gateway takes no routes from {own_namespace}"
-                )
+            listeners.check_attachment(draft, reference, (namespace, name, section))
             gateway = draft.names.entry(kind, namespace, name)
             result.gateways.append(ResourceReference(kind=EntryKind.API_GATEWAY, name=gateway, section_name=section))
         else:
@@ -68,16 +65,6 @@ def _read_parents(draft: Draft, spec: Fields) -> _Parents:
     if not result.gateways and not result.services:
         raise spec.refuse("parentRefs", "is required")
     return result
-
-
-def _accepts_all_namespaces(draft: Draft, namespace: str, gateway: str, section: str) -> bool:
-    """Return whether the listeners that a route names accept those of every namespace."""
-    matches = [
-        allowed
-        for (listener_namespace, name, listener), allowed in draft.open_listeners.items()
-        if (listener_namespace, name) == (namespace, gateway) and section in ("", listener)
-    ]
-    return bool(matches) and all(allowed == "All" for allowed in matches)
 
 
 def _read_backend(draft: Draft, reference: Fields) -> Place | None:

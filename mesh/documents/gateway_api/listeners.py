@@ -4,9 +4,11 @@ from collections.abc import Mapping
 
 import msgspec
 
+from mesh.documents.definitions import Section
 from mesh.documents.document import Document, Fields, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.istio.topology import PROXY_CONFIG, read_annotation
+from mesh.documents.selectors import LabelSelector, read_selector
 from mesh.entries.direct_responses import authorities_problem
 from model.go.json import decode_base64
 from model.kinds import EntryKind
@@ -23,6 +25,8 @@ CORE = ""
 """The group of Kubernetes' own kinds."""
 CA_KEY = "ca.crt"
 """The ConfigMap key that holds CA certificates."""
+NAME_LABEL = "kubernetes.io/metadata.name"
+"""The label in which every namespace has its name."""
 _PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "TCP": "tcp", "TLS": "tls", "UDP": "udp"}
 
 
@@ -73,7 +77,7 @@ def translate_gateway(document: Document, draft: Draft) -> None:
         if protocol not in _PROTOCOLS:
             item.report_unsupported(f"has a protocol without counterpart, {protocol}")
             continue
-        draft.open_listeners[namespace, gateway, name] = _read_allowed_namespaces(item)
+        draft.definitions.route_namespaces[namespace, gateway, name] = _read_allowed_namespaces(item)
         listener = APIGatewayListener(
             name=name,
             hostname=item.string("hostname"),
@@ -146,13 +150,37 @@ def translate_config_map(document: Document, draft: Draft) -> None:
         draft.definitions.authorities[document.reference.namespace, document.reference.name] = text
 
 
-def _read_allowed_namespaces(listener: Fields) -> str:
+def _read_allowed_namespaces(listener: Fields) -> LabelSelector | None:
     allowed = listener.object("allowedRoutes")
     if allowed is None:
-        return "Same"
+        return None
     allowed.ignore("kinds")  # They follow from its protocol.
     namespaces = allowed.object("namespaces")
-    return namespaces.string("from", "Same") if namespaces is not None else "Same"
+    if namespaces is None:
+        return None
+    source = namespaces.string("from", "Same")
+    if source == "Selector" and (selector := namespaces.object("selector")) is not None:
+        return read_selector(selector)
+    return LabelSelector() if source == "All" else None
+
+
+def check_attachment(draft: Draft, parent: Fields, gateway: Section) -> None:
+    """Refuse a route of another namespace unless all listeners that it names accept it."""
+    own = parent.document.reference.namespace
+    selectors = [
+        selector
+        for (*key, listener), selector in draft.definitions.route_namespaces.items()
+        if tuple(key) == gateway[:2] and gateway[2] in ("", listener)
+    ]
+    known = draft.definitions.namespace_labels.get(own)
+    labels = {**(known or {}), NAME_LABEL: own}
+    unknown = {key for item in selectors if item and known is None for key in item.keys} - {NAME_LABEL}
+    is_selected = not unknown and all(item is None or item.matches(labels) for item in selectors)
+    hint = f" without a Namespace document that has its label {min(unknown)}" if unknown else ""
+    if gateway[0] != own and not (is_selected and selectors and None not in selectors):
+        raise parent.refuse("namespace", f"is {gateway[0]!r}, whose gateway takes no routes from {own}{hint}")
+    if not is_selected:
+        parent.document.note(parent.path, f"is attached, though the gateway does not select its own namespace{hint}")
 
 
 def _read_tls(draft: Draft, listener: Fields) -> APIGatewayTLSConfiguration:

@@ -4,7 +4,7 @@ They are only recorded here; `servers` composes one workload policy for each Ser
 counts as one that allows nothing.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 
 from mesh.documents.definitions import Clients, LinkerdServer
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
@@ -13,14 +13,10 @@ from mesh.documents.linkerd import clients
 from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES
 from mesh.documents.linkerd.server_routes import read_matches
 from mesh.documents.policies.scope import select_labels, select_namespace
-from mesh.entries.workload_policies import normalize_policy
-from mesh.policies.selection import meets
-from model.errors import RpcError
+from mesh.documents.selectors import check_policy, read_selector
 from model.structs.workload_policy import (
-    LabelRequirement,
     PolicyAuthorization,
     WorkloadPolicyConfigEntry,
-    WorkloadSelector,
 )
 
 GROUP = "policy.linkerd.io"
@@ -44,25 +40,6 @@ def _restricting(translate: _Translator, effect: str) -> _Translator:
     return translate_or_deny
 
 
-def _read_selector(selector: Fields) -> tuple[Mapping[str, str], Sequence[LabelRequirement]]:
-    expressions = [
-        LabelRequirement(item.required("key"), item.required("operator"), item.strings("values") or None)
-        for item in selector.objects("matchExpressions")
-    ]
-    labels = selector.mapping("matchLabels")
-    if selector.names():
-        raise selector.refuse(selector.names()[0], "is not a known field")
-    _check(selector, "", WorkloadPolicyConfigEntry(name="a", selector=WorkloadSelector(expressions=expressions)))
-    return labels, expressions
-
-
-def _check(fields: Fields, name: str, entry: WorkloadPolicyConfigEntry) -> None:
-    try:
-        normalize_policy(entry)
-    except RpcError as error:
-        raise fields.refuse(name, f"is not valid: {error.text.partition('.')[2]}") from None
-
-
 def _translate_server(document: Document, draft: Draft) -> None:
     """Record a Server. Whatever is not read when it turns out to be invalid stays at its widest."""
     server = LinkerdServer(document, select_namespace(document)._replace(gateways=()))
@@ -77,10 +54,10 @@ def _translate_server(document: Document, draft: Draft) -> None:
     selector = spec.object("podSelector")
     if selector is None:
         raise spec.refuse("podSelector", "is required")
-    server.labels, server.expressions = _read_selector(selector)
+    server.labels, server.expressions = read_selector(selector)
     server.scope = select_labels(document, server.labels, server.expressions)._replace(gateways=())
     port = str(spec.raw("port") or "")
-    _check(spec, "port", WorkloadPolicyConfigEntry(PolicyAuthorization("allow", ports=[port]), name="a"))
+    check_policy(spec, "port", WorkloadPolicyConfigEntry(PolicyAuthorization("allow", ports=[port]), name="a"))
     server.port = port
     protocol, access = spec.string("proxyProtocol", "unknown"), spec.string("accessPolicy", "deny")
     if protocol not in PROTOCOLS:
@@ -217,13 +194,8 @@ def _translate_server_authorization(document: Document, draft: Draft) -> None:
     if (selector := target.object("selector")) is None:
         servers = _find_server(draft, target)
     else:
-        labels, expressions = _read_selector(selector)
-        servers = [
-            server
-            for server in _list_servers(draft, document.reference.namespace)
-            if labels.items() <= server.document.labels.items()
-            and all(meets(item, server.document.labels.get(item.key)) for item in expressions)
-        ]
+        wanted, candidates = read_selector(selector), _list_servers(draft, document.reference.namespace)
+        servers = [server for server in candidates if wanted.matches(server.document.labels)]
         if not servers:
             document.note(selector.path, "has no effect until a Server has these labels")
     matching = clients.intersect(clients.read_networks(client) or ANYONE, _read_client(client))

@@ -102,11 +102,12 @@ def _require_protocol(draft: Draft, server: LinkerdServer) -> None:
 
 
 def translate_namespace(document: Document, draft: Draft) -> None:
-    """Translate the default policy of a Kubernetes namespace."""
+    """Translate the default policy of a Kubernetes namespace, and record its labels."""
+    draft.definitions.namespace_labels[document.reference.name] = document.labels
     document.mark_restricting()
     name = str(document.annotations.get(DEFAULT_INBOUND_POLICY, ""))
     if not document.is_applied:
-        document.note("", "has an effect in Kubernetes only")
+        document.note("", "has an effect in Kubernetes only, except that Gateways select it by its labels")
     else:
         if name not in DEFAULT_POLICIES:
             reason = f"must be one of {', '.join(DEFAULT_POLICIES)}, so ports without a Server allow nothing"

@@ -1,5 +1,7 @@
 """The Gateway API's documents as configuration entries."""
 
+import pytest
+
 from mesh.documents.names import Names, Part
 from model.go.durations import SECOND
 from model.structs.api_gateway import HTTPCors
@@ -63,6 +65,29 @@ def test_gateway_routes_follow_the_gateway_api_semantics():
         ("spec.rules[1].backendRefs[1]", "RefNotPermitted"),
         ("spec.rules[2].filters[0].extensionRef", "InvalidKind"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("selector", "labels", "ending"),
+    [
+        ("{matchLabels: {kubernetes.io/metadata.name: default}}", None, ""),
+        ("{matchLabels: {kubernetes.io/metadata.name: shop}}", "{kubernetes.io/metadata.name: shop}", "from default"),
+        ("{matchLabels: {public: 'yes'}}", "{public: 'yes'}", ""),
+        ("{matchLabels: {public: 'yes'}}", "{}", "from default"),
+        ("{matchExpressions: [{key: private, operator: DoesNotExist}]}", "{}", ""),
+        ("{matchExpressions: [{key: private, operator: DoesNotExist}]}", None, "that has its label private"),
+    ],
+)
+def test_a_gateway_selects_the_namespaces_of_its_routes_by_labels_that_are_known(selector, labels, ending):
+    text = GATEWAY.replace("{from: All}", f"{{from: Selector, selector: {selector}}}")
+    if labels is not None:
+        text += f"{{apiVersion: v1, kind: Namespace, metadata: {{name: default, labels: {labels}}}}}\n---\n"
+    found = translated(
+        text + route("{name: edge, namespace: infra, sectionName: web}", "[{backendRefs: [{name: web}]}]")
+    )
+    reasons = [problem.reason for problem in found.problems if "in Kubernetes only" not in problem.reason]
+    assert [reason.endswith(ending) for reason in reasons] == [True] * bool(ending)
+    assert any(one.key[0] == "http-route" for one in found.entries) == (not ending)
 
 
 def test_gateways_and_services_of_other_namespaces_must_agree():
