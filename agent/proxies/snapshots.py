@@ -22,7 +22,7 @@ from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
 from eventloop.tasks import Tasks
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.compose import Composition, compose
+from mesh.snapshot.compose import Composition, Reusable, compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress
 from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
@@ -103,6 +103,7 @@ class ProxySnapshotHandle(ChangeCounter):
         """Called by the thread that has composed a large snapshot, so that dependent work is done there, too."""
         self.needs_thread = False
         """Whether composing is slow enough to need a thread."""
+        self.reusable = Reusable()
         self.is_refused = False
         """Whether it has no certificate because its namespace is gone, or its token there has no permission."""
         self.is_withdrawn = False
@@ -362,6 +363,7 @@ class ProxySnapshots:
         )
         while True:
             composition = await _compose_or_offload(handle, registration, answers)
+            handle.reusable = composition.reusable
             new_answers = await self._follow_dependencies(proxy, composition.dependencies - answers.keys(), token)
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
@@ -493,7 +495,7 @@ async def _compose_or_offload(
     """Compose on the event loop if that is quick; otherwise start over in a thread."""
     if not handle.needs_thread and registration.service.kind not in GATEWAY_KINDS:
         try:
-            return run_within_budget(lambda: compose(registration, answers))
+            return run_within_budget(lambda: compose(registration, answers, handle.reusable))
         except BudgetExceeded:
             handle.needs_thread = True
     return await asyncio.to_thread(_compose_in_thread, handle, registration, answers)
@@ -504,7 +506,7 @@ def _compose_in_thread(
 ) -> Composition:
     """Compose in a thread; all data that it reads is immutable."""
     start = time.thread_time()
-    composition = compose(registration, answers)
+    composition = compose(registration, answers, handle.reusable)
     if composition.snapshot is not None:  # An incomplete composition does not predict how long a complete one takes.
         handle.needs_thread = time.thread_time() - start > THREAD_THRESHOLD
     if composition.snapshot is not None and composition.snapshot != handle.snapshot:

@@ -4,7 +4,7 @@ One function finds the dependencies and combines their results, so a new input i
 needed, and nothing else has to change.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -14,7 +14,7 @@ from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, code_of_proxy, is_
 from mesh.snapshot.api_gateway import compose_api_gateway
 from mesh.snapshot.calls.extensions import add_idle_timeouts
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
-from mesh.snapshot.draft import Draft, Registration, Results
+from mesh.snapshot.draft import Draft, Registration, Results, Section
 from mesh.snapshot.endpoints import workload_labels
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
@@ -38,6 +38,13 @@ _COMPOSERS: dict[str, Callable[[Draft, str], None]] = {
 """The functions that fill a draft for each kind of proxy, given the trust domain."""
 
 
+class Reusable(NamedTuple):
+    """What a composition leaves for the next one of its proxy."""
+
+    registration: Registration | None = None
+    sections: Mapping[Hashable, Section] = {}
+
+
 class Composition(NamedTuple):
     """The snapshot, None while a result is missing, and its dependencies.
 
@@ -46,11 +53,12 @@ class Composition(NamedTuple):
 
     snapshot: Snapshot | None
     dependencies: frozenset[Dependency[Any]]
+    reusable: Reusable
 
 
-def compose(registration: Registration, results: Results) -> Composition:
-    """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`."""
-    draft = Draft(registration, results)
+def compose(registration: Registration, results: Results, earlier: Reusable = Reusable()) -> Composition:
+    """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`. `earlier` only saves time."""
+    draft = Draft(registration, results, earlier.sections if earlier.registration == registration else {})
     service = registration.service
     name = service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
     roots = draft.require(Roots(draft.datacenter))
@@ -67,9 +75,9 @@ def compose(registration: Registration, results: Results) -> Composition:
     routes = list(draft.routes.values())
     if routes and draft.mesh.validate_clusters:
         routes = [msgspec.structs.replace(table, validates_clusters=True) for table in routes]
-    dependencies = frozenset(draft.dependencies)
+    dependencies, reusable = frozenset(draft.dependencies), Reusable(registration, draft.sections)
     if draft.missing or roots is None or leaf is None:
-        return Composition(None, dependencies)
+        return Composition(None, dependencies, reusable)
     logs = _access_log(draft, service.proxy.access_logs)
     fetch_timeout = draft.settings.milliseconds("xds_fetch_timeout_ms")
     listeners = [item for item in draft.listeners if item.chains or item.default is not None]
@@ -102,7 +110,7 @@ def compose(registration: Registration, results: Results) -> Composition:
             ServiceRef(item.service.proxy.destination_service_name, item.namespace) for item in draft.further
         ),
     )
-    return Composition(snapshot, dependencies)
+    return Composition(snapshot, dependencies, reusable)
 
 
 def _has_unprivileged_code(draft: Draft) -> bool:

@@ -4,7 +4,7 @@ A composition continues when a result is missing, so that all its dependencies a
 Its parts are used only when nothing was missing.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
@@ -21,6 +21,7 @@ from mesh.snapshot.parts import (
     Cluster,
     Endpoint,
     Extension,
+    FilterChain,
     KeyPair,
     Listener,
     NameServer,
@@ -89,6 +90,20 @@ Results = Mapping[Dependency[Any], Any]
 """By dependency: what its `extract` returned for the reply, or `Unavailable`."""
 
 
+class Section(NamedTuple):
+    """The parts for one called service, and all that they were made of besides the registration."""
+
+    inputs: object
+    dependencies: tuple[Dependency[Any], ...]
+    results: tuple[object, ...]
+    chains: tuple[FilterChain, ...]
+    clusters: Mapping[str, Cluster]
+    endpoints: Mapping[str, tuple[Endpoint, ...]]
+    routes: Mapping[str, RouteTable]
+    peers: Mapping[str, TrustBundle]
+    problems: Sequence[str]
+
+
 def _add_problem(problems: list[str], text: str) -> None:
     if text not in problems:
         problems.append(text)
@@ -97,12 +112,15 @@ def _add_problem(problems: list[str], text: str) -> None:
 class Draft:
     """A snapshot that is being composed."""
 
-    def __init__(self, registration: Registration, results: Results) -> None:
+    def __init__(self, registration: Registration, results: Results, earlier: Mapping[Hashable, Section] = {}) -> None:
+        """`earlier` are the sections of an earlier draft for the same registration."""
+        self.earlier = earlier
+        self.sections: dict[Hashable, Section] = {}
         self.registration = registration
         self.service = registration.service
         self.datacenter = registration.datacenter
         self.namespace = registration.service.namespace
-        self._results = results
+        self.results = results
         self.dependencies: set[Dependency[Any]] = set()
         self.missing = False
         self.listeners: list[Listener] = []
@@ -134,12 +152,19 @@ class Draft:
 
     def add_further(self, service: NodeService) -> "Draft":
         """Return the draft for another registration of the Pod, which has its own listeners and extensions."""
-        draft = Draft(self.registration._replace(service=service), self._results)
+        draft = Draft(self.registration._replace(service=service), self.results)
         self.dependencies |= draft.dependencies  # Those of its upstreams.
         draft.dependencies, draft.routes, draft.peers = self.dependencies, self.routes, self.peers
         draft.clusters, draft.endpoints, draft.certificates = self.clusters, self.endpoints, self.certificates
         self.further.append(draft)
         return draft
+
+    def begin_section(self) -> "Draft":
+        """Return an empty draft for the calls to one service. It has no upstreams, which may be many."""
+        proxy = msgspec.structs.replace(self.service.proxy, upstreams=None)
+        return Draft(
+            self.registration._replace(service=msgspec.structs.replace(self.service, proxy=proxy)), self.results
+        )
 
     def local_cluster_name(self, port: str) -> str:
         """Return the cluster for a port of the sidecar's service; `port` is "" for the default one."""
@@ -152,7 +177,7 @@ class Draft:
             return True
         dependency = NamespacesEnabled(self.datacenter)
         # Without an answer from the servers, another namespace must not be taken for `default`.
-        return bool(self.require(dependency)) or isinstance(self._results.get(dependency), Unavailable)
+        return bool(self.require(dependency)) or isinstance(self.results.get(dependency), Unavailable)
 
     def rules(self, workload: Workload) -> Rules:
         """Return the intentions to a workload's service, and the policies that select the workload."""
@@ -194,10 +219,10 @@ class Draft:
         """Return the result of a dependency; None if it is missing, unavailable, or None itself."""
         charge(10)
         self.dependencies.add(dependency)
-        if dependency not in self._results:
+        if dependency not in self.results:
             self.missing = True
             return None
-        result: T | Unavailable = self._results[dependency]
+        result: T | Unavailable = self.results[dependency]
         if isinstance(result, Unavailable):
             self.add_problem(result.reason)
             return None

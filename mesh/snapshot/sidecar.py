@@ -1,7 +1,7 @@
 """The snapshot of a service's own proxy: for the calls to the service, and for those that it makes."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -16,8 +16,9 @@ from mesh.naming import (
     UNKNOWN_STATS,
 )
 from mesh.services.central_defaults import TRANSPARENT
+from mesh.snapshot.calls.addresses import compose_address_chains
 from mesh.snapshot.calls.callers import selects_caller
-from mesh.snapshot.calls.extensions import cluster_extensions
+from mesh.snapshot.calls.sections import add_section
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
     EnabledFeatures,
@@ -33,16 +34,12 @@ from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import add_exposed_paths, add_public_listener
 from mesh.snapshot.name_servers import list_name_servers
 from mesh.snapshot.parts import (
-    ClientTls,
-    Cluster,
     FilterChain,
     Listener,
     TcpProxy,
-    port_protocol,
 )
 from mesh.snapshot.pod.listener import add_pod_listener
 from mesh.snapshot.policies.forbidden import forbidden_chains
-from mesh.snapshot.requests import WeightedCluster
 from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
 from model.namespaces import ANY_NAMESPACE, stored
@@ -50,8 +47,6 @@ from model.structs.catalog import ServiceRef, Upstream
 from model.structs.discovery_chain import DiscoveryTarget
 
 OUTBOUND_PORT = 15001
-MAX_PORT_NUMBERS = 256
-"""Maximum number of port numbers of one service; where a scheduler assigns them, each instance has its own."""
 
 
 def compose_sidecar(draft: Draft, trust_domain: str) -> None:
@@ -136,10 +131,7 @@ class _TransparentListener:
                 destination_namespace=service.namespace,
                 destination_peer=service.peer,
             )
-            if instances.virtual:
-                chains += self._virtual_address_chains(upstream, instances)
-            if instances.direct:
-                chains += self._direct_chains(service, instances)
+            chains += add_section(draft, service, compose_address_chains, self._trust_domain, upstream, instances)
         self._add_name_servers(instances_by_service)
         mesh_ports = {chain.port for chain in chains} | {item.default_port for item in instances_by_service.values()}
         used_addresses = {address for chain in chains for address in chain.addresses}
@@ -287,54 +279,6 @@ class _TransparentListener:
         if chain is None or not chain.manual_virtual_ips:
             return ()
         return tuple(sorted({*(chain.auto_virtual_ips or ()), *chain.manual_virtual_ips}))
-
-    def _ports_by_number(self, service: str, ports: Sequence[tuple[str, int]]) -> dict[int, str]:
-        """Return the names of ports by their numbers; if there are too many, those of the names with the fewest."""
-        by_number = {number: name for name, number in reversed(ports)}
-        if len(by_number) <= MAX_PORT_NUMBERS:
-            return by_number
-        self._draft.add_problem(
-            f"{service} has too many port numbers to reach each directly: name its ports in upstreams (DestinationPort)"
-        )
-        counts = Counter(by_number.values())
-        return dict(sorted(by_number.items(), key=lambda item: (counts[item[1]], item[0]))[:MAX_PORT_NUMBERS])
-
-    def _virtual_address_chains(self, upstream: Upstream, instances: Instances) -> list[FilterChain]:
-        """Return the chains for a service's virtual address: one for each named port, and the default one."""
-        chains = self._upstreams.filter_chains(upstream, instances.virtual)
-        config = {key: value for key, value in (upstream.config or {}).items() if key != "protocol"}
-        for number, name in self._ports_by_number(upstream.destination_name, instances.ports).items():
-            port_upstream = msgspec.structs.replace(upstream, destination_port=name, config=config)
-            found = self._upstreams.filter_chains(port_upstream, instances.virtual, 0 if name else number)
-            if not found:  # No service at all, rather than the default port.
-                stat_prefix = naming.unknown_port_stats(upstream.destination_name, upstream.destination_namespace)
-                found = [FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)]
-            if name:
-                chains = [chain for chain in chains if chain.port != number]
-            chains += (msgspec.structs.replace(found[0], port=number), *(x for x in found[1:] if x.port == number))
-        return chains
-
-    def _direct_chains(self, service: _VirtualService, instances: Instances) -> Iterator[FilterChain]:
-        """Yield the chains for calls to single instances by their own addresses, as for a replicated database.
-
-        There is one for each named port, and one for all others.
-        """
-        draft, name, namespace = self._draft, service.service, service.namespace
-        server_name = naming.service_sni(name, draft.datacenter, self._trust_domain, namespace)
-        identity = naming.service_uri(name, draft.datacenter, self._trust_domain, namespace)
-        stat_prefix = naming.upstream_stats(name, draft.datacenter, namespace)
-        chain = None if service.peer else draft.require(draft.local_chain(name, namespace))
-        ports = self._ports_by_number(name, instances.direct_ports)
-        for number, port in ((0, ""), *ports.items()):
-            cluster = naming.direct_cluster(server_name, port)
-            alpn = (port_protocol(port),) if port else ()
-            tls = ClientTls(server_name, (identity,), alpn=alpn, versions=draft.tls_versions(incoming=False))
-            extensions = cluster_extensions(draft, (chain and chain.envoy_extensions) or (), port=port)
-            draft.add_cluster(
-                Cluster(cluster, name, "original-destination", tls=tls, namespace=namespace, extensions=extensions)
-            )
-            handler = TcpProxy((WeightedCluster(cluster),))
-            yield FilterChain(handler, stat_prefix, addresses=instances.direct, port=number)
 
 
 def _virtual_service(upstream: Upstream) -> _VirtualService:

@@ -1,1 +1,1 @@
-"""What the entries of a called service ask of the proxies that call it."""
+"""A proxy's calls to one service: its addresses, and what its entries ask of callers."""

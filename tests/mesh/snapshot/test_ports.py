@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mesh.snapshot import sidecar
+from mesh.snapshot.calls import addresses
 from mesh.snapshot.parts import Endpoint, FilterChain, HttpProxy, TcpProxy, port_protocol
 from model.errors import RpcError
 from model.structs.catalog import NodeService
@@ -207,7 +207,7 @@ async def test_calls_to_an_unroutable_port_do_not_reach_the_default_port(world: 
 async def test_scheduler_assigned_ports_yield_a_bounded_number_of_chains(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sidecar, "MAX_PORT_NUMBERS", 2)
+    monkeypatch.setattr(addresses, "MAX_PORT_NUMBERS", 2)
     for number in range(4):
         ports = [PORTS[0], {"Name": "metrics", "Port": 30000}, {"Name": "admin", "Port": 20000 + number}]
         proxy = {"DestinationServiceName": "web", "LocalServicePorts": ports}

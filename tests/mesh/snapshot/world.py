@@ -10,7 +10,7 @@ from mesh.documents.names import Names
 from mesh.documents.translation import translate
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.compose import Composition, compose
+from mesh.snapshot.compose import Composition, Reusable, compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, Roots
 from mesh.snapshot.draft import PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, TrustBundle
@@ -55,6 +55,7 @@ class World:
         self.recursors: tuple[Endpoint, ...] | None = None
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
+        self._reusable: dict[str, Reusable] = {}
 
     async def write(self, **raw: Any) -> None:
         """Write a configuration entry."""
@@ -142,13 +143,18 @@ class World:
             recursors=self.recursors,
             pod=pod,
         )
-        self.answers = {}
+        self.answers, partial = {}, Composition(None, frozenset(), Reusable())
         for _ in range(10):
             found: Composition = compose(registration, self.answers)
             if found.snapshot is not None:
-                return found.snapshot
+                again = compose(registration, self.answers, self._reusable.get(service.id, partial.reusable))
+                assert again[:2] == found[:2], "what is left from earlier compositions only saves time"
+                self._reusable[service.id] = again.reusable
+                assert again.snapshot is not None
+                return again.snapshot
             for dependency in found.dependencies - self.answers.keys():
                 self.answers[dependency] = await self.answer(dependency)
+            partial = found
         raise AssertionError("needs without end")
 
 

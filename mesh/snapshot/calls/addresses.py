@@ -1,0 +1,80 @@
+"""The filter chains of a transparent proxy for the addresses of one service."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from mesh import naming
+from mesh.snapshot.calls.extensions import cluster_extensions
+from mesh.snapshot.dependencies import Instances
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, TcpProxy, port_protocol
+from mesh.snapshot.requests import WeightedCluster
+from mesh.snapshot.upstreams import Upstreams
+from model.structs.catalog import Upstream
+
+MAX_PORT_NUMBERS = 256
+"""Maximum number of port numbers of one service; where a scheduler assigns them, each instance has its own."""
+
+
+def compose_address_chains(
+    draft: Draft, trust_domain: str, upstream: Upstream, instances: Instances
+) -> list[FilterChain]:
+    """Return the chains for the virtual and the direct addresses of an upstream's instances."""
+    chains = _virtual_address_chains(draft, trust_domain, upstream, instances) if instances.virtual else []
+    return [*chains, *(_direct_chains(draft, trust_domain, upstream, instances) if instances.direct else ())]
+
+
+def _ports_by_number(draft: Draft, service: str, ports: Sequence[tuple[str, int]]) -> dict[int, str]:
+    """Return the names of ports by their numbers; if there are too many, those of the names with the fewest."""
+    by_number = {number: name for name, number in reversed(ports)}
+    if len(by_number) <= MAX_PORT_NUMBERS:
+        return by_number
+    draft.add_problem(
+        f"{service} has too many port numbers to reach each directly: name its ports in upstreams (DestinationPort)"
+    )
+    counts = Counter(by_number.values())
+    return dict(sorted(by_number.items(), key=lambda item: (counts[item[1]], item[0]))[:MAX_PORT_NUMBERS])
+
+
+def _virtual_address_chains(
+    draft: Draft, trust_domain: str, upstream: Upstream, instances: Instances
+) -> list[FilterChain]:
+    """Return the chains for a service's virtual address: one for each named port, and the default one."""
+    upstreams = Upstreams(draft, trust_domain)
+    chains = upstreams.filter_chains(upstream, instances.virtual)
+    config = {key: value for key, value in (upstream.config or {}).items() if key != "protocol"}
+    for number, name in _ports_by_number(draft, upstream.destination_name, instances.ports).items():
+        port_upstream = msgspec.structs.replace(upstream, destination_port=name, config=config)
+        found = upstreams.filter_chains(port_upstream, instances.virtual, 0 if name else number)
+        if not found:  # No service at all, rather than the default port.
+            stat_prefix = naming.unknown_port_stats(upstream.destination_name, upstream.destination_namespace)
+            found = [FilterChain(TcpProxy(()), stat_prefix, addresses=instances.virtual)]
+        if name:
+            chains = [chain for chain in chains if chain.port != number]
+        chains += (msgspec.structs.replace(found[0], port=number), *(x for x in found[1:] if x.port == number))
+    return chains
+
+
+def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instances: Instances) -> Iterator[FilterChain]:
+    """Yield the chains for calls to single instances by their own addresses, as for a replicated database.
+
+    There is one for each named port, and one for all others.
+    """
+    name, namespace = upstream.destination_name, upstream.destination_namespace
+    server_name = naming.service_sni(name, draft.datacenter, trust_domain, namespace)
+    identity = naming.service_uri(name, draft.datacenter, trust_domain, namespace)
+    stat_prefix = naming.upstream_stats(name, draft.datacenter, namespace)
+    chain = None if upstream.destination_peer else draft.require(draft.local_chain(name, namespace))
+    ports = _ports_by_number(draft, name, instances.direct_ports)
+    for number, port in ((0, ""), *ports.items()):
+        cluster = naming.direct_cluster(server_name, port)
+        alpn = (port_protocol(port),) if port else ()
+        tls = ClientTls(server_name, (identity,), alpn=alpn, versions=draft.tls_versions(incoming=False))
+        extensions = cluster_extensions(draft, (chain and chain.envoy_extensions) or (), port=port)
+        draft.add_cluster(
+            Cluster(cluster, name, "original-destination", tls=tls, namespace=namespace, extensions=extensions)
+        )
+        handler = TcpProxy((WeightedCluster(cluster),))
+        yield FilterChain(handler, stat_prefix, addresses=instances.direct, port=number)
