@@ -152,7 +152,7 @@ class Controller:
 
     def _list_trusted(self) -> list[str]:
         home = self._namespaces.get(("", self._api.access.namespace))
-        return parse_trusted(home.metadata.annotations) if home is not None else []
+        return parse_trusted(home.metadata.annotations, bool(self._injection.replaces)) if home is not None else []
 
     def _labels(self, namespace: str) -> Mapping[str, str]:
         resource = self._namespaces.get(("", namespace))

@@ -45,9 +45,12 @@ class Trust(NamedTuple):
     documents: Container[Reference] = ()
 
 
-def parse_trusted(annotations: Mapping[str, str]) -> list[str]:
-    """Return the trusted namespaces, given the annotations of lictor's own: without any, `default`."""
-    return annotations.get(TRUSTED, DEFAULT_NAMESPACE).replace(",", " ").split()
+def parse_trusted(annotations: Mapping[str, str], replaces_mesh: bool = False) -> list[str]:
+    """Return the trusted namespaces, given the annotations of lictor's own.
+
+    Without any it is `default`, as in consul-k8s' guides; users of other meshes expect no such rights there.
+    """
+    return annotations.get(TRUSTED, "" if replaces_mesh else DEFAULT_NAMESPACE).replace(",", " ").split()
 
 
 class Owners:

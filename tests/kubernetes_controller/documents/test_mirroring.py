@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from kubernetes_controller.documents.owners import TRUSTED, parse_trusted
 from mesh.entries.plan import format_entry
 from model.names import EntryKey
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
@@ -130,6 +131,11 @@ async def test_a_route_from_another_namespace_does_not_keep_a_service_from_chang
     await cluster.sync()
     assert entry(cluster, "service-defaults", "prod/api").protocol == "tcp"
     assert (cluster.conditions["prod/api"]["status"], cluster.conditions["team/web"]["status"]) == ("True", "False")
+
+
+def test_default_is_trusted_only_where_no_other_mesh_is_replaced() -> None:
+    assert (parse_trusted({}), parse_trusted({}, replaces_mesh=True)) == (["default"], [])
+    assert parse_trusted({TRUSTED: "a, b"}, replaces_mesh=True) == ["a", "b"]
 
 
 async def test_settings_for_the_whole_mesh_count_only_in_trusted_namespaces() -> None:
