@@ -11,6 +11,7 @@ from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.owners import Trust, parse_trusted
 from kubernetes_controller.documents.submission import encode_submission
 from kubernetes_controller.documents.translation import Cluster, reference_to, translate_cluster
+from kubernetes_controller.documents.watches import SETTINGS, MeshConfigMap
 from kubernetes_controller.gateways.backends import Backends
 from kubernetes_controller.gateways.certificates import CertificateChecks
 from kubernetes_controller.gateways.gateways import Binding, GatewayBinder
@@ -19,8 +20,6 @@ from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.compiler import compile_entries
 from mesh.documents.document import Problem, Reference
-from mesh.documents.istio import mesh_config
-from mesh.documents.names import ISTIO_ROOT
 from mesh.documents.state import State
 from mesh.documents.submissions import parse_submission
 from model.names import EntryKey
@@ -144,9 +143,9 @@ def _read_documents(objects: Iterable[Mapping[str, Any]], problems: list[Problem
         group, kind = str(item.get("apiVersion")).rpartition("/")[0], str(item.get("kind"))
         if group and is_watched(group, kind):
             yield from _decode(item, Resource, problems)
-        elif (group, kind) == ("", "ConfigMap") and isinstance(data := item.get("data"), dict):
-            settings = _decode({**item, "spec": {mesh_config.KEY: data.get(mesh_config.KEY, "")}}, Resource, [])
-            yield from (found for found in settings if found.metadata.key == (ISTIO_ROOT, mesh_config.CONFIG_MAP))
+        elif (group, kind) == ("", "ConfigMap"):
+            settings = _decode(item, MeshConfigMap, [])
+            yield from (found for found in settings if found.metadata.key in dict(SETTINGS.values()))
 
 
 def _list_unattached(binding: Binding) -> Iterator[Problem]:

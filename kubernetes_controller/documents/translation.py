@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Namespace, Pod, Resource, Service
+from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
@@ -31,7 +32,6 @@ from mesh.documents.translation import (
 )
 from mesh.entries.references import chained_services
 from mesh.naming import service_label, split_label
-from mesh.services.labels import DEFAULT_INBOUND_POLICY
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import qualified
@@ -109,7 +109,8 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         destinations, running = Destinations(cluster.services, backends, binding.istio), binding.running
         documents += binding.documents
     documents += service_documents(resources, cluster.services, cluster.namespaces.is_mirrored)
-    documents += _list_default_policies(cluster) if "linkerd" in cluster.replaced else ()
+    if "linkerd" in cluster.replaced:
+        documents += linkerd_defaults.list_documents(cluster.namespace_objects, resources, cluster.home)
     providers = {item.metadata.key for item in resources if reference_to(item)[:2] == (consul.GROUP, "JWTProvider")}
 
     consulted: set[str] = set()
@@ -176,15 +177,6 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
     )
 
 
-def _list_default_policies(cluster: Cluster) -> Iterator[dict[str, Any]]:
-    """Yield the documents for Linkerd's default policies: one for all Pods, and the namespaces that have one."""
-    yield {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "inbound-policy", "namespace": cluster.home}}
-    for metadata in (item.metadata for item in cluster.namespace_objects):
-        if (policy := metadata.annotations.get(DEFAULT_INBOUND_POLICY)) is not None:
-            about = {"name": metadata.name, "namespace": metadata.name, "annotations": {DEFAULT_INBOUND_POLICY: policy}}
-            yield {"apiVersion": "v1", "kind": "Namespace", "metadata": about}
-
-
 def _survey(documents: Sequence[Any], names: Names) -> tuple[list[SourceDocument], Translation]:
     """Find what each document is about; each records the names that it looks up."""
     written = [SourceDocument(document, RecordingNames(names)) for document in documents]
@@ -246,7 +238,7 @@ def is_mesh_document(resource: Resource) -> bool:
     `GatewayController.bind` picks ours.
     """
     if not resource.api_version.startswith(GATEWAY_API):
-        return resource.kind not in PEERING_KINDS
+        return resource.kind not in PEERING_KINDS and not linkerd_defaults.is_settings(resource)
     parents = resource.spec.get("parentRefs")
     return isinstance(parents, list) and all(
         isinstance(to, dict) and to.get("kind") in ("Service", "Server") for to in parents

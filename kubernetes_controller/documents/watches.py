@@ -11,6 +11,7 @@ from eventloop.tasks import Tasks
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Handler, Informer
 from kubernetes_controller.client.objects import Resource, timestamp
+from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import Definition
 from mesh.documents.consul import GROUP
 from mesh.documents.istio import mesh_config
@@ -22,17 +23,23 @@ MIGRATE = f"{GROUP}/migrate-entry"
 FINALIZER = f"finalizers.{GROUP}"
 """The finalizer that consul-k8s leaves on documents, which would block their deletion."""
 CONFIG_MAPS = "/api/v1/configmaps"
+SETTINGS = {
+    "istio.io": ((ISTIO_ROOT, mesh_config.CONFIG_MAP), mesh_config.KEY),
+    "policy.linkerd.io": (linkerd_defaults.CONFIG_MAP, linkerd_defaults.KEY),
+}
+"""By the end of an API group: the ConfigMap with the settings of its mesh, and their key in it."""
 
 
-class _MeshConfigMap(Resource, frozen=True):
-    """Istio's ConfigMap, whose `spec` is the part of its data that is translated."""
+class MeshConfigMap(Resource, frozen=True):
+    """One of the `SETTINGS`, whose `spec` is the part of its data that is translated."""
 
     data: Mapping[str, str] = {}
 
     def __post_init__(self) -> None:
+        key = dict(SETTINGS.values()).get(self.metadata.key, "")
         force_setattr(self, "kind", "ConfigMap")
         force_setattr(self, "api_version", "v1")
-        force_setattr(self, "spec", {mesh_config.KEY: self.data.get(mesh_config.KEY, "")})
+        force_setattr(self, "spec", {key: self.data.get(key, "")})
 
 
 class Documents:
@@ -104,11 +111,16 @@ class Documents:
                 informer.synced.set()  # Nothing has to wait for them.
             tasks = self._watches[new] = Tasks(log)
             tasks.keep(f"watching {new}", lambda: self._watch(informer))
-        if after is not None and after.spec.group.endswith(".istio.io") and CONFIG_MAPS not in self._kinds:
-            selector = f"metadata.namespace={ISTIO_ROOT},metadata.name={mesh_config.CONFIG_MAP}"
-            settings: Informer[Resource] = Informer(self._api, CONFIG_MAPS, _MeshConfigMap, fieldSelector=selector)
-            self._kinds[CONFIG_MAPS], self._watches[CONFIG_MAPS] = settings, Tasks(log)
-            self._watches[CONFIG_MAPS].keep("watching Istio's settings", lambda: self._watch(settings))
+        for ending, (key, _) in SETTINGS.items():
+            if after is not None and f".{after.spec.group}".endswith(f".{ending}"):
+                self._watch_settings(*key)
+
+    def _watch_settings(self, namespace: str, name: str) -> None:
+        selector = f"metadata.namespace={namespace},metadata.name={name}"
+        if (path := f"{CONFIG_MAPS}?{selector}") not in self._kinds:
+            settings: Informer[Resource] = Informer(self._api, CONFIG_MAPS, MeshConfigMap, fieldSelector=selector)
+            self._kinds[path], self._watches[path] = settings, Tasks(log)
+            self._watches[path].keep(f"watching the settings in {namespace}/{name}", lambda: self._watch(settings))
 
     async def _watch(self, informer: Informer[Resource]) -> None:
         with informer.subscribe(self._notify):

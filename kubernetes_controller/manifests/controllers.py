@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from kubernetes_controller.controller import NAME
+from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import CONDITION_GROUPS, api_groups
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.manifests import gateways, parts
@@ -104,9 +105,8 @@ def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
     yield rule("", GATEWAY_API, "httproutes/status grpcroutes/status", "patch")
     others = (group for group in api_groups() if group not in (*CONDITION_GROUPS, GATEWAY_API))
     yield rule("The other kinds get an annotation with their problems.", " ".join(others), "*", "patch")
-    yield rule(
-        "Istio's settings, which define providers.", "core", "configmaps", "list watch", [mesh_config.CONFIG_MAP]
-    )
+    settings = [mesh_config.CONFIG_MAP, linkerd_defaults.CONFIG_MAP[1]]
+    yield rule("The settings of Istio and Linkerd.", "core", "configmaps", "list watch", settings)
     yield rule("Removes the finalizers that consul-k8s has left.", GROUP, " ".join(PLURALS), "patch")
     yield rule("The owner of what it creates in other namespaces.", parts.RBAC, "clusterroles", "get", [NAME])
     configurations = "mutatingwebhookconfigurations validatingwebhookconfigurations"

@@ -15,6 +15,7 @@ MAX_PORTS = 256
 """Maximum number of ports in ranges; each becomes a rule of the Pod's firewall."""
 MAX_NETWORKS = 32
 MAX_TEXT = 8192
+IDENTITY_PORTS = "config.linkerd.io/proxy-require-identity-inbound-ports"
 _DRAIN = "sidecar-proxy-lifecycle-shutdown-grace-period-seconds"
 _EXCLUDE = "transparent-proxy-exclude-"
 _PREFIXES = {
@@ -129,6 +130,7 @@ _TRANSLATIONS: dict[str, Callable[[str], _Result]] = {
     "config.linkerd.io/proxy-cpu-request": _same_as("sidecar-proxy-cpu-request"),
     "config.linkerd.io/proxy-memory-limit": _same_as("sidecar-proxy-memory-limit"),
     "config.linkerd.io/proxy-memory-request": _same_as("sidecar-proxy-memory-request"),
+    IDENTITY_PORTS: lambda text: [("", "requires mutual TLS at all ports of the Pod")] if text else [],
     "config.linkerd.io/skip-inbound-ports": _ports(f"{_EXCLUDE}inbound-ports"),
     "config.linkerd.io/skip-outbound-ports": _ports(f"{_EXCLUDE}outbound-ports"),
     "config.linkerd.io/skip-subnets": _same_as(f"{_EXCLUDE}outbound-cidrs"),

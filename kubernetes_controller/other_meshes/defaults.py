@@ -8,8 +8,8 @@ from typing import Any
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
 from kubernetes_controller.other_meshes.switches import ISTIO
-from kubernetes_controller.other_meshes.takeover import DEFAULTS
 from mesh.extensions.rules import ISTIO_METRICS
+from mesh.services.labels import DEFAULTS
 
 log = logging.getLogger("lictor.kubernetes")
 

@@ -10,14 +10,13 @@ import msgspec
 
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes import switches
-from kubernetes_controller.other_meshes.annotations import translate_annotations
+from kubernetes_controller.other_meshes.annotations import IDENTITY_PORTS, translate_annotations
 from kubernetes_controller.other_meshes.switches import AMBIENT, ISTIO, LINKERD, OFF, Switch
 from kubernetes_controller.pods.annotations import INJECT, PREFIX, PROXY, STATUS, Defaults
 from kubernetes_controller.pods.transparency import TRANSPARENT
+from mesh.services.labels import DEFAULTS, REQUIRES_IDENTITY
 from model.go.booleans import BOOLEANS
 
-DEFAULTS = "lictor.io/defaults"
-"""Written by the injection: a label with the name of the entry that has the replaced mesh's defaults."""
 _AMBIENT_STATUS = "ambient.istio.io/redirection"
 _SCRAPE = "prometheus.io/"
 
@@ -139,6 +138,8 @@ def prepare_pod(
             translated |= _merge_metrics(annotations)
         annotations = {**translated, **annotations, INJECT: "true"}
         labels[DEFAULTS] = replacement.entry
+        if LINKERD in replacement.meshes and {**namespace.annotations, **annotations}.get(IDENTITY_PORTS):
+            labels[REQUIRES_IDENTITY] = "true"
     return {**raw, "metadata": {**metadata, "annotations": annotations, "labels": labels}}, warnings
 
 

@@ -25,7 +25,7 @@ _PROTOCOLS |= {"GRPC-WEB": "http", **dict.fromkeys(("TCP", "MONGO", "MYSQL", "RE
 _VERSIONS = {"TLS_AUTO": "", **{f"TLSV1_{minor}": f"TLSv1_{minor}" for minor in range(4)}}
 _SUITES = {name: standard for standard, name in SUITES.items()}
 _TO_HTTPS = Route((), (), ServiceRouteDestination(redirect=HTTPRedirect(scheme="https", status=301)))
-_NOT_RUN = "is not run: that needs lictor to be installed with gateways, and the selector istio: ingressgateway"
+NOT_RUN = "is not run: that needs lictor to be installed with gateways, and the selector istio: ingressgateway"
 
 
 def translate_gateway(document: Document, draft: Draft) -> None:
@@ -34,7 +34,7 @@ def translate_gateway(document: Document, draft: Draft) -> None:
     selector = spec.raw("selector")
     running = draft.names.istio_gateway(*key)
     if draft.names.in_kubernetes and not running:
-        document.note("", _NOT_RUN)
+        document.note("", NOT_RUN)
     name = running or draft.names.resource(*key)
     listeners: list[APIGatewayListener] = []
     routed, redirecting = list[IstioListener](), list[ResourceReference]()

@@ -11,7 +11,7 @@ from mesh.documents.linkerd.server_routes import describe_requests
 from mesh.documents.policies.callers import extend_rule
 from mesh.documents.policies.scope import Scope, select_namespace
 from mesh.entries.defaults import PERMISSIVE
-from mesh.services.labels import DEFAULT_INBOUND_POLICY
+from mesh.services.labels import DEFAULT_INBOUND_POLICY, DEFAULTS, REQUIRES_IDENTITY
 from model.structs.workload_policy import (
     LabelRequirement,
     PolicyAlternative,
@@ -117,7 +117,10 @@ def translate_namespace(document: Document, draft: Draft) -> None:
 
 
 def translate_pod(document: Document, draft: Draft) -> None:
-    """Add a policy for each default that Pods may ask for, so that it is there before the first one does."""
+    """Add a policy for each default that Pods may ask for, so that it is there before the first one does.
+
+    The document's own annotation is the default of the cluster.
+    """
     document.mark_restricting()
     document.fields.ignore()
     if not document.is_applied:
@@ -129,12 +132,21 @@ def translate_pod(document: Document, draft: Draft) -> None:
         LabelRequirement(DEFAULT_INBOUND_POLICY, "NotIn", list(DEFAULT_POLICIES)),
     ]
     for name, expressions in requirements.items():
-        selector = WorkloadSelector(all_namespaces=True, expressions=expressions, kubernetes_namespace="*")
-        _add_default(document, draft, Scope([("", selector)]), name)
+        _add_default(document, draft, _select_pods(*expressions), name)
+    strict = WorkloadPolicyConfigEntry(mutual_tls=PolicyMutualTLS(mode="strict"))
+    draft.add_policy(document, _select_pods(LabelRequirement(REQUIRES_IDENTITY, "Exists")), strict)
+    if common := document.annotations.get(DEFAULT_INBOUND_POLICY):
+        _add_default(document, draft, _select_pods(LabelRequirement(DEFAULTS, "Exists")), str(common), is_last=True)
 
 
-def _add_default(document: Document, draft: Draft, scope: Scope, name: str) -> None:
+def _select_pods(*expressions: LabelRequirement) -> Scope:
+    return Scope([("", WorkloadSelector(all_namespaces=True, expressions=[*expressions], kubernetes_namespace="*"))])
+
+
+def _add_default(document: Document, draft: Draft, scope: Scope, name: str, is_last: bool = False) -> None:
     clients = DEFAULT_POLICIES.get(name, [])
     rules = [PolicyRule()] if clients is ANYONE else _compose_rules(document, draft, clients)
     authorization = PolicyAuthorization("allow", is_fallback=True, rules=rules or None)
-    draft.add_policy(document, scope._replace(services=()), WorkloadPolicyConfigEntry(authorization))
+    draft.add_policy(
+        document, scope._replace(services=()), WorkloadPolicyConfigEntry(authorization, is_default=is_last)
+    )

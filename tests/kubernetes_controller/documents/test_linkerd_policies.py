@@ -6,7 +6,7 @@ import pytest
 
 from kubernetes_controller.client.objects import Metadata, Namespace
 from mesh.policies.selection import mutual_tls_mode
-from mesh.services.labels import CONTAINER_PORTS, DEFAULT_INBOUND_POLICY, metadata_key
+from mesh.services.labels import CONTAINER_PORTS, DEFAULT_INBOUND_POLICY, DEFAULTS, metadata_key
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 
 POLICY, ROUTE = "policy.linkerd.io/AuthorizationPolicy", "policy.linkerd.io/HTTPRoute"
@@ -121,6 +121,28 @@ async def test_an_invalid_document_leaves_nothing_open(
     cluster.apply(kind, f"prod/{name}", spec)
     await cluster.sync()
     assert not allowed(cluster) and reason in cluster.events[f"prod/{name}"]
+
+
+@pytest.mark.parametrize(
+    ("values", "annotated", "expected"),
+    [
+        ("proxy: {defaultInboundPolicy: deny}", {}, set()),
+        ("proxy: {defaultInboundPolicy: all-authenticated}", {}, {"shop", "cart"}),
+        ("proxy: [unreadable", {}, set()),
+        ("proxy: {}", {}, set(CALLERS)),
+        ("proxy: {}", {"lictor": "deny"}, set()),
+        ("proxy: {defaultInboundPolicy: deny}", {"lictor": "all-unauthenticated"}, set(CALLERS)),
+        ("proxy: {defaultInboundPolicy: deny}", {"prod": "all-authenticated"}, {"shop", "cart"}),
+    ],
+)
+async def test_the_default_policy_of_the_cluster_comes_last(cluster, values, annotated, expected) -> None:
+    cluster._sync._replaced = ["linkerd"]
+    cluster._sync._namespace_objects = [
+        Namespace(Metadata(name, annotations={DEFAULT_INBOUND_POLICY: policy})) for name, policy in annotated.items()
+    ]
+    cluster.apply("core/ConfigMap", "linkerd/linkerd-config", {"values": values})
+    await cluster.sync()
+    assert allowed(cluster, port=9090, meta={metadata_key(DEFAULTS): "kubernetes-defaults"}) == expected
 
 
 async def test_default_policies_hold_for_the_ports_without_a_server(cluster: SimulatedCluster) -> None:

@@ -9,10 +9,10 @@ from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes.annotations import translate_annotations
 from kubernetes_controller.other_meshes.monitor import describe_pod
 from kubernetes_controller.other_meshes.switches import running_meshes
-from kubernetes_controller.other_meshes.takeover import DEFAULTS
 from kubernetes_controller.pods.annotations import INJECT, PREFIX, Defaults
 from kubernetes_controller.pods.injection import Injection, admit
 from kubernetes_controller.webhook import AdmissionRequest, review_pod
+from mesh.services.labels import DEFAULTS
 
 PLAIN = Injection(image="lictor", servers="a", defaults=Defaults(proxies="both"))
 BOTH = msgspec.structs.replace(PLAIN, replaces=("istio", "linkerd"))

@@ -8,6 +8,7 @@ import msgspec
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
 from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.offline import survey
 from kubernetes_controller.other_meshes import switches, takeover
@@ -16,10 +17,15 @@ from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, U
 from kubernetes_controller.pods.offline_injection import POD_PATHS
 from kubernetes_controller.pods.transparency import forbidding_level, https_probe_ports
 from mesh.documents.document import DENIES_MORE
+from mesh.documents.istio import gateways, mesh_config
+from mesh.documents.names import ISTIO_ROOT
+from mesh.services.labels import DEFAULT_INBOUND_POLICY
 
 _SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
 _ISTIO_USER, _LINKERD_USER = 1337, 2102
 _PROXY_API = re.compile(r"(?:localhost|127\.0\.0\.1):(?:15000|15020|15021|4191)\b|\blinkerd-await\b")
+_RESTRICTING = ("EnvoyFilter", "EgressNetwork", "HTTPLocalRateLimitPolicy")
+"""Kinds without a counterpart that may restrict calls."""
 _Object = Mapping[str, Any]
 
 
@@ -80,6 +86,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     meshed = {workload.namespace.name for workload in workloads}
     for item, about in valid:
         findings += _check_network(item, about, meshed)
+    findings += _check_settings(valid, namespaces)
     findings += _check_documents([item for item, _ in valid], workloads)
     flags = [*(f"-replace={mesh}" for mesh in sorted(meshes)), *(["-proxies=both"] if is_ambient else [])]
     return Review(flags, workloads, findings)
@@ -157,14 +164,35 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
     others = [item for item in objects if item.get("kind") != "Pod"]
     everything = [*others, *({**pod, "apiVersion": "v1", "kind": "Pod"} for pod in pods)]
     for problem in dict.fromkeys(survey(everything, inherited_classes=(switches.ISTIO,)).problems):
-        is_lost = problem.refused or problem.document.kind == "EnvoyFilter"  # That may restrict calls.
-        level = MUST if is_lost or problem.code == DENIES_MORE else DIFFERS
+        is_lost = problem.document.kind in _RESTRICTING or problem.field.endswith(".rootNamespace")
+        is_lost |= problem.reason == gateways.NOT_RUN
+        level = MUST if is_lost or problem.refused or problem.code == DENIES_MORE else DIFFERS
         yield Finding(level, str(problem.document), f"{problem.field} {problem.reason}".strip())
     for item in objects:
         group, kind = str(item["apiVersion"]).rpartition("/")[0], str(item.get("kind"))
         if group.endswith((".istio.io", "linkerd.io")) and not is_watched(group, kind):
             about = msgspec.convert(_without_nulls(item.get("metadata") or {}), Metadata)
             yield Finding(DIFFERS, _subject(item, about), "has no effect: lictor does not read this kind")
+
+
+def _check_settings(
+    objects: Sequence[tuple[_Object, Metadata]], namespaces: Mapping[str, Metadata]
+) -> Iterator[Finding]:
+    """Check the ConfigMaps in which the meshes have their settings."""
+    maps = {about.key: item.get("data") for item, about in objects if item.get("kind") == "ConfigMap"}
+    for (namespace, name), data in maps.items():
+        subject, keys = f"ConfigMap {namespace}/{name}", data if isinstance(data, dict) else {}
+        if (namespace, name) == linkerd_defaults.CONFIG_MAP:
+            policy = linkerd_defaults.read_policy(str(keys.get(linkerd_defaults.KEY, "")))
+            is_kept = DEFAULT_INBOUND_POLICY in namespaces.get("lictor", Metadata()).annotations
+            if policy != linkerd_defaults.OPEN and not is_kept:
+                advice = f"Before that: kubectl annotate namespace lictor {DEFAULT_INBOUND_POLICY}={policy}"
+                yield Finding(MUST, subject, f"has the default policy {policy}, until Linkerd is uninstalled", advice)
+        elif name.partition("-")[0] == mesh_config.CONFIG_MAP and mesh_config.KEY in keys:
+            read = maps.get((ISTIO_ROOT, mesh_config.CONFIG_MAP))
+            if not isinstance(read, dict) or read.get(mesh_config.KEY) != keys[mesh_config.KEY]:
+                advice = f"Copy the settings that you use to {ISTIO_ROOT}/{mesh_config.CONFIG_MAP}."
+                yield Finding(DIFFERS if read else MUST, subject, "has settings of Istio, and is not read", advice)
 
 
 def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator[Finding]:

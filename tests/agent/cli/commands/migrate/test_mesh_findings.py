@@ -8,6 +8,10 @@ import yaml
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN
 from agent.cli.commands.migrate.manifests import are_manifests, read_manifests
 from agent.cli.commands.migrate.mesh_findings import review_objects
+from kubernetes_controller.documents.offline import survey
+from kubernetes_controller.pods.injection import Injection, admit
+from mesh.policies.selection import Workload, mutual_tls_mode, select
+from mesh.services.labels import metadata_key
 
 SHOP = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {"istio-injection": "enabled"}}}
 
@@ -44,6 +48,7 @@ def test_an_ordinary_application_needs_only_the_flag():
         (deployment("ports: 5"), UNKNOWN, "no valid Pod"),
         (document("NetworkPolicy", "ingress: [{ports: [{port: 80}]}]", "networking.k8s.io/v1"), MUST, "port 20000"),
         (document("EnvoyFilter", "configPatches: []", "networking.istio.io/v1alpha3"), MUST, "counterpart"),
+        (document("EgressNetwork", "trafficPolicy: Deny", "policy.linkerd.io/v1alpha1"), MUST, "counterpart"),
         (document("Link", "targetClusterName: a", "multicluster.linkerd.io/v1alpha1"), DIFFERS, "does not read"),
         (document("Ingress", "ingressClassName: istio", "networking.k8s.io/v1"), MUST, "no Ingress"),
     ],
@@ -51,6 +56,34 @@ def test_an_ordinary_application_needs_only_the_flag():
 def test_what_would_behave_otherwise_is_listed(item, level, words):
     [finding] = review_objects([SHOP, item, deployment()]).findings
     assert finding.level == level and words in finding.text and finding.subject == f"{item['kind']} shop/web"
+
+
+@pytest.mark.parametrize(
+    ("path", "data", "words"),
+    [
+        ("linkerd/linkerd-config", {"values": "proxy: {defaultInboundPolicy: deny}"}, "inbound-policy=deny"),
+        ("istio-system/istio-1-24", {"mesh": "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"}, "is not read"),
+        ("istio-system/istio", {"mesh": "rootNamespace: istio-config"}, "root namespace"),
+    ],
+)
+def test_settings_of_a_mesh_that_would_be_lost_need_a_change(path, data, words):
+    metadata = dict(zip(("namespace", "name"), path.split("/"), strict=True))
+    [finding] = review_objects([{"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}]).findings
+    assert finding.level == MUST and words in finding.text + finding.advice
+
+
+def test_a_pod_that_requires_identities_at_some_ports_is_closed_to_plain_callers():
+    annotations = "annotations: {config.linkerd.io/proxy-require-identity-inbound-ports: '80'}"
+    review = review_objects([SHOP, deployment(metadata=annotations)])
+    assert ["at all ports" in finding.text for finding in review.findings] == [True]
+    pod, _ = admit(
+        review.workloads[0].raw,
+        Injection(image="", servers="", replaces=("istio", "linkerd")),
+        review.workloads[0].namespace,
+    )
+    meta = {metadata_key(key): value for key, value in pod["metadata"]["labels"].items()}
+    policies = select(survey([]).entries.values(), Workload("web", "shop", {**meta, "k8s-namespace": "shop"}))
+    assert mutual_tls_mode(policies, 80) == "strict"
 
 
 def test_pods_outside_the_mesh_are_not_checked():
