@@ -13,6 +13,10 @@ MAIN_SERVICE = "k8s-main-service"
 """Has the value "true" on the one proxy of a Pod as whose service the Pod calls others."""
 DEFAULT_INBOUND_POLICY = "config.linkerd.io/default-inbound-policy"
 """The one annotation of a Pod that policies see, as if it were a label."""
+DEFAULTS = "lictor.io/defaults"
+"""Written by the injection: a label with the name of the entry that has the replaced mesh's defaults."""
+REQUIRES_IDENTITY = "lictor.io/requires-identity"
+"""Written by the injection: a label of the Pods that ask Linkerd for mutual TLS at some ports."""
 CONTAINER_PORTS = "k8s-ports"
 """The named ports of a Pod's containers, such as `grpc=8080,admin=9990`."""
 _KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
@@ -26,6 +30,11 @@ def metadata_key(label: str) -> str:
         return key
     digest = hashlib.sha256(label.encode(errors="replace")).hexdigest()[:16]
     return f"label-{digest}"
+
+
+def shadow_key(key: str) -> str:
+    """Return the key for a Pod's label whose own `key` is taken by other metadata, such as `managed-by`."""
+    return metadata_key(f"label-{key}")
 
 
 def pod_key(uid: str, proxy_port: int) -> str:
