@@ -96,6 +96,7 @@ class TraceRule(Wire, frozen=True):
     default_provider: Provider | None = None
     disabled: bool | None = None
     listener: str = ""
+    no_propagation: bool | None = None
     percent: float | None = None
     provider: Provider | None = None
     tags: dict[str, SpanTag] | None = None

@@ -198,11 +198,7 @@ def _read_tracing(draft: Draft, item: Fields) -> TraceRule | None:
     if not 0 <= (percent or 0) <= 100:
         raise item.refuse("randomSamplingPercentage", "must be between 0 and 100")
     provider = next(iter(_read_providers(draft, item, names[:1], _TRACE_TYPES)), None)
-    for name, usual in (
-        ("disableContextPropagation", False),
-        ("useRequestIdForTraceSampling", True),
-        ("enableIstioTags", False),
-    ):
+    for name, usual in (("useRequestIdForTraceSampling", True), ("enableIstioTags", False)):
         if item.peek(name) is usual:
             item.ignore(name)
     rule = TraceRule(
@@ -211,6 +207,7 @@ def _read_tracing(draft: Draft, item: Fields) -> TraceRule | None:
         default_provider=None if names else next(iter(_default_providers(draft, item, "tracing", _TRACE_TYPES)), None),
         percent=percent,
         disabled=_optional_flag(item, "disableSpanReporting"),
+        no_propagation=_optional_flag(item, "disableContextPropagation"),
         tags=dict(_read_tags(tags)) or None if (tags := item.object("customTags")) is not None else None,
     )
     return rule if provider is not None or not names else None

@@ -22,6 +22,9 @@ from mesh.extensions.telemetry import Log, Provider, SpanTag, Telemetry, merge_l
 from mesh.snapshot.parts import AccessLog, Cluster, Extension
 from model.go.weak_decode import decode_ignoring_unknown
 
+_NO_CONTEXT_PROPAGATION = bytes((13 << 3, 1))
+"""That field set to true; the generated modules lack it."""
+
 _DEFAULT_FORMAT = (
     '[%START_TIME%] "%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%" %RESPONSE_CODE% %RESPONSE_FLAGS% '
     '%RESPONSE_CODE_DETAILS% %CONNECTION_TERMINATION_DETAILS% "%UPSTREAM_TRANSPORT_FAILURE_REASON%" %BYTES_RECEIVED% '
@@ -74,7 +77,13 @@ def add_telemetry(listener: Message, direction: str, extensions: Sequence[Extens
         "custom_tags": [{"tag": name, **_tag(tag, has_environment)} for name, tag in sorted((rule.tags or {}).items())],
         "max_path_tag_length": {"value": rule.provider.max_tag_length or 256},
     }
-    change_http_managers(listener, lambda manager: manager.tracing.CopyFrom(type(manager.tracing)(**settings)))
+
+    def set_tracing(manager: Message) -> None:
+        manager.tracing.CopyFrom(type(manager.tracing)(**settings))
+        if rule.no_propagation:
+            manager.tracing.MergeFromString(_NO_CONTEXT_PROPAGATION)
+
+    change_http_managers(listener, set_tracing)
 
 
 def _log_messages(logs: Sequence[Log], is_http: bool) -> Iterator[Message]:

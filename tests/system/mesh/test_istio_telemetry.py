@@ -13,7 +13,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from tests.mesh.envoy.apps import Handler, HttpServer
 from tests.mesh.wasm.modules import teapot_module
-from tests.support.mesh import Mesh, answers, ask
+from tests.support.mesh import Mesh, Service, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.waiting import until
 
@@ -33,11 +33,12 @@ class World:
         policy = {"Kind": "workload-policy", "Name": "metrics", "Selector": selector, "EnvoyExtensions": extensions}
         agent.json("PUT", "/v1/config", policy)
         upstreams = [{"DestinationName": name, "LocalBindPort": getattr(self, name)} for name in ("web", "db")]
+        self.apps: dict[str, Service] = {}
         for name, port in self.scraped.items():
             proxy: dict[str, Any] = {"Config": {"envoy_prometheus_bind_addr": f"127.0.0.1:{port}"}}
             if name == "shop":
                 proxy["Upstreams"] = upstreams
-            mesh.service(name, proxy=proxy, Meta={**POD, "k8s-workload": f"{name}-v2", "app": name})
+            self.apps[name] = mesh.service(name, proxy=proxy, Meta={**POD, "k8s-workload": f"{name}-v2", "app": name})
         until(lambda: ask(self.web)[0] == 200 and ask(self.db)[0] == 200, logs=lambda: mesh.log("web"))
 
     def extend(self, name: str, *arguments: dict[str, Any]) -> None:
@@ -130,6 +131,9 @@ def test_logs_are_filtered_and_spans_have_tags(world: World, server: tuple[int, 
     until(lambda: ask(world.web, "/fine") and ask(world.web, "/broken") and "GET /broken" in world.mesh.log("web"))
     until(lambda: ask(world.web) and b'"team":"blue"' in b"".join(posted))
     assert "GET /fine" not in world.mesh.log("web")
+    assert "x-b3-traceid" in world.apps["web"].headers
+    world.extend("lictor/telemetry", {"Tracing": [{**tracing, "NoPropagation": True}]}, narrowed)
+    until(lambda: ask(world.web) and "x-b3-traceid" not in world.apps["web"].headers)
 
 
 def test_a_plugin_runs_or_its_calls_are_refused(world: World, server: tuple[int, list[bytes]], tmp_path: Path) -> None:

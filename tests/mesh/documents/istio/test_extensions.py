@@ -58,6 +58,11 @@ def test_providers_come_from_the_settings_of_the_mesh() -> None:
     }
 
 
+def test_the_context_of_traces_can_be_kept_from_requests() -> None:
+    (rule,) = arguments("Telemetry", "tracing: [{disableContextPropagation: true}]")["Tracing"]
+    assert rule["NoPropagation"] is True
+
+
 def test_a_plugin_keeps_its_settings() -> None:
     wasm = f"url: 'https://a.example/b.wasm', sha256: {CHECKSUM}, pluginConfig: {{a: 1}}, failStrategy: FAIL_OPEN"
     wasm += ", vmConfig: {env: [{name: A, value: b}, {name: POD_NAME, valueFrom: HOST}]}"
@@ -97,7 +102,7 @@ def test_images_and_urls_without_a_checksum_are_translated(spec: str, expected: 
         ("Telemetry", "tracing: [{providers: [{name: logs}]}]", "has 'logs', which is not one of", False),
         ("Telemetry", "accessLogging: [{filter: {expression: 'a b'}}]", "so all calls are logged", True),
         ("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: upstream_peer.app}}}]}]", "reads upst", True),
-        ("Telemetry", "tracing: [{disableContextPropagation: true}]", "Propagation has no counterpart", True),
+        ("Telemetry", "tracing: [{enableIstioTags: true}]", "enableIstioTags has no counterpart", True),
         ("WasmPlugin", "url: 'oci://a.example/B'", "spec.url must name an image", False),
         ("WasmPlugin", "url: 'ftp://a.example/b'", "spec.url must be a URL", False),
         ("WasmPlugin", "url: 'https://a.example/b', sha256: ab", "spec.sha256 must be 64", False),
