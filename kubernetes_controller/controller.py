@@ -304,7 +304,8 @@ class Controller:
             backends,
             installed,
         )
-        documents, coverage = Documents(self._api), Coverage(replacement, lambda: entries.trigger())
+        documents = Documents(self._api, reads_revisions=self._settings.gateways)
+        coverage = Coverage(replacement, lambda: entries.trigger())
         protocols = ProtocolSync(
             self._cluster,
             self._events,

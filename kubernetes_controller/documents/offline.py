@@ -11,7 +11,7 @@ from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.owners import Trust, parse_trusted
 from kubernetes_controller.documents.submission import encode_submission
 from kubernetes_controller.documents.translation import Cluster, reference_to, translate_cluster
-from kubernetes_controller.documents.watches import SETTINGS, MeshConfigMap
+from kubernetes_controller.documents.watches import MeshConfigMap
 from kubernetes_controller.gateways.backends import Backends
 from kubernetes_controller.gateways.certificates import CertificateChecks
 from kubernetes_controller.gateways.gateways import Binding, GatewayBinder
@@ -144,8 +144,7 @@ def _read_documents(objects: Iterable[Mapping[str, Any]], problems: list[Problem
         if group and is_watched(group, kind):
             yield from _decode(item, Resource, problems)
         elif (group, kind) == ("", "ConfigMap"):
-            settings = _decode(item, MeshConfigMap, [])
-            yield from (found for found in settings if found.metadata.key in dict(SETTINGS.values()))
+            yield from (found for found in _decode(item, MeshConfigMap, []) if found.spec)
 
 
 def _list_unattached(binding: Binding) -> Iterator[Problem]:

@@ -23,30 +23,34 @@ MIGRATE = f"{GROUP}/migrate-entry"
 FINALIZER = f"finalizers.{GROUP}"
 """The finalizer that consul-k8s leaves on documents, which would block their deletion."""
 CONFIG_MAPS = "/api/v1/configmaps"
-SETTINGS = {
-    "istio.io": ((ISTIO_ROOT, mesh_config.CONFIG_MAP), mesh_config.KEY),
-    "policy.linkerd.io": (linkerd_defaults.CONFIG_MAP, linkerd_defaults.KEY),
-}
-"""By the end of an API group: the ConfigMap with the settings of its mesh, and their key in it."""
 
 
 class MeshConfigMap(Resource, frozen=True):
-    """One of the `SETTINGS`, whose `spec` is the part of its data that is translated."""
+    """A ConfigMap, whose `spec` is the part of its data with a mesh's settings; that is empty for any other."""
 
     data: Mapping[str, str] = {}
 
     def __post_init__(self) -> None:
-        key = dict(SETTINGS.values()).get(self.metadata.key, "")
+        namespace, name = self.metadata.key
+        is_istio = namespace == ISTIO_ROOT and name.partition("-")[0] == mesh_config.CONFIG_MAP
+        key = mesh_config.KEY if is_istio else linkerd_defaults.KEY * (self.metadata.key == linkerd_defaults.CONFIG_MAP)
         force_setattr(self, "kind", "ConfigMap")
         force_setattr(self, "api_version", "v1")
-        force_setattr(self, "spec", {key: self.data.get(key, "")})
+        force_setattr(self, "spec", {key: self.data[key]} if key in self.data else {})
+        force_setattr(self, "data", {})
+
+
+def _is_document(resource: Resource | None) -> bool:
+    return resource is not None and (bool(resource.spec) or not isinstance(resource, MeshConfigMap))
 
 
 class Documents:
     """A local copy of all documents."""
 
-    def __init__(self, api: KubernetesApi) -> None:
+    def __init__(self, api: KubernetesApi, reads_revisions: bool = False) -> None:
+        """With `reads_revisions` it may list all ConfigMaps, and so finds those of Istio's revisions."""
         self._api = api
+        self._istio_settings = "" if reads_revisions else mesh_config.CONFIG_MAP
         self._definitions = Informer(api, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", Definition)
         self._kinds: dict[str, Informer[Resource]] = {}
         """By the path of their collection."""
@@ -56,7 +60,7 @@ class Documents:
 
     def __iter__(self) -> Iterator[tuple[str, Resource]]:
         """Yield each document with the path of its kind."""
-        return ((path, resource) for path, kind in list(self._kinds.items()) for resource in kind)
+        return ((path, item) for path, kind in list(self._kinds.items()) for item in kind if _is_document(item))
 
     def of_kind(self, path: str) -> Iterator[Resource]:
         """Return the documents of the kind at a path."""
@@ -111,19 +115,24 @@ class Documents:
                 informer.synced.set()  # Nothing has to wait for them.
             tasks = self._watches[new] = Tasks(log)
             tasks.keep(f"watching {new}", lambda: self._watch(informer))
-        for ending, (key, _) in SETTINGS.items():
-            if after is not None and f".{after.spec.group}".endswith(f".{ending}"):
-                self._watch_settings(*key)
+        if after is not None and after.spec.group.endswith(".istio.io"):
+            self._watch_settings(ISTIO_ROOT, self._istio_settings)
+        elif after is not None and after.spec.group == "policy.linkerd.io":
+            self._watch_settings(*linkerd_defaults.CONFIG_MAP)
 
     def _watch_settings(self, namespace: str, name: str) -> None:
-        selector = f"metadata.namespace={namespace},metadata.name={name}"
+        selector = f"metadata.namespace={namespace}" + (f",metadata.name={name}" if name else "")
         if (path := f"{CONFIG_MAPS}?{selector}") not in self._kinds:
             settings: Informer[Resource] = Informer(self._api, CONFIG_MAPS, MeshConfigMap, fieldSelector=selector)
             self._kinds[path], self._watches[path] = settings, Tasks(log)
-            self._watches[path].keep(f"watching the settings in {namespace}/{name}", lambda: self._watch(settings))
+            self._watches[path].keep(f"watching the settings in {namespace}", lambda: self._watch(settings))
 
     async def _watch(self, informer: Informer[Resource]) -> None:
-        with informer.subscribe(self._notify):
+        def notify(before: Resource | None, after: Resource | None) -> None:
+            if _is_document(before) or _is_document(after):
+                self._notify(before, after)
+
+        with informer.subscribe(notify):
             await informer.run()
 
     def _notify(self, before: Resource | None, after: Resource | None) -> None:

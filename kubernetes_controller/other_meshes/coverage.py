@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from kubernetes_controller.client.objects import Pod, Resource
-from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD, USUAL_SWITCH
+from kubernetes_controller.client.objects import Metadata, Pod, Resource
+from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD, OFF, USUAL_SWITCH, find_switches
 from kubernetes_controller.other_meshes.takeover import Replacement, other_proxy
 from kubernetes_controller.pods.annotations import STATUS
 from mesh.documents.names import ISTIO_ROOT
@@ -77,4 +77,6 @@ def _classify(pod: Pod | None) -> tuple[str, _Labels | None] | None:
     if pod is None or pod.status.phase in ("Succeeded", "Failed") or pod.spec.host_network:
         return None
     has_proxy = STATUS in pod.metadata.annotations or other_proxy(pod)
+    if not has_proxy and any(switch.mode == OFF for switch in find_switches(pod.metadata, Metadata())):
+        return None  # It has opted out.
     return pod.metadata.namespace, None if has_proxy else frozenset(pod.metadata.labels.items())

@@ -32,3 +32,9 @@ def test_a_policy_has_a_remark_until_its_last_pod_without_a_proxy_is_gone():
     coverage.update(None, INJECTED)
     coverage.update(PLAIN, None)
     assert changes and not any(remark for item in covering for remark in coverage.describe(item))
+
+
+def test_a_pod_that_opts_out_causes_no_remark():
+    coverage = Coverage(Replacement(), lambda: None)
+    coverage.update(None, Pod(Metadata("job", "shop", labels={"sidecar.istio.io/inject": "false"})))
+    assert not any(coverage.describe(policy("shop")))

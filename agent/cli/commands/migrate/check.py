@@ -104,7 +104,8 @@ def _check_kubernetes(flags: Flags) -> int:
 
     if flags["data-dir"] or (flags["kubeconfig"] and flags.arguments):
         return fail("Check either manifests or a Kubernetes cluster, without -data-dir")
-    objects, findings = read_manifests(flags.arguments) if flags.arguments else read_cluster(flags["kubeconfig"])
+    names, namespace = flags.arguments, flags["default-namespace"]
+    objects, findings = read_manifests(names, namespace) if names else read_cluster(flags["kubeconfig"])
     review = review_objects(objects)
     findings += review.findings
     code = exit_code(findings)

@@ -22,6 +22,10 @@ _COLLECTIONS = {
     "batch/v1": ("CronJob",),
     "networking.k8s.io/v1": ("NetworkPolicy", "Ingress"),
 }
+_CLUSTER_KINDS = ("Namespace", "GatewayClass")
+"""The kinds without a namespace that are checked."""
+_NAMELESS_KINDS = ("Kustomization", "Component")
+"""The inputs of tools, which are not applied."""
 _PLURALS = {"NetworkPolicy": "networkpolicies", "Ingress": "ingresses"}
 
 
@@ -48,9 +52,12 @@ def _list_files(top: Path, suffixes: Sequence[str] = _YAML) -> Iterator[Path]:
             yield path
 
 
-def read_manifests(names: Sequence[str]) -> tuple[Objects, list[Finding]]:
-    """Return the objects in files and below directories, and a finding for each file that cannot be read."""
-    objects: Objects = []
+def read_manifests(names: Sequence[str], namespace: str = "") -> tuple[Objects, list[Finding]]:
+    """Return the objects in files and below directories, and a finding for each file that cannot be read.
+
+    Those without a namespace are in `namespace`, as with `kubectl apply -n`. Of two with one name, the later counts.
+    """
+    objects: dict[tuple[str, ...], tuple[str, dict[str, Any]]] = {}
     findings = []
     for name in names:
         for file in map(str, _list_files(Path(name), (*_YAML, ".json"))) if Path(name).is_dir() else (name,):
@@ -60,10 +67,25 @@ def read_manifests(names: Sequence[str]) -> tuple[Objects, list[Finding]]:
                 advice = "Render templates first: helm template … | lictor migrate check -"
                 findings.append(Finding(UNKNOWN, file, str(error).removeprefix(f"Failed to load {file}: "), advice))
                 continue
-            objects += [value for value in values if isinstance(value, dict) and "apiVersion" in value]
+            for value in (value for value in values if isinstance(value, dict) and "apiVersion" in value):
+                kind, metadata = str(value.get("kind")), value.get("metadata")
+                if kind == "IstioOperator" and isinstance(metadata or {}, dict):  # istioctl needs no name.
+                    metadata = value["metadata"] = {"name": "istio", "namespace": "istio-system", **(metadata or {})}
+                if not isinstance(metadata, dict) or not metadata.get("name"):
+                    if kind not in _NAMELESS_KINDS:
+                        findings.append(Finding(UNKNOWN, file, f"has an object of the kind {kind} without a name"))
+                    continue
+                if namespace and kind not in _CLUSTER_KINDS and not metadata.get("namespace"):
+                    metadata["namespace"] = namespace
+                path = f"{metadata.get('namespace') or 'default'}/{metadata['name']}"
+                key = str(value["apiVersion"]).rpartition("/")[0], kind, path
+                if key in objects and objects[key][1] != value:
+                    text = f"differs in {objects[key][0]} and {file}, and only the second was checked"
+                    findings.append(Finding(UNKNOWN, f"{kind} {path}", text, "Check one version at a time."))
+                objects[key] = file, value
     if not objects and not findings:
         raise CommandError(f"Error: there are no manifests in {', '.join(names)}")
-    return objects, findings
+    return [value for _, value in objects.values()], findings
 
 
 def read_cluster(kubeconfig: str) -> tuple[Objects, list[Finding]]:

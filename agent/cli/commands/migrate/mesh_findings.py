@@ -22,10 +22,11 @@ from mesh.documents.names import ISTIO_ROOT
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
 
 _SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
-_ISTIO_USER, _LINKERD_USER = 1337, 2102
+_PROXY_USERS = {switches.ISTIO: 1337, switches.LINKERD: 2102}
 _PROXY_API = re.compile(r"(?:localhost|127\.0\.0\.1):(?:15000|15020|15021|4191)\b|\blinkerd-await\b")
 _RESTRICTING = ("EnvoyFilter", "EgressNetwork", "HTTPLocalRateLimitPolicy")
 """Kinds without a counterpart that may restrict calls."""
+_IS_RUN = "gets Pods and a load balancer of its own, in lictor's namespace"
 _Object = Mapping[str, Any]
 
 
@@ -88,6 +89,8 @@ def review_objects(objects: Sequence[_Object]) -> Review:
         findings += _check_network(item, about, meshed)
     findings += _check_settings(valid, namespaces)
     findings += _check_documents([item for item, _ in valid], workloads)
+    idle = {finding.subject for finding in findings if finding.text == gateways.NOT_RUN}
+    findings = [item for item in dict.fromkeys(findings) if item.text != _IS_RUN or item.subject not in idle]
     flags = [*(f"-replace={mesh}" for mesh in sorted(meshes)), *(["-proxies=both"] if is_ambient else [])]
     return Review(flags, workloads, findings)
 
@@ -147,9 +150,13 @@ def _check_workload(workload: Workload) -> Iterator[Finding]:
     users = {str(item.get("securityContext", {}).get("runAsUser")) for item in (raw["spec"], *containers)}
     if str(USER) in users:
         yield Finding(MUST, subject, f"runs as the user {USER} of lictor's proxy, whose connections bypass the mesh")
-    for user in (user for user in (_ISTIO_USER, _LINKERD_USER) if str(user) in users):
+    meshes = {switch.mesh for switch in switches.find_switches(pod.metadata, namespace)} or switches.MESHES
+    for user in (_PROXY_USERS[mesh] for mesh in sorted(meshes) if str(_PROXY_USERS[mesh]) in users):
         advice = f"To keep them outside, set {PREFIX}transparent-proxy-exclude-uids."
         yield Finding(DIFFERS, subject, f"connections of the user {user} no longer bypass the proxy", advice)
+    if {**namespace.annotations, **pod.metadata.annotations}.get(switches.LINKERD_INJECT) == "ingress":
+        advice = "Let the ingress controller call the addresses of Services."
+        yield Finding(DIFFERS, subject, "gets an ordinary proxy, which does not route by l5d-dst-override", advice)
     if match := _PROXY_API.search(
         str([(item.get("command"), item.get("args"), item.get("lifecycle")) for item in containers])
     ):
@@ -188,11 +195,8 @@ def _check_settings(
             if policy != linkerd_defaults.OPEN and not is_kept:
                 advice = f"Before that: kubectl annotate namespace lictor {DEFAULT_INBOUND_POLICY}={policy}"
                 yield Finding(MUST, subject, f"has the default policy {policy}, until Linkerd is uninstalled", advice)
-        elif name.partition("-")[0] == mesh_config.CONFIG_MAP and mesh_config.KEY in keys:
-            read = maps.get((ISTIO_ROOT, mesh_config.CONFIG_MAP))
-            if not isinstance(read, dict) or read.get(mesh_config.KEY) != keys[mesh_config.KEY]:
-                advice = f"Copy the settings that you use to {ISTIO_ROOT}/{mesh_config.CONFIG_MAP}."
-                yield Finding(DIFFERS if read else MUST, subject, "has settings of Istio, and is not read", advice)
+        elif namespace != ISTIO_ROOT and name.partition("-")[0] == mesh_config.CONFIG_MAP and mesh_config.KEY in keys:
+            yield Finding(MUST, subject, "has settings of Istio, and is not read", f"Copy it to {ISTIO_ROOT}.")
 
 
 def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator[Finding]:
@@ -215,7 +219,7 @@ def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator
     elif kind == "Gateway" and spec.get("gatewayClassName") == "istio-waypoint":
         yield Finding(DIFFERS, subject, "is not run: lictor's proxies apply routes and policies themselves")
     elif _is_gateway_of_istio(item):
-        yield Finding(DIFFERS, subject, "gets Pods and a load balancer of its own, in lictor's namespace")
+        yield Finding(DIFFERS, subject, _IS_RUN)
 
 
 def _is_gateway_of_istio(item: _Object) -> bool:

@@ -22,6 +22,7 @@ COMMANDS: dict[str, Command] = {
             Flag("back", "Check what a return from lictor to Consul 1.16 would lose.", "bool", False),
             Flag("config-format", "Format of the files, regardless of their names.", names="|hcl|json|"),
             Flag("data-dir", "Data directory of a stopped Consul server, to check as well.", names="file"),
+            Flag("default-namespace", "Namespace of the manifests that name none, as in kubectl apply -n."),
             FORMAT,
             Flag("kubeconfig", "Kubeconfig file of the cluster to check. By default, kubectl's.", names="file"),
             Flag("kubernetes", "Check a Kubernetes cluster, or the given manifests, and not Consul.", "bool", False),

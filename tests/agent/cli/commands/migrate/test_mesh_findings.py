@@ -14,6 +14,7 @@ from mesh.policies.selection import Workload, mutual_tls_mode, select
 from mesh.services.labels import metadata_key
 
 SHOP = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {"istio-injection": "enabled"}}}
+ASM = "{selector: {asm: ingressgateway}, servers: [{hosts: ['*'], port: {number: 80, protocol: HTTP}}]}"
 
 
 def document(kind, spec, version="v1", name="web"):
@@ -49,6 +50,8 @@ def test_an_ordinary_application_needs_only_the_flag():
         (document("NetworkPolicy", "ingress: [{ports: [{port: 80}]}]", "networking.k8s.io/v1"), MUST, "port 20000"),
         (document("EnvoyFilter", "configPatches: []", "networking.istio.io/v1alpha3"), MUST, "counterpart"),
         (document("EgressNetwork", "trafficPolicy: Deny", "policy.linkerd.io/v1alpha1"), MUST, "counterpart"),
+        (document("Gateway", ASM, "networking.istio.io/v1"), MUST, "is not run"),
+        (deployment(metadata="annotations: {linkerd.io/inject: ingress}"), DIFFERS, "l5d-dst-override"),
         (document("Link", "targetClusterName: a", "multicluster.linkerd.io/v1alpha1"), DIFFERS, "does not read"),
         (document("Ingress", "ingressClassName: istio", "networking.k8s.io/v1"), MUST, "no Ingress"),
     ],
@@ -62,8 +65,8 @@ def test_what_would_behave_otherwise_is_listed(item, level, words):
     ("path", "data", "words"),
     [
         ("linkerd/linkerd-config", {"values": "proxy: {defaultInboundPolicy: deny}"}, "inbound-policy=deny"),
-        ("istio-system/istio-1-24", {"mesh": "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"}, "is not read"),
-        ("istio-system/istio", {"mesh": "rootNamespace: istio-config"}, "root namespace"),
+        ("istio-config/istio", {"mesh": "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"}, "is not read"),
+        ("istio-system/istio-1-24", {"mesh": "rootNamespace: istio-config"}, "root namespace"),
     ],
 )
 def test_settings_of_a_mesh_that_would_be_lost_need_a_change(path, data, words):
@@ -96,6 +99,20 @@ def test_a_restricted_ambient_namespace_needs_a_change_and_node_proxies():
     review = review_objects([{**SHOP, "metadata": {"name": "shop", "labels": labels}}, deployment()])
     assert review.flags == ["-replace=istio", "-proxies=both"]
     assert [(one.level, "NET_ADMIN" in one.text) for one in review.findings] == [(MUST, True)]
+
+
+def test_files_are_named_for_objects_without_a_name_or_with_two_versions(tmp_path):
+    service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: %d}]}}"
+    for name, text in {
+        "a": service % 1,
+        "b": service % 1,
+        "c": service % 2,
+        "d": "{apiVersion: v1, kind: Pod}",
+    }.items():
+        (tmp_path / f"{name}.yaml").write_text(f"---\n{text}")
+    [found], (twice, nameless) = read_manifests([str(tmp_path)], "shop")
+    assert (found["metadata"]["namespace"], found["spec"]["ports"]) == ("shop", [{"port": 2}])
+    assert twice.subject == "Service shop/web" and "b.yaml and" in twice.text and nameless.subject.endswith("d.yaml")
 
 
 def test_an_unreadable_file_does_not_hide_the_others(tmp_path):
