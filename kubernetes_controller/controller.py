@@ -58,6 +58,7 @@ from kubernetes_controller.services.importer import ServiceImporter
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import Informers
 from kubernetes_controller.services.sync import ServiceSync
+from kubernetes_controller.services.unproxied import UnproxiedPods
 from kubernetes_controller.webhook import (
     AUTHORITY,
     KEY,
@@ -291,6 +292,7 @@ class Controller:
                 await _retry(lambda: allow_gateways(self._cluster, method, namespace, keeper.is_in_use()))
         backends = gateways.backends if gateways is not None else None
         installed = InstalledGateways(self._cluster, identities, policies, namespace)
+        unproxied = UnproxiedPods(meshed) if replacement.meshes else None
         service_sync = ServiceSync(
             self._sources,
             self._cluster,
@@ -303,6 +305,7 @@ class Controller:
             meshed,
             backends,
             installed,
+            unproxied,
         )
         documents = Documents(self._api, reads_revisions=self._settings.gateways)
         coverage = Coverage(replacement, lambda: entries.trigger())
@@ -343,6 +346,7 @@ class Controller:
             ensure_namespace=keeper.ensure,
             former_owner=identities.owner,
             warn_move=keeper.warn,
+            unproxied=unproxied,
         )
         self._namespace_map.on_change.append(lambda name: entries.trigger())
         await _retry(identities.refresh)

@@ -199,7 +199,7 @@ def _describe(proxy: NodeService) -> facts.PodService:
 async def _test_endpoints(snapshot: Snapshot, query: facts.ProxyQuery) -> dict[str, str]:
     """Return the endpoints of a query that a proxy calls and cannot reach, with the reasons."""
     known = {
-        format_address(endpoint.address, endpoint.port): cluster.tls
+        format_address(endpoint.address, endpoint.port): None if endpoint.is_unproxied else cluster.tls
         for cluster in snapshot.clusters
         for endpoint in snapshot.endpoints.get(cluster.name, cluster.endpoints)
     }

@@ -6,6 +6,7 @@ from typing import Any
 
 from kubernetes_controller.client.informer import Key, Objects
 from kubernetes_controller.client.objects import Service
+from kubernetes_controller.documents.aliases import follow_aliases
 from kubernetes_controller.documents.moves import Moves
 from kubernetes_controller.documents.owners import Owners
 from kubernetes_controller.documents.protocols import port_protocol
@@ -154,11 +155,15 @@ class ClusterNames(Names):
     def port(self, namespace: str, name: str, port: int | str) -> Port | None:
         """Return a port of a Kubernetes Service; None if there is no such Service. Raises Unresolved."""
         service = self._services.get((namespace, name))
-        return None if service is None else resolve_port(service, port, self._mesh_services.ports((namespace, name)))
+        if service is None:
+            return None
+        service = follow_aliases(service, self._services) if self._replaced else service
+        return resolve_port(service, port, self._mesh_services.ports(service.metadata.key))
 
     def port_numbers(self, namespace: str, name: str) -> list[int]:
         """Return the TCP ports of a Kubernetes Service."""
         service = self._services.get((namespace, name))
+        service = follow_aliases(service, self._services) if service is not None and self._replaced else service
         return [port.port for port in service.spec.ports if port.protocol == "TCP"] if service is not None else []
 
     def services(self, namespace: str) -> list[tuple[str, str]]:

@@ -183,7 +183,7 @@ class ProtocolSync:
             raise
         present = {row["Name"]: row for row in rows}
         # A namespace's other Services are declared too: routes may lead to them before they have Pods.
-        is_in_mesh = any(self._mesh_services.name(service.metadata.key) for service, _ in wanted.values())
+        is_in_mesh = any(self._mesh_services.is_called(service.metadata.key) for service, _ in wanted.values())
         refusals = []
         for name in sorted(wanted.keys() | present.keys()):
             (service, declared), row = wanted.get(name, (None, {})), present.get(name, {})

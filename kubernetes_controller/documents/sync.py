@@ -39,6 +39,7 @@ from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import PodTemplates
 from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.unproxied import UnproxiedPods
 from mesh.documents import smi
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
@@ -105,6 +106,7 @@ class ConfigEntrySync:
         warn_move: Callable[[str, str], Awaitable[object]] | None = None,
         pinned: Collection[str] = (),
         remarks: Remarks = lambda resource: (),
+        unproxied: UnproxiedPods | None = None,
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
         namespace `home` may configure any service; without ACLs, so may all that share its namespace of lictor.
@@ -112,7 +114,7 @@ class ConfigEntrySync:
         `ensure_namespace` creates lictor's namespace for one of Kubernetes, and returns why it cannot, or "".
         `list_trusted` returns further namespaces that may have consul-k8s' documents for the whole mesh.
         `former_owner` is `Moves.owner`, and `warn_move` reports what a namespace's move needs from the operator.
-        `pinned` is `ProtocolSync.refused`.
+        `pinned` is `ProtocolSync.refused`. `unproxied` is told which Services without proxies the documents need.
         """
         self._documents = documents
         self._cluster = cluster
@@ -129,6 +131,7 @@ class ConfigEntrySync:
         self._moves = Moves(self._namespaces, former_owner)
         self._warn_move = warn_move
         self._gateways = gateways
+        self._unproxied = unproxied
         self._pods = pods
         self._grants = grants
         self._has_accounts = has_accounts
@@ -166,6 +169,7 @@ class ConfigEntrySync:
             and (
                 service.spec.selector,
                 service.spec.ports,
+                service.spec.external_name,
                 service.metadata.labels,
                 traffic_annotations(service.metadata.annotations),
             )
@@ -281,6 +285,8 @@ class ConfigEntrySync:
         versions = self._list_versions(entries)
         if self._gateways is not None:
             await self._gateways.backends.require_ports(translation.ports)
+        if self._unproxied is not None:
+            await self._unproxied.require(translation.needs)
         obstacles = {name: await self._ensure_namespace(name) for name in sorted(translation.namespaces)}
         problems = [
             item._replace(reason=f"{item.reason}: {obstacle}")
@@ -292,6 +298,8 @@ class ConfigEntrySync:
         if is_refused and self._has_acls:
             await self._withdraw_foreign(draft)
         await self._assign_addresses(translation.addresses)
+        if self._unproxied is not None:
+            self._unproxied.set_needs(translation.needs)
         problems += [*translation.foreign, *(problem for _, problem in self._withdrawn.values())]
         problems += binding.problems if binding is not None else ()
         problems += await self._statuses.list_remarks(resources)

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Namespace, Pod, Resource, Service
 from kubernetes_controller.documents import linkerd_defaults
+from kubernetes_controller.documents.aliases import alias_document, is_alias, list_ineffective
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
@@ -17,6 +18,7 @@ from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.unproxied import Needs
 from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
 from mesh.documents.names import Names
@@ -32,6 +34,7 @@ from mesh.documents.translation import (
 )
 from mesh.entries.references import chained_services
 from mesh.naming import service_label, split_label
+from mesh.policies.selection import REGISTRY_ONLY
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import qualified
@@ -69,7 +72,7 @@ class ClusterTranslation(NamedTuple):
 
     documents: list[SourceDocument]
     foreign: list[Problem]
-    """Why the other documents are left out."""
+    """Why the other documents are left out, and remarks that only the cluster can make."""
     addresses: dict[str, str]
     """The cluster IPs of services that may have no Pods."""
     ports: Ports
@@ -82,6 +85,8 @@ class ClusterTranslation(NamedTuple):
     """The services whose entries matter to the documents."""
     names: Names
     owners: Owners
+    needs: Needs = Needs()
+    """What sidecars must know of the Services without proxies."""
 
 
 def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
@@ -145,6 +150,11 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
     owners = Owners(cluster.namespaces, cluster.services.get, cluster.owner_of, cluster.home, trust)
     names = names_for(owners)
     written, translation = _survey(documents, names)
+    aliases = {names.service(*item.metadata.key): item for item in _list_routed(translation, cluster, names)}
+    if aliases := {label: item for label, item in aliases.items() if is_alias(item)}:
+        added = {item.metadata.key: alias_document(item, cluster.services) for item in aliases.values()}
+        documents = [*(item for item in documents if _service_key(item) not in added), *added.values()]
+        written, translation = _survey(documents, names)
     if cluster.has_acls:
         owners = owners.with_documented_services(translation)
     foreign: list[Problem] = []
@@ -161,6 +171,12 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
                 break
             foreign += problems.values()
             documents = [document for position, document in enumerate(documents) if position not in problems]
+    foreign += list_ineffective(translation, aliases)
+    policies = (*(item.entry for item in translation.entries), *cluster.entries.values())
+    needs = Needs(
+        frozenset(item.metadata.key for item in _list_routed(translation, cluster, names)),
+        any(getattr(item, "egress", None) and item.egress.outbound_policy == REGISTRY_ONLY for item in policies),
+    )
     filled = {entry.key.namespace for entry in translation.entries} - {""}
     present = {item.metadata.namespace for item in cluster.pods}
     present |= {document.namespace for entry in translation.entries for document in entry.documents}
@@ -174,7 +190,25 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         consulted | {label for entry in translation.entries for label in _list_services(entry)},
         names,
         owners,
+        needs,
     )
+
+
+def _service_key(document: Mapping[str, Any]) -> tuple[str, str] | None:
+    about = document["metadata"]
+    return (about["namespace"], about["name"]) if document["kind"] == "Service" else None
+
+
+def _list_routed(translation: Translation, cluster: Cluster, names: Names) -> list[Service]:
+    """Return the Services that routes and rules for callers name, if lictor replaces another mesh."""
+    labels = {
+        label
+        for entry in (translation.entries if cluster.replaced else ())
+        if entry.key.kind in ROUTING_KINDS
+        or (entry.key.kind == EntryKind.SERVICE_DEFAULTS and entry.entry.envoy_extensions)
+        for label in _list_services(entry)
+    }
+    return [item for item in cluster.services if names.service(*item.metadata.key) in labels] if labels else []
 
 
 def _survey(documents: Sequence[Any], names: Names) -> tuple[list[SourceDocument], Translation]:

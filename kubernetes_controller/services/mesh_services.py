@@ -28,6 +28,9 @@ class MeshServices:
         """None for Pods that are not ready."""
         self._ready: dict[Key, Counter[_Instance]] = {}
         self._services: dict[Key, _Instance] = {}
+        self._unproxied: dict[Key, frozenset[str]] = {}
+        """The named ports of the Services that have endpoints without a proxy."""
+        self._routed: frozenset[Key] = frozenset()
         self.on_update: list[Callable[[Key], None]] = []
         """Called with a Service whose name or ports have changed."""
         self.synced = asyncio.Event()
@@ -53,8 +56,32 @@ class MeshServices:
             self._services.pop(key, None)
         if self._services.get(key) != before:
             self._on_change()
-            for callback in self.on_update:
-                callback(key)
+            self._notify(key)
+
+    def set_unproxied(self, key: Key, ports: frozenset[str] | None) -> None:
+        """Record the named ports of a Service with endpoints that have no proxy; None if it has no such endpoints."""
+        before, ports_before = self.is_called(key), self.ports(key)
+        self._unproxied.pop(key, None)
+        if ports is not None:
+            self._unproxied[key] = ports
+        if key in self._routed and (before, ports_before) != (self.is_called(key), self.ports(key)):
+            self._notify(key)
+            if ports_before != self.ports(key):
+                self._on_change()
+
+    def set_routed(self, keys: frozenset[Key]) -> None:
+        """Record the Services that documents name."""
+        changed, self._routed = keys ^ self._routed, keys
+        for key in changed & self._unproxied.keys():
+            self._notify(key)
+
+    def _notify(self, key: Key) -> None:
+        for callback in self.on_update:
+            callback(key)
+
+    def is_called(self, key: Key) -> bool:
+        """Return whether proxies route the calls to a Service: it is in the mesh, or documents name it."""
+        return bool(self.name(key)) or (key in self._routed and key in self._unproxied)
 
     def name(self, key: Key) -> str:
         """Return the mesh name of a Service; "" if it is not in the mesh."""
@@ -62,7 +89,7 @@ class MeshServices:
 
     def ports(self, key: Key) -> frozenset[str]:
         """Return the named ports of a Service's mesh service, without the default one."""
-        return self._services[key].ports if key in self._services else frozenset()
+        return self._services[key].ports if key in self._services else self._unproxied.get(key, frozenset())
 
 
 def _ready_instances(registrations: Registrations) -> Iterator[_Instance]:

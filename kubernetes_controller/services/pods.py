@@ -158,6 +158,10 @@ class PodSync:
         """Return the Services whose slices name a Pod."""
         return [(pod[0], listing.service) for listing in self._listings.get(pod, {}).values()]
 
+    def selecting_services(self, pod: Pod) -> list[Key]:
+        """Return the Services whose selectors match a Pod."""
+        return [(pod.metadata.namespace, name) for name in self._selectors.selecting(pod)]
+
     # Registering
 
     async def _register(self, key: Key) -> None:

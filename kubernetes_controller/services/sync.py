@@ -29,6 +29,7 @@ from kubernetes_controller.services.external import ExternalService, Options
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import POD, Informers, PodSync
 from kubernetes_controller.services.registrations import Problem, Registrations
+from kubernetes_controller.services.unproxied import UnproxiedPods
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -51,9 +52,10 @@ class ServiceSync:
         mesh_services: MeshServices,
         gateways: Backends | None = None,
         installed: InstalledGateways | None = None,
+        unproxied: UnproxiedPods | None = None,
     ) -> None:
         """`gateways` adds the registrations that the Gateway API needs, `installed` those of other gateways;
-        `mesh_services` records which Services are in the mesh.
+        `mesh_services` records which Services are in the mesh. With `unproxied`, sidecars learn of Pods without one.
         """
         self._informers = informers
         self._events = events
@@ -64,6 +66,7 @@ class ServiceSync:
         self._mesh_services = mesh_services
         self._gateways = gateways
         self._installed = installed
+        self._unproxied = unproxied
         self._catalog = CatalogWriter(cluster, keeper.kubernetes, keeper.is_enabled, self._requeue_source)
         self.pods = PodSync(informers, self._catalog, events, defaults, identities, policies, keeper, mesh_services)
         self._slices: dict[Key, dict[Key, EndpointSlice]] = {}
@@ -73,6 +76,9 @@ class ServiceSync:
         self._queue = WorkQueue[Key]("registering the Service", self._register)
         if gateways is not None:
             gateways.on_ports_change.append(self._queue.add)
+        if unproxied is not None:
+            unproxied.requeue, unproxied.wait_until_registered = self._requeue_services, self._wait_for_services
+            mesh_services.on_update.append(self._queue.add)
         keeper.on_first_use.append(self._requeue_all)
         keeper.map.on_change.append(lambda namespace: self._requeue_all())  # Others may have its services as upstreams.
 
@@ -83,8 +89,11 @@ class ServiceSync:
 
     def _requeue_all(self) -> None:
         self.pods.requeue()
-        for service in self._informers.services:
-            self._queue.add(service.metadata.key)
+        self._requeue_services(None)
+
+    def _requeue_services(self, keys: Iterable[Key] | None) -> None:
+        for key in (service.metadata.key for service in self._informers.services) if keys is None else keys:
+            self._queue.add(key)
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
         service = after or before
@@ -108,6 +117,10 @@ class ServiceSync:
         pod = after or before
         assert pod is not None
         self.pods.pod_changed(before, after)
+        proxied = after if after is not None and standalone.is_in_mesh(after) else None
+        if self._unproxied is not None and self._unproxied.pod_changed(pod.metadata.key, proxied):
+            for version in filter(None, (before, after)):
+                self._requeue_services(self.pods.selecting_services(version))
         if after is None:
             self._policies.release(pod.metadata.key)  # It may have been a gateway.
         if before is None or not standalone.is_in_mesh(pod):
@@ -133,6 +146,8 @@ class ServiceSync:
             self.pods.queue.add(pod.metadata.key)  # In this order: of several with one name, the oldest gets it.
         self._slices = {}  # After a failure, changes have been missed.
         self.pods.reset()
+        if self._unproxied is not None:
+            self._unproxied.reset()
         with contextlib.ExitStack() as stack:
             for informer, handler in handlers:
                 stack.enter_context(informer.subscribe(handler, present=False))
@@ -154,6 +169,11 @@ class ServiceSync:
             desired, problems = await self._external_registrations(service, slices)
             if self._gateways is not None:
                 desired |= self._gateways.compose_registrations(service, slices, pod_of)
+        if self._unproxied is not None and service is not None:
+            unproxied, obstacles = await self._unproxied_registrations(self._unproxied, service, slices)
+            desired, problems = desired | unproxied, problems + obstacles
+        elif self._unproxied is not None:
+            self._mesh_services.set_unproxied(key, None)
         if self._installed is not None:
             gateways, obstacles = await self._installed.compose_registrations(key, service, slices, pod_of)
             desired, problems = desired | gateways, problems + obstacles
@@ -163,6 +183,26 @@ class ServiceSync:
         await self._catalog.write(source, desired)
         if self._gateways is not None:
             self._gateways.mark_registered(key)
+
+    async def _unproxied_registrations(
+        self, unproxied: UnproxiedPods, service: Service, slices: list[EndpointSlice]
+    ) -> tuple[Registrations, list[Problem]]:
+        """Return what sidecars must know of a Service's endpoints without a proxy.
+
+        They become instances only under a name that no other Kubernetes namespace can mean.
+        """
+        namespace, name = key = service.metadata.key
+        target, name = self._keeper.map.target(namespace), self._mesh_services.name(key) or name
+        is_own = bool(self._mesh_services.name(key)) or self._keeper.map.is_mirrored(namespace)
+        if name.endswith("-sidecar-proxy") or (
+            self._keeper.map.is_shared(target) and self._identities.owner_of(name, namespace)
+        ):
+            is_own = False
+        pod_of = self._informers.pods.get
+        instances, registry = unproxied.compose_registrations(service, slices, pod_of, target if is_own else None)
+        if instances and (reason := await self._keeper.ensure(namespace)):
+            return registry, [Problem(service, reason)]
+        return instances | registry, []
 
     async def _external_registrations(
         self, service: Service, slices: list[EndpointSlice]
@@ -188,6 +228,10 @@ class ServiceSync:
 
     # Comparing
 
+    async def _wait_for_services(self) -> None:
+        while not self._queue.is_idle:
+            await asyncio.sleep(0.02)
+
     async def _wait_until_idle(self) -> None:
         """Wait until every change so far has been written."""
         while not (self._queue.is_idle and self.pods.queue.is_idle):
@@ -199,6 +243,8 @@ class ServiceSync:
         self._mesh_services.synced.set()
         if self._gateways is not None:
             await self._gateways.is_known.wait()
+        if self._unproxied is not None:
+            await self._unproxied.is_known.wait()
         while True:
             await self._wait_until_idle()
             try:

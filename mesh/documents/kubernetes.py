@@ -5,7 +5,12 @@ from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import describe_host
 from mesh.documents.linkerd.annotations import add_service_settings, traffic_annotations
 from mesh.documents.linkerd.servers import translate_namespace, translate_pod
+from mesh.documents.names import Part, service_key
+from mesh.entries.external_hosts import DNS
+from model.structs.config_entries import ExternalHost, ExternalPort
 
+_NOBODY = "~"
+"""No namespace has this name."""
 APP_PROTOCOLS = {
     "http": "",
     "kubernetes.io/ws": "",
@@ -16,10 +21,25 @@ APP_PROTOCOLS = {
 """The request-based `appProtocol` values and their protocols; "" means the service's own, or else http."""
 
 
+def _translate_alias(document: Document, draft: Draft, service: str, host: str, numbers: list[int]) -> None:
+    """Make the routes to a Service of the type ExternalName lead to its host. It claims no calls to that host."""
+    namespace = document.reference.namespace
+    if "." in host and (key := service_key(namespace, host)) is not None:
+        draft.add_part(document, service, Part(draft.names.service(*key), {}))
+        return
+    numbers = numbers or [80, 443]
+    ports = [ExternalPort(number=number, protocol="tcp", resolution=DNS, export_to=[_NOBODY]) for number in numbers]
+    draft.add_external_host(document, service, ExternalHost(host=host, ports=ports, owner=namespace))
+
+
 def _translate_service(document: Document, draft: Draft) -> None:
     key = document.reference.namespace, document.reference.name
     spec, service, part = document.fields.object("spec"), draft.names.service(*key), draft.names.part(*key)
     ports = spec.objects("ports") if spec is not None else []
+    if spec is not None and (host := spec.string("externalName").lower().removesuffix(".")):
+        _translate_alias(document, draft, service, host, [item.integer("port") or 0 for item in ports])
+        document.fields.ignore()
+        return
     has_settings = bool(traffic_annotations(document.annotations))
     if part is not None:
         draft.add_part(document, service, part)

@@ -37,11 +37,11 @@ def guard_endpoints(snapshot: Snapshot, admin: Address, problem: Callable[[str],
 def _filter_endpoints(
     cluster: Cluster, endpoints: tuple[Endpoint, ...], admin: Address, problem: Callable[[str], None]
 ) -> tuple[Endpoint, ...]:
-    if cluster.tls is not None:  # The admin interface completes no handshake.
+    if cluster.tls is not None and not cluster.has_unproxied:  # The admin interface completes no handshake.
         return endpoints
     kept = []
     for endpoint in endpoints:
-        if _may_reach(endpoint, admin):
+        if (cluster.tls is None or endpoint.is_unproxied) and _may_reach(endpoint, admin):
             problem(f"{endpoint.address} port {endpoint.port} is left out of cluster {cluster.name}: {MAY_BE_ADMIN}")
         else:
             kept.append(endpoint)

@@ -9,6 +9,7 @@ from envoy.config.endpoint.v3 import endpoint_pb2
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from envoy.extensions.load_balancing_policies.maglev.v3 import maglev_pb2
 from envoy.extensions.load_balancing_policies.ring_hash.v3 import ring_hash_pb2
+from envoy.extensions.transport_sockets.raw_buffer.v3 import raw_buffer_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 
 from mesh.envoy.http.routes import hash_policy
@@ -33,6 +34,8 @@ _POLICIES = {
 }
 _OVERPROVISIONING = 1_000_000
 """Overprovisioning factor in percent: one healthy endpoint takes all the traffic before any spills over."""
+_UNPROXIED = "unproxied"
+_PLAIN_TEXT = named_config("envoy.transport_sockets.raw_buffer", raw_buffer_pb2.RawBuffer())
 _MAX_RETRIES = 1024
 """Maximum concurrent retries. Envoy's default of 3 is too low with a dead endpoint; routes set per-request limits."""
 HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
@@ -83,6 +86,9 @@ def cluster_message(cluster: Cluster) -> Message:
         message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_AS_DOWNSTREAM)
     if cluster.tls is not None:
         message.transport_socket.CopyFrom(type(message.transport_socket)(**client_socket(cluster.tls)))
+        if cluster.has_unproxied:
+            match = message.transport_socket_matches.add(name=_UNPROXIED, transport_socket=_PLAIN_TEXT)
+            match.match.update({_UNPROXIED: True})
     if cluster.discovery != "static":
         # Without this, Envoy sends to ejected endpoints once half of them are ejected.
         message.common_lb_config.healthy_panic_threshold.value = 1 if cluster.last_resort else 0
@@ -186,6 +192,8 @@ def assignment_message(cluster: str, endpoints: tuple[Endpoint, ...]) -> Message
             )
             if endpoint.alternative:
                 member.endpoint.additional_addresses.add(address=address_message(endpoint.alternative, endpoint.port))
+            if endpoint.is_unproxied:
+                member.metadata.filter_metadata["envoy.transport_socket_match"].update({_UNPROXIED: True})
             member.load_balancing_weight.value = endpoint.weight
     return message
 

@@ -93,6 +93,8 @@ def _add_tunnel_cluster(draft: Draft, cluster: parts.Cluster, port: str) -> part
         tls=cluster.tls and msgspec.structs.replace(cluster.tls, alpn=(parts.tunnel_protocol(port),)),
         limits=parts.Limits(sessions, sessions, sessions),
         custom="",
+        has_unproxied=False,
     )
-    draft.add_cluster(tunnels, draft.endpoints.get(cluster.name))
+    endpoints = draft.endpoints.get(cluster.name)
+    draft.add_cluster(tunnels, endpoints and tuple(item for item in endpoints if not item.is_unproxied))
     return tunnels

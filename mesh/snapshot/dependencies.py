@@ -344,7 +344,7 @@ class Endpoints(Dependency[Instances], frozen=True):
 
     `connect`: their endpoints in the mesh, not those of the service itself. `wan`: by the addresses that they have for
     other datacenters. `filter` is the expression of a subset, `only_passing` leaves out instances with warnings, and
-    `port` those without a port of that name.
+    `port` those without a port of that name. `unproxied` adds the Pods without a proxy.
     """
 
     method = "Health.ServiceNodes"
@@ -356,6 +356,7 @@ class Endpoints(Dependency[Instances], frozen=True):
     wan: bool = False
     peer: str = ""
     port: str = ""
+    unproxied: bool = False
 
     def request(self) -> Query:
         return ServiceSpecificRequest(
@@ -364,6 +365,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             connect=self.connect,
             filter=self.filter,
             peer_name=self.peer,
+            with_unproxied=self.unproxied,
         )
 
     def extract(self, reply: IndexedCheckServiceNodes) -> Instances:

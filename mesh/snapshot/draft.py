@@ -13,8 +13,18 @@ import msgspec
 from mesh.chains import L7_PROTOCOLS
 from mesh.naming import PREPARED_QUERY, gateway_wildcards, local_cluster_name
 from mesh.policies.selection import Workload, select, workload_of
+from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.dependencies import Chain, Dependency, Entry, Instances, Intentions, NamespacesEnabled, Rules
+from mesh.snapshot.dependencies import (
+    Chain,
+    Dependency,
+    Endpoints,
+    Entry,
+    Instances,
+    Intentions,
+    NamespacesEnabled,
+    Rules,
+)
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (
     AppProtocol,
@@ -33,7 +43,7 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
 from model.budget import charge
-from model.kinds import EntryKind
+from model.kinds import EntryKind, ServiceKind
 from model.namespaces import partition_problem, resolve
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ExposePath, Locality, NodeService, Upstream
@@ -236,8 +246,18 @@ class Draft:
         return self.require(Entry(kind, name, self.datacenter, namespace=self.resolve(named)))
 
     def instances(self, dependency: Dependency[Instances]) -> Instances:
-        """Return the result of a dependency on instances."""
+        """Return the result of a dependency on instances, with the Pods without a proxy if this proxy calls those."""
+        is_local = isinstance(dependency, Endpoints) and dependency.connect and not (dependency.peer or dependency.wan)
+        if is_local and self.calls_unproxied:
+            dependency = msgspec.structs.replace(dependency, unproxied=True)
         return self.require(dependency) or Instances(endpoints=None)
+
+    @cached_property
+    def calls_unproxied(self) -> bool:
+        """Whether it is the Envoy of a Pod with a replaced mesh's defaults, or of a gateway on Kubernetes."""
+        key = KUBERNETES_NAMESPACE if self.service.kind == ServiceKind.API_GATEWAY else metadata_key(DEFAULTS)
+        is_meant = key in (self.service.meta or ()) and self.registration.reads_http
+        return is_meant and not self.mesh.transparent_proxy.mesh_destinations_only
 
     def add_cluster(self, cluster: Cluster, endpoints: tuple[Endpoint, ...] | None = ()) -> None:
         """Add a cluster; the first one with a given name wins.

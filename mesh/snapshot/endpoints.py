@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from mesh import naming
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.ports import find_port_number
+from mesh.services.unproxied import is_unproxied
 from mesh.snapshot.parts import Endpoint, WorkloadLabels
 from model.kinds import CONNECT_PROXY, CRITICAL, SERVICE_MAINTENANCE, WARNING
 from model.namespaces import spelled
@@ -37,6 +38,15 @@ def is_ip_address(text: str) -> bool:
     except ValueError:
         return False
     return "%" not in text
+
+
+def is_remote_address(text: str) -> bool:
+    """Return whether a string is an IP address that leads neither to the caller's own ports nor to its link."""
+    if not is_ip_address(text):
+        return False
+    address = ipaddress.ip_address(text)
+    address = getattr(address, "ipv4_mapped", None) or address
+    return not (address.is_loopback or address.is_unspecified or address.is_link_local)
 
 
 def is_address(text: str) -> bool:
@@ -142,10 +152,10 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
             address, port = tagged.address, port if number and service.kind != CONNECT_PROXY else tagged.port or port
         elif not service.address:
             address = (node.tagged_addresses or {}).get("wan") or node.address
-    if not is_reachable(address, port):
+    if not is_reachable(address, port) or (is_unproxied(service) and not is_remote_address(address)):
         return None
     workload = workload_labels(service) if service.meta and WORKLOAD in service.meta else None
-    return Endpoint(address, port, min(weight, MAX_WEIGHT), workload=workload)
+    return Endpoint(address, port, min(weight, MAX_WEIGHT), workload=workload, is_unproxied=is_unproxied(service))
 
 
 def workload_labels(service: NodeService) -> WorkloadLabels:

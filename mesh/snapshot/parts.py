@@ -147,6 +147,8 @@ class Endpoint(Part, frozen=True):
     """Another IP address, which is tried when a connection to the first one fails."""
     workload: WorkloadLabels | None = None
     """That of a Pod."""
+    is_unproxied: bool = False
+    """Whether it is a Pod without a proxy, which is called in plain text if the cluster `has_unproxied`."""
 
 
 class Limits(Part, frozen=True):
@@ -220,6 +222,8 @@ class Cluster(Part, frozen=True):
     """For "original-destination": the port to connect to instead of the original one."""
     is_external: bool = False
     """Whether it leads to an external host."""
+    has_unproxied: bool = False
+    """Whether it may have endpoints without a proxy, to which `tls` does not apply."""
 
     @property
     def service_label(self) -> str:

@@ -29,6 +29,7 @@ from mesh.snapshot.dependencies import (
 )
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.chains import EgressChains, passthrough_chain
+from mesh.snapshot.egress.registry import list_open_addresses
 from mesh.snapshot.egress.scope import Scope
 from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import add_exposed_paths, add_public_listener
@@ -139,7 +140,11 @@ class _TransparentListener:
         chains += refusing
         used_addresses.update(*(chain.addresses for chain in refusing))
         barred = tuple(item for item in permitted.barred if item not in used_addresses and is_ip_address(item))
-        egress = EgressChains(draft, self._trust_domain, self._scope, used_addresses.union(barred)).compose(mesh_ports)
+        used_addresses.update(barred)
+        if listed := list_open_addresses(draft, self._scope, used_addresses.union(permitted.forbidden)):
+            chains.append(msgspec.structs.replace(passthrough_chain(draft), addresses=listed))
+            used_addresses.update(listed)
+        egress = EgressChains(draft, self._trust_domain, self._scope, used_addresses).compose(mesh_ports)
         passthrough = passthrough_chain(draft) if self._scope.passes_through else None
         if barred and (egress or passthrough is not None):
             chains.append(FilterChain(TcpProxy(()), BARRED_STATS, addresses=barred))
@@ -191,7 +196,8 @@ class _TransparentListener:
         if not service.peer:
             instances = self._with_routed_ports(service, instances)
         if not service.peer and not instances.direct and self._allows_direct_calls(service):
-            addresses = {endpoint.address for endpoint in instances.endpoints or () if is_ip_address(endpoint.address)}
+            proxied = (endpoint.address for endpoint in instances.endpoints or () if not endpoint.is_unproxied)
+            addresses = set(filter(is_ip_address, proxied))
             instances = msgspec.structs.replace(instances, direct=tuple(sorted(addresses)))
         if not instances.outside:
             return instances

@@ -459,6 +459,7 @@ class _ChainTranslator:
             last_resort=near_first and not has_failover,
             custom=self._options.custom if self._chain.default else "",
             namespace=stored(target.namespace),
+            has_unproxied=self._has_unproxied(target, endpoints or ()),
             extensions=cluster_extensions(
                 self._draft, target_extensions(self._chain, target), target.service_subset, self._port_of(target)
             ),
@@ -467,6 +468,13 @@ class _ChainTranslator:
             called = ExternalTarget(external, target, self._port_of(target), self._options.dialed)
             cluster = external_cluster(self._draft, cluster, called, self._trust_domain)
         self._draft.add_cluster(cluster, endpoints)
+
+    def _has_unproxied(self, target: DiscoveryTarget, endpoints: Sequence[Endpoint]) -> bool:
+        """Return whether a cluster needs plain text. A sidecar's is prepared, so that no rollout replaces it."""
+        draft = self._draft
+        if self._options.outside or target.peer or target.datacenter != draft.datacenter or not draft.calls_unproxied:
+            return False
+        return draft.service.kind == CONNECT_PROXY or any(item.is_unproxied for item in endpoints)
 
     def _keeps_http_version(self, target: DiscoveryTarget) -> bool:
         """Return whether a sidecar leaves the version to the caller: a port that is declared as HTTP may serve gRPC."""

@@ -93,7 +93,8 @@ class ServiceSpecificRequest(Query, frozen=True):
 
     `health_filter_type` comes from client agents of Consul 1.19 and later: see
     `server.endpoints.discovery.health_filter`. With a `sameness_group`, `Health.ServiceNodes` chooses the first member
-    with a healthy instance; for `only_passing` one with warnings is not.
+    with a healthy instance; for `only_passing` one with warnings is not. With `connect`, `with_unproxied` adds the
+    instances of `mesh.services.unproxied`.
     """
 
     connect: bool = False
@@ -112,6 +113,7 @@ class ServiceSpecificRequest(Query, frozen=True):
     tag_filter: bool = False
     sameness_group: Annotated[str, WIRE_OMIT] = ""
     only_passing: Annotated[bool, WIRE_OMIT] = False
+    with_unproxied: Annotated[bool, WIRE_OMIT] = False
 
 
 class ChecksInStateRequest(Query, frozen=True):

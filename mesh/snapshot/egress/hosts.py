@@ -1,6 +1,5 @@
 """The external hosts that terminating-gateway entries list, and the clusters by which a proxy calls them itself."""
 
-import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Any, Literal, NamedTuple
 
@@ -12,7 +11,7 @@ from mesh.gateways.links import WILDCARD, listed_service
 from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.endpoints import is_address, is_ip_address
+from mesh.snapshot.endpoints import is_address, is_ip_address, is_remote_address
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, TlsVersions
 from model.filter.errors import FilterError
 from model.filter.evaluate import compile_filter
@@ -139,9 +138,7 @@ def _in_subset(draft: Draft, endpoints: Sequence[ExternalEndpoint], expression: 
 def _is_remote(draft: Draft, external: ExternalHost, endpoint: Endpoint, has_tls: bool) -> bool:
     """Return whether an endpoint is no local port of the proxy, which other namespaces must not reach."""
     if is_ip_address(endpoint.address):
-        address = ipaddress.ip_address(endpoint.address)
-        address = getattr(address, "ipv4_mapped", None) or address
-        is_remote = not (address.is_loopback or address.is_unspecified or address.is_link_local)
+        is_remote = is_remote_address(endpoint.address)
     else:  # A name may resolve to anything.
         is_remote = not endpoint.address.startswith("/") and (has_tls or endpoint.port in _WEB_PORTS)
     if is_remote or external.all_namespaces or not external.owner:

@@ -40,6 +40,8 @@ class Scope:
         policy, is_closed = selection.outbound_policy(policies), mesh.transparent_proxy.mesh_destinations_only
         self.passes_through = not is_closed and policy != selection.REGISTRY_ONLY
         """Whether calls to other destinations go where they were dialed."""
+        self.is_registry_only = not is_closed and policy == selection.REGISTRY_ONLY
+        """Whether only calls to Kubernetes' other Services do."""
         self.is_overruled = is_closed and policy == selection.ALLOW_ANY
         """Whether the policy would open what the mesh closes."""
 
@@ -47,8 +49,12 @@ class Scope:
         """Return whether the proxy is configured for a service; `namespace` is in stored form."""
         return self._services.match(spelled(namespace), name)
 
+    def includes_host(self, namespace: str, host: str) -> bool:
+        """Return whether the proxy is configured for a host name that a Kubernetes namespace defines."""
+        return self._hosts.match(namespace, host)
+
     def visible_ports(self, external: ExternalHost) -> list[ExternalPort]:
         """Return the ports of an external host that the proxy is configured for."""
-        is_included = self._hosts.match(external.source or external.owner, external.host)
+        is_included = self.includes_host(external.source or external.owner, external.host)
         ports = external.ports if is_included else None
         return [port for port in ports or () if not port.export_to or self._home in port.export_to]

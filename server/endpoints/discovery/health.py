@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import cast
 
+from mesh.services.unproxied import is_unproxied
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import ServiceName
@@ -128,6 +129,9 @@ def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Wat
         rows, index = find_gateways(store, args.service_name, watch, catalog.namespace)
     elif args.connect:
         rows, index = connect_instances(store, args.service_name, watch, args.peer_name, catalog.namespace)
+        if args.with_unproxied and not args.peer_name:
+            own, changed = catalog.service_instances(args.service_name, watch)
+            rows, index = [*rows, *(row for row in own if is_unproxied(row.service))], max(index, changed)
     else:
         rows, index = catalog.service_instances(args.service_name, watch)
         group_index = 0 if args.peer_name else default_group_index(store, watch)

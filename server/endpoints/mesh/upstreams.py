@@ -11,7 +11,8 @@ from mesh.lookup import Lookup, referred_namespace
 from mesh.policies.calls import Call
 from mesh.policies.index import PolicyIndex, caller_keys
 from mesh.policies.selection import ANY_POD
-from mesh.services.labels import KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID
+from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, metadata_key
+from mesh.services.unproxied import is_unproxied
 from mesh.snapshot.endpoints import CLUSTER
 from model.kinds import CONNECT_PROXY, ROUTING_KINDS, EntryKind
 from model.namespaces import ANY_NAMESPACE
@@ -86,6 +87,7 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
             mesh.policies is not None and _leads_to(service, reachable, lookup)
         ):
             reachable[service] = None
+    reachable |= dict.fromkeys(_unproxied_services(caller, instances))
     names = [service for service in reachable if can_read(authz, service)]
     if store.namespaces.enabled and ANY_NAMESPACE not in namespaces:
         rows, changed = store.catalog.plain_proxies(watch)
@@ -93,6 +95,15 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
         index = max(index, changed)
     barred, forbidden = _unreachable_addresses(mesh, call, instances, reachable, authz, lookup)
     return IndexedServiceList(services=names, barred=barred or None, forbidden=forbidden or None, index=index)
+
+
+def _unproxied_services(caller: ServiceRef, instances: Sequence[NodeService]) -> list[ServiceRef]:
+    """Return for a Pod the services whose Pods all lack a proxy: nothing there enforces intentions or policies."""
+    services = {ServiceRef(item.service, item.namespace) for item in instances if is_unproxied(item)}
+    proxies = [item for item in instances if item.kind == CONNECT_PROXY] if services else []
+    if not any(_service_of(item) == caller and metadata_key(DEFAULTS) in (item.meta or ()) for item in proxies):
+        return []
+    return sorted(services.difference(map(_service_of, proxies)), key=str)
 
 
 def _empty_service(service: ServiceRef) -> NodeService:

@@ -1,0 +1,188 @@
+"""Registrations of the Pods without a proxy, which sidecars must know while one namespace moves after the other.
+
+Such Pods are instances of their service only while documents name it, or while other Pods of it have proxies.
+Sidecars call exactly these instances in plain text, so a service without ready Pods is never called around the mesh.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from typing import Any, NamedTuple
+
+from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
+from kubernetes_controller.pods.annotations import IGNORE, STATUS
+from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.registrations import Registrations, external_registration
+from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
+from mesh.services.metadata import MAX_PAIRS
+from mesh.services.ports import MAX_PORTS
+from mesh.services.unproxied import REGISTRY, SERVICE_NAME, UNPROXIED
+
+REGISTRATION_TIMEOUT = 5.0
+"""Seconds that documents wait for the registrations that they need."""
+
+
+class Needs(NamedTuple):
+    """The Services that routes and rules name, and whether some proxies may call only the cluster's Services."""
+
+    routed: frozenset[Key] = frozenset()
+    has_registry: bool = False
+
+
+class Target(NamedTuple):
+    """An endpoint without a proxy, with its ports by their names; `pod` is None if it is no Pod."""
+
+    address: str
+    endpoint: Endpoint
+    ports: Mapping[str, int]
+    pod: Pod | None
+
+
+def list_targets(
+    service: Service, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None], proxied: Set[str]
+) -> Iterator[Target]:
+    """Yield the endpoints of a Service that are known to have no proxy; `proxied` are addresses that have one."""
+    cluster_ip = service.spec.cluster_ip
+    for endpoint_slice in slices:
+        ports = {port.name or "": port.port or 0 for port in endpoint_slice.ports or ()}
+        for endpoint in endpoint_slice.endpoints or ():
+            address, reference, pod = next(iter(endpoint.addresses), ""), endpoint.target_ref, None
+            if reference is not None and reference.kind == "Pod":
+                pod = pod_of((service.metadata.namespace, reference.name))
+                if pod is None or pod.metadata.annotations.get(STATUS) == "injected":
+                    continue
+            is_other_family = cluster_ip not in ("", "None") and (":" in address) != (":" in cluster_ip)
+            if address and address not in proxied and not is_other_family:
+                yield Target(address, endpoint, ports, pod)
+
+
+def instance_registrations(
+    service: Service, targets: Iterable[Target], name: str, namespace: str, named: Set[str]
+) -> Registrations:
+    """Return the targets as instances of a service in lictor's `namespace`, whose ports other than one are `named`."""
+    ports = [port for port in service.spec.ports if port.protocol == "TCP"][:MAX_PORTS]
+    default = next((port for port in ports if port.name not in named), next(iter(ports), None))
+    result: Registrations = {}
+    for target in targets:
+        if default is None or not (number := target.ports.get(default.name)):
+            continue
+        tagged = {UNPROXIED: {"Address": target.address, "Port": number}}
+        if (cluster_ip := service.spec.cluster_ip) not in ("", "None"):
+            for port in ports:
+                tag = "virtual" if port is default else f"virtual:{port.name}"
+                tagged[tag] = {"Address": cluster_ip, "Port": port.port}
+        instance: dict[str, Any] = {
+            "ID": f"{service.metadata.name}.{UNPROXIED}-{target.address}",
+            "Service": name,
+            "Address": target.address,
+            "Port": number,
+            "Meta": _compose_metadata(service, target.pod),
+            "TaggedAddresses": tagged,
+        }
+        if len(ports) > 1 or default.name in named:
+            instance["Ports"] = [
+                {"Name": port.name, "Port": target.ports[port.name], "Default": port is default}
+                for port in ports
+                if target.ports.get(port.name)
+            ]
+        if target.endpoint.zone:
+            instance["Locality"] = {"Zone": target.endpoint.zone}
+        result |= external_registration(instance, service.metadata.namespace, target.endpoint.ready, namespace)
+    return result
+
+
+def _compose_metadata(service: Service, pod: Pod | None) -> dict[str, str]:
+    origin = {KUBERNETES_NAMESPACE: service.metadata.namespace, SERVICE_NAME: service.metadata.name}
+    if pod is None:
+        return origin
+    labels = sorted(pod.metadata.labels.items())[: MAX_PAIRS - len(origin) - 1]
+    return {**{metadata_key(label): value for label, value in labels}, **origin, WORKLOAD: pod.workload}
+
+
+def registry_registrations(service: Service, targets: Sequence[Target], is_in_mesh: bool) -> Registrations:
+    """Return the addresses of a Service that pass under the outbound policy registry-only.
+
+    Slices can be written by hand, so of a headless Service only the own addresses of Pods count.
+    """
+    namespace, name = service.metadata.key
+    if service.spec.cluster_ip in ("", "None"):
+        pods = (item.pod for item in targets if item.pod is not None and not item.pod.spec.host_network)
+        addresses = [pod.status.pod_ip for pod in pods if pod.status.pod_ip]
+    else:
+        addresses = [service.spec.cluster_ip] if targets and not is_in_mesh else []
+    result: Registrations = {}
+    for address in addresses:
+        instance = {"ID": f"{name}.{namespace}.svc-{address}", "Service": REGISTRY, "Address": address}
+        result |= external_registration({**instance, "Meta": _compose_metadata(service, None)}, namespace, True)
+    return result
+
+
+class UnproxiedPods:
+    """Shared by the sync of Services and the translation of documents."""
+
+    def __init__(self, mesh_services: MeshServices) -> None:
+        self._mesh_services = mesh_services
+        self._needs = Needs()
+        self._proxied: dict[str, dict[str, Pod]] = {}
+        """The Pods with proxies by namespace and name, from their creation on: the others must be registered first."""
+        self.is_known = asyncio.Event()
+        """Set once the needs of documents are known; until then, no registration counts as stale."""
+        self.requeue: Callable[[Iterable[Key] | None], None] = lambda keys: None
+        """Registers some Services again, or all."""
+        self.wait_until_registered: Callable[[], Any] = lambda: asyncio.sleep(0)
+
+    def set_needs(self, needs: Needs) -> None:
+        """Set what the documents need."""
+        before, self._needs = self._needs, needs
+        self._mesh_services.set_routed(needs.routed)
+        self.requeue(None if needs.has_registry != before.has_registry else needs.routed ^ before.routed)
+        self.is_known.set()
+
+    async def require(self, needs: Needs) -> None:
+        """Register what documents need before they take effect, in addition to what the current ones need."""
+        both = Needs(needs.routed | self._needs.routed, needs.has_registry or self._needs.has_registry)
+        if both != self._needs:
+            self.set_needs(both)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(REGISTRATION_TIMEOUT):
+                    await self.wait_until_registered()
+
+    def reset(self) -> None:
+        """Forget the Pods, before the informer replays them."""
+        self._proxied = {}
+
+    def pod_changed(self, key: Key, proxied: Pod | None) -> bool:
+        """Record a Pod with a proxy, or with None that there is none; returns whether Services may select others."""
+        pods = self._proxied.setdefault(key[0], {})
+        before = pods.pop(key[1], None)
+        if proxied is not None:
+            pods[key[1]] = proxied
+        elif not pods:
+            del self._proxied[key[0]]
+        return (before and before.metadata.labels) != (proxied and proxied.metadata.labels)
+
+    def compose_registrations(
+        self,
+        service: Service,
+        slices: Sequence[EndpointSlice],
+        pod_of: Callable[[Key], Pod | None],
+        namespace: str | None,
+    ) -> tuple[Registrations, Registrations]:
+        """Return a Service's instances in lictor's `namespace`, unless that is None, and its part of the registry."""
+        key, selector = service.metadata.key, service.spec.selector.items()
+        pods = self._proxied.get(key[0], {}).values()
+        proxied = set() if selector else {pod.status.pod_ip for pod in pods}
+        targets = list(list_targets(service, slices, pod_of, proxied))
+        name = self._mesh_services.name(key)
+        registry = registry_registrations(service, targets, bool(name)) if self._needs.has_registry else {}
+        if not targets or namespace is None or service.metadata.labels.get(IGNORE) == "true":
+            self._mesh_services.set_unproxied(key, None)
+            return {}, registry
+        later = [port.name for port in service.spec.ports if port.protocol == "TCP"][1:MAX_PORTS]
+        self._mesh_services.set_unproxied(key, frozenset(later))
+        is_mixed = name or (selector and any(selector <= pod.metadata.labels.items() for pod in pods))
+        if not is_mixed and key not in self._needs.routed:
+            return {}, registry
+        named = self._mesh_services.ports(key)
+        return instance_registrations(service, targets, name or key[1], namespace, named), registry

@@ -1,0 +1,15 @@
+"""How the catalog describes Kubernetes' Pods without a proxy, which the proxies of Pods call in plain text."""
+
+from model.structs.catalog import NodeService
+
+UNPROXIED = "unproxied"
+"""The tagged address that marks such an instance. Metadata would not do: any Pod can set that by a label."""
+REGISTRY = "services.kubernetes"
+"""The service in `default` whose instances are the addresses of the Services that have no proxies."""
+SERVICE_NAME = "k8s-service-name"
+"""The metadata key with the name of an instance's Service."""
+
+
+def is_unproxied(service: NodeService) -> bool:
+    """Return whether an instance is a Pod without a proxy that takes a share of its service's calls."""
+    return UNPROXIED in (service.tagged_addresses or ()) and not service.kind and not service.connect.native

@@ -1,0 +1,54 @@
+"""Kubernetes' Services without proxies, which stay reachable under the outbound policy registry-only, as in Istio."""
+
+from collections.abc import Set
+from typing import NamedTuple
+
+from mesh import naming
+from mesh.services.labels import KUBERNETES_NAMESPACE
+from mesh.services.unproxied import REGISTRY, SERVICE_NAME
+from mesh.snapshot.dependencies import Dependency
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.endpoints import is_ip_address
+from model.structs.base import Query
+from model.structs.catalog_rpc import IndexedCheckServiceNodes, ServiceSpecificRequest
+
+
+class Listed(NamedTuple):
+    """An address of a Kubernetes Service."""
+
+    address: str
+    namespace: str
+    name: str
+
+
+class Registry(Dependency[tuple[Listed, ...]], frozen=True):
+    """The addresses of the Services without proxies."""
+
+    method = "Health.ServiceNodes"
+    datacenter: str
+
+    def request(self) -> Query:
+        return ServiceSpecificRequest(service_name=REGISTRY, datacenter=self.datacenter)
+
+    def extract(self, reply: IndexedCheckServiceNodes) -> tuple[Listed, ...]:
+        services = (row.service for row in reply.nodes or () if row.service is not None)
+        listed = {
+            Listed(item.address, item.meta.get(KUBERNETES_NAMESPACE, ""), item.meta.get(SERVICE_NAME, ""))
+            for item in services
+            if item.meta and is_ip_address(item.address)
+        }
+        return tuple(sorted(listed))
+
+
+def list_open_addresses(draft: Draft, scope: Scope, taken: Set[str]) -> tuple[str, ...]:
+    """Return the addresses to which a Pod's calls pass although others are refused, without those that are `taken`."""
+    if not scope.is_registry_only or KUBERNETES_NAMESPACE not in (draft.service.meta or ()):
+        return ()
+    addresses = (
+        item.address
+        for item in draft.require(Registry(draft.datacenter)) or ()
+        if item.address not in taken
+        and scope.includes_host(item.namespace, naming.kubernetes_host(item.name, item.namespace))
+    )
+    return tuple(dict.fromkeys(addresses))
