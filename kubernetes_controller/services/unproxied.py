@@ -49,9 +49,11 @@ def list_targets(
         for endpoint in endpoint_slice.endpoints or ():
             address, reference, pod = next(iter(endpoint.addresses), ""), endpoint.target_ref, None
             if reference is not None and reference.kind == "Pod":
-                pod = pod_of((service.metadata.namespace, reference.name))
+                pod = pod_of((reference.namespace or service.metadata.namespace, reference.name))
                 if pod is None or pod.metadata.annotations.get(STATUS) == "injected":
                     continue
+                if pod.metadata.namespace != service.metadata.namespace:
+                    pod = None  # Slices can be written by hand, and must not reveal another namespace's Pod.
             is_other_family = cluster_ip not in ("", "None") and (":" in address) != (":" in cluster_ip)
             if address and address not in proxied and not is_other_family:
                 yield Target(address, endpoint, ports, pod)
@@ -100,17 +102,18 @@ def _compose_metadata(service: Service, pod: Pod | None) -> dict[str, str]:
     return {**{metadata_key(label): value for label, value in labels}, **origin, WORKLOAD: pod.workload}
 
 
-def registry_registrations(service: Service, targets: Sequence[Target], is_in_mesh: bool) -> Registrations:
+def registry_registrations(service: Service, targets: Sequence[Target], is_open: bool) -> Registrations:
     """Return the addresses of a Service that pass under the outbound policy registry-only.
 
-    Slices can be written by hand, so of a headless Service only the own addresses of Pods count.
+    Its cluster IP does if it `is_open`. Slices can be written by hand, so of a headless Service only the own
+    addresses of Pods count.
     """
     namespace, name = service.metadata.key
     if service.spec.cluster_ip in ("", "None"):
         pods = (item.pod for item in targets if item.pod is not None and not item.pod.spec.host_network)
         addresses = [pod.status.pod_ip for pod in pods if pod.status.pod_ip]
     else:
-        addresses = [service.spec.cluster_ip] if targets and not is_in_mesh else []
+        addresses = [service.spec.cluster_ip] if is_open else []
     result: Registrations = {}
     for address in addresses:
         instance = {"ID": f"{name}.{namespace}.svc-{address}", "Service": REGISTRY, "Address": address}
@@ -175,7 +178,8 @@ class UnproxiedPods:
         proxied = set() if selector else {pod.status.pod_ip for pod in pods}
         targets = list(list_targets(service, slices, pod_of, proxied))
         name = self._mesh_services.name(key)
-        registry = registry_registrations(service, targets, bool(name)) if self._needs.has_registry else {}
+        is_open = not name and (bool(targets) or not (selector or slices))  # An API server may publish no endpoints.
+        registry = registry_registrations(service, targets, is_open) if self._needs.has_registry else {}
         if not targets or namespace is None or service.metadata.labels.get(IGNORE) == "true":
             self._mesh_services.set_unproxied(key, None)
             return {}, registry
