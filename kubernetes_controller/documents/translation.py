@@ -172,9 +172,11 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
             foreign += problems.values()
             documents = [document for position, document in enumerate(documents) if position not in problems]
     foreign += list_ineffective(translation, aliases)
+    routed = _list_routed(translation, cluster, names)
+    foreign += _list_unreachable(translation, cluster, names, routed)
     policies = (*(item.entry for item in translation.entries), *cluster.entries.values())
     needs = Needs(
-        frozenset(item.metadata.key for item in _list_routed(translation, cluster, names)),
+        frozenset(item.metadata.key for item in routed),
         any(getattr(item, "egress", None) and item.egress.outbound_policy == REGISTRY_ONLY for item in policies),
     )
     filled = {entry.key.namespace for entry in translation.entries} - {""}
@@ -209,6 +211,27 @@ def _list_routed(translation: Translation, cluster: Cluster, names: Names) -> li
         for label in _list_services(entry)
     }
     return [item for item in cluster.services if names.service(*item.metadata.key) in labels] if labels else []
+
+
+def _list_unreachable(
+    translation: Translation, cluster: Cluster, names: Names, routed: Sequence[Service]
+) -> Iterator[Problem]:
+    """Yield a remark for each document that names a Service without proxies whose name other namespaces may use."""
+    keys = {
+        names.service(*key): key
+        for key in (item.metadata.key for item in routed)
+        if cluster.mesh_services.is_unproxied(key) and not cluster.namespaces.is_mirrored(key[0])
+    }
+    pairs = {
+        (document, keys[label])
+        for entry in translation.entries
+        if keys and entry.key.kind in ROUTING_KINDS
+        for label in keys.keys() & _list_services(entry)
+        for document in entry.documents
+    }
+    for document, (namespace, name) in sorted(pairs):
+        reason = f"has no effect on {name} in {namespace}, and reaches none of its Pods: they have no proxy"
+        yield Problem(document, "", f"{reason}, and their namespace is not mirrored")
 
 
 def _survey(documents: Sequence[Any], names: Names) -> tuple[list[SourceDocument], Translation]:

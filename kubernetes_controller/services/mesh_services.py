@@ -79,6 +79,10 @@ class MeshServices:
         for callback in self.on_update:
             callback(key)
 
+    def is_unproxied(self, key: Key) -> bool:
+        """Return whether a Service is outside the mesh, and has endpoints."""
+        return key in self._unproxied and not self.name(key)
+
     def is_called(self, key: Key) -> bool:
         """Return whether proxies route the calls to a Service: it is in the mesh, or documents name it."""
         return bool(self.name(key)) or (key in self._routed and key in self._unproxied)

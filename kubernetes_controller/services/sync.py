@@ -194,10 +194,8 @@ class ServiceSync:
         namespace, name = key = service.metadata.key
         target, name = self._keeper.map.target(namespace), self._mesh_services.name(key) or name
         is_own = bool(self._mesh_services.name(key)) or self._keeper.map.is_mirrored(namespace)
-        if name.endswith("-sidecar-proxy") or (
-            self._keeper.map.is_shared(target) and self._identities.owner_of(name, namespace)
-        ):
-            is_own = False
+        is_taken = self._keeper.map.is_shared(target) and self._identities.owner_of(name, namespace)
+        is_own = is_own and not is_taken and not name.endswith("-sidecar-proxy")
         pod_of = self._informers.pods.get
         instances, registry = unproxied.compose_registrations(service, slices, pod_of, target if is_own else None)
         if instances and (reason := await self._keeper.ensure(namespace)):

@@ -6,7 +6,7 @@ Sidecars call exactly these instances in plain text, so a service without ready 
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
 from kubernetes_controller.client.informer import Key
@@ -133,17 +133,18 @@ class UnproxiedPods:
         """Set once the needs of documents are known; until then, no registration counts as stale."""
         self.requeue: Callable[[Iterable[Key] | None], None] = lambda keys: None
         """Registers some Services again, or all."""
-        self.wait_until_registered: Callable[[], Any] = lambda: asyncio.sleep(0)
+        self.wait_until_registered: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
+        """Returns when no Service is left to register."""
 
     def set_needs(self, needs: Needs) -> None:
         """Set what the documents need."""
         before, self._needs = self._needs, needs
         self._mesh_services.set_routed(needs.routed)
         self.requeue(None if needs.has_registry != before.has_registry else needs.routed ^ before.routed)
-        self.is_known.set()
 
     async def require(self, needs: Needs) -> None:
         """Register what documents need before they take effect, in addition to what the current ones need."""
+        self.is_known.set()
         both = Needs(needs.routed | self._needs.routed, needs.has_registry or self._needs.has_registry)
         if both != self._needs:
             self.set_needs(both)
@@ -180,13 +181,13 @@ class UnproxiedPods:
         name = self._mesh_services.name(key)
         is_open = not name and (bool(targets) or not (selector or slices))  # An API server may publish no endpoints.
         registry = registry_registrations(service, targets, is_open) if self._needs.has_registry else {}
-        if not targets or namespace is None or service.metadata.labels.get(IGNORE) == "true":
+        if not targets or service.metadata.labels.get(IGNORE) == "true":
             self._mesh_services.set_unproxied(key, None)
             return {}, registry
         later = [port.name for port in service.spec.ports if port.protocol == "TCP"][1:MAX_PORTS]
         self._mesh_services.set_unproxied(key, frozenset(later))
         is_mixed = name or (selector and any(selector <= pod.metadata.labels.items() for pod in pods))
-        if not is_mixed and key not in self._needs.routed:
+        if namespace is None or not (is_mixed or key in self._needs.routed):
             return {}, registry
         named = self._mesh_services.ports(key)
         return instance_registrations(service, targets, name or key[1], namespace, named), registry

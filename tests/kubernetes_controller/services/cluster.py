@@ -27,6 +27,7 @@ from kubernetes_controller.services.external import Options
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import Informers
 from kubernetes_controller.services.sync import ServiceSync
+from kubernetes_controller.services.unproxied import UnproxiedPods
 from tests.kubernetes_controller.pods.fakes import ApiServer
 from tests.support.waiting import until_async
 
@@ -48,7 +49,7 @@ class Cluster:
         self._version = 0
 
     @contextlib.asynccontextmanager
-    async def controller(self) -> AsyncIterator[None]:
+    async def controller(self, replaces: bool = False) -> AsyncIterator[None]:
         """Run a new controller."""
         servers, method, mirroring, options = self._settings
         events, informers = cast(Any, self), self.informers
@@ -57,9 +58,10 @@ class Cluster:
         tokens = PodTokens(servers, identities, informers.pods)
         self.policies = AccountPolicies(servers, method, informers.accounts, tokens, self.keeper.is_in_use)
         self.mesh_services = MeshServices(lambda: None)
-        self.sync = ServiceSync(
-            informers, servers, events, options, Defaults(), identities, self.policies, self.keeper, self.mesh_services
-        )
+        self.unproxied = UnproxiedPods(self.mesh_services)
+        parts = identities, self.policies, self.keeper, self.mesh_services
+        unproxied = self.unproxied if replaces else None
+        self.sync = ServiceSync(informers, servers, events, options, Defaults(), *parts, unproxied=unproxied)
         await self.keeper.refresh()
         await identities.refresh()
         tasks = [asyncio.create_task(part.run()) for part in (self.keeper, self.sync)]
@@ -109,11 +111,12 @@ class Cluster:
         node: str = "n",
         is_ready: bool = True,
         annotations: dict[str, str] | None = None,
+        has_proxy: bool = True,
         **labels: str,
     ) -> None:
-        """Add or replace a Pod with a proxy; `annotations` are those of consul-k8s."""
+        """Add or replace a Pod; `annotations` are those of consul-k8s."""
         self.store(self.informers.accounts, f"{path.split('/')[0]}/{account}")
-        notes = {STATUS: "injected", **{PREFIX + key: value for key, value in (annotations or {}).items()}}
+        notes = {STATUS: "injected" * has_proxy, **{PREFIX + key: value for key, value in (annotations or {}).items()}}
         old = self.informers.pods.get(cast(Any, tuple(path.split("/"))))
         status = {
             "phase": phase,
@@ -142,6 +145,5 @@ class Cluster:
                 for pod in self.informers.pods
                 if pod.metadata.namespace == namespace and service.spec.selector.items() <= pod.metadata.labels.items()
             ]
-            self.store(
-                self.informers.slices, f"{namespace}/{name}", {"labels": {SERVICE_NAME: name}}, endpoints=endpoints
-            )
+            about, ports = {"labels": {SERVICE_NAME: name}}, [{"port": 8080}]
+            self.store(self.informers.slices, f"{namespace}/{name}", about, endpoints=endpoints, ports=ports)

@@ -155,6 +155,24 @@ def test_a_split_applies_to_one_namespace(kubernetes):
     assert caller(kubernetes, "staging")(100)["staging v2"] > 25
 
 
+def test_routes_reach_pods_without_a_proxy_also_while_they_get_one(kubernetes):
+    kubernetes.kubectl("create", "namespace", "old")
+    kubernetes.kubectl("apply", "-n", "old", "-f", "-", text=f"---{SERVICES}---\n{deployment('old', 'reviews-v1')}")
+    rolled_out(kubernetes, "deployment", "reviews-v1", "old")
+    old = caller(kubernetes, "prod", "old")
+    route = "route: [{destination: {host: reviews}}]"
+    fault = "match: [{uri: {prefix: /tea}}], fault: {abort: {httpStatus: 418, percentage: {value: 100}}}"
+    write(kubernetes, "old", "VirtualService", f"hosts: [reviews], http: [{{{fault}, {route}}}, {{{route}}}]")
+    settles(kubernetes, lambda: old(5, "/tea"), 418)
+    assert old() == {"old v1": 20}
+    kubernetes.kubectl("label", "namespace", "old", "istio-injection=enabled")
+    kubernetes.kubectl("apply", "-n", "old", "-f", "-", text=deployment("old", "reviews-v2"))
+    seen = Counter()
+    kubernetes.until(lambda: seen.update(old()) or seen["old v2"], "the Pod with a proxy gets calls", 120)
+    assert set(seen) == set(old()) == {"old v1", "old v2"}
+    kubernetes.kubectl("delete", "-n", "old", "deployments,virtualservices", "--all", "--cascade=foreground")
+
+
 def test_a_circuit_breaker_limits_transparent_callers(kubernetes):
     staging = caller(kubernetes, "staging")
     assert 503 not in staging(10, "/slow", 10)
