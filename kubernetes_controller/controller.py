@@ -58,7 +58,7 @@ from kubernetes_controller.services.importer import ServiceImporter
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import Informers
 from kubernetes_controller.services.sync import ServiceSync
-from kubernetes_controller.services.unproxied import UnproxiedPods
+from kubernetes_controller.services.unproxied_pods import UnproxiedPods
 from kubernetes_controller.webhook import (
     AUTHORITY,
     KEY,

@@ -39,7 +39,7 @@ from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import PodTemplates
 from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.unproxied import UnproxiedPods
+from kubernetes_controller.services.unproxied_pods import UnproxiedPods
 from mesh.documents import smi
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference

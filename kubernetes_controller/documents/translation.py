@@ -18,7 +18,7 @@ from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.unproxied import Needs
+from kubernetes_controller.services.unproxied_pods import Needs
 from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
 from mesh.documents.names import Names

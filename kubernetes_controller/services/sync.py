@@ -29,7 +29,7 @@ from kubernetes_controller.services.external import ExternalService, Options
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import POD, Informers, PodSync
 from kubernetes_controller.services.registrations import Problem, Registrations
-from kubernetes_controller.services.unproxied import UnproxiedPods
+from kubernetes_controller.services.unproxied_pods import UnproxiedPods
 
 log = logging.getLogger("lictor.kubernetes")
 

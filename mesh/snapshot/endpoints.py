@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from mesh import naming
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.ports import find_port_number
-from mesh.services.unproxied import is_unproxied
+from mesh.services.unproxied_pods import is_unproxied
 from mesh.snapshot.parts import Endpoint, WorkloadLabels
 from model.kinds import CONNECT_PROXY, CRITICAL, SERVICE_MAINTENANCE, WARNING
 from model.namespaces import spelled

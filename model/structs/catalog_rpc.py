@@ -94,7 +94,7 @@ class ServiceSpecificRequest(Query, frozen=True):
     `health_filter_type` comes from client agents of Consul 1.19 and later: see
     `server.endpoints.discovery.health_filter`. With a `sameness_group`, `Health.ServiceNodes` chooses the first member
     with a healthy instance; for `only_passing` one with warnings is not. With `connect`, `with_unproxied` adds the
-    instances of `mesh.services.unproxied`.
+    instances of `mesh.services.unproxied_pods`.
     """
 
     connect: bool = False

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from mesh import naming
 from mesh.services.labels import KUBERNETES_NAMESPACE
-from mesh.services.unproxied import REGISTRY, SERVICE_NAME
+from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import Scope

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import cast
 
-from mesh.services.unproxied import is_unproxied
+from mesh.services.unproxied_pods import is_unproxied
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import ServiceName

@@ -12,7 +12,7 @@ from mesh.policies.calls import Call
 from mesh.policies.index import PolicyIndex, caller_keys
 from mesh.policies.selection import ANY_POD
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, metadata_key
-from mesh.services.unproxied import is_unproxied
+from mesh.services.unproxied_pods import is_unproxied
 from mesh.snapshot.endpoints import CLUSTER
 from model.kinds import CONNECT_PROXY, ROUTING_KINDS, EntryKind
 from model.namespaces import ANY_NAMESPACE

@@ -27,7 +27,7 @@ from kubernetes_controller.services.external import Options
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import Informers
 from kubernetes_controller.services.sync import ServiceSync
-from kubernetes_controller.services.unproxied import UnproxiedPods
+from kubernetes_controller.services.unproxied_pods import UnproxiedPods
 from tests.kubernetes_controller.pods.fakes import ApiServer
 from tests.support.waiting import until_async
 

@@ -6,7 +6,7 @@ import pytest
 
 from mesh.naming import PASSTHROUGH_CLUSTER
 from mesh.services.labels import DEFAULTS, metadata_key
-from mesh.services.unproxied import REGISTRY
+from mesh.services.unproxied_pods import REGISTRY
 from mesh.snapshot.parts import Snapshot, TcpProxy
 from tests.mesh.snapshot.world import TAIL, World, cluster, listener
 

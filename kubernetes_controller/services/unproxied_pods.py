@@ -17,7 +17,7 @@ from kubernetes_controller.services.registrations import Registrations, external
 from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.ports import MAX_PORTS
-from mesh.services.unproxied import REGISTRY, SERVICE_NAME, UNPROXIED
+from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME, UNPROXIED
 
 REGISTRATION_TIMEOUT = 5.0
 """Seconds that documents wait for the registrations that they need."""

@@ -6,8 +6,8 @@ from typing import Any
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
 from kubernetes_controller.namespaces import Mirroring
-from kubernetes_controller.services.unproxied import Needs
-from mesh.services.unproxied import REGISTRY
+from kubernetes_controller.services.unproxied_pods import Needs
+from mesh.services.unproxied_pods import REGISTRY
 from tests.kubernetes_controller.services.cluster import Cluster
 from tests.support.process import denying
 
