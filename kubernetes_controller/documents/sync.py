@@ -35,6 +35,7 @@ from kubernetes_controller.documents.translation import (
 )
 from kubernetes_controller.documents.watches import Documents, may_take_over
 from kubernetes_controller.gateways.gateways import Binding, GatewayController
+from kubernetes_controller.gateways.unbound_routes import awaits_binding, list_unbound
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import PodTemplates
@@ -295,6 +296,8 @@ class ConfigEntrySync:
         problems += [*translation.foreign, *(problem for _, problem in self._withdrawn.values())]
         problems += binding.problems if binding is not None else ()
         problems += await self._statuses.list_remarks(resources)
+        unbound = list(list_unbound(translation.routes, entries, problems))
+        problems += unbound
         await self._statuses.report(resources, problems, translation.effective)
         if self._gateways is not None and binding is not None:
             await self._gateways.apply(binding, translation.ports, problems)
@@ -302,7 +305,7 @@ class ConfigEntrySync:
             for namespace, text in await copy_intentions(self._cluster, entries, self._moves):
                 await self._warn_move(namespace, text)
         self._last_sync = versions, now
-        return not is_refused
+        return not (is_refused or unbound or awaits_binding(translation.routes, entries))
 
     def _translate(self, cluster: Cluster, present: list[tuple[str, Resource]]) -> "_Draft":
         """Translate all documents, the oldest first. This is slow: call it in a thread."""

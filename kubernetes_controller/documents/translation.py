@@ -13,6 +13,7 @@ from kubernetes_controller.gateways.backends import Backends, Ports
 from kubernetes_controller.gateways.gateways import Binding, Destinations
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.gateways.service_ports import service_documents
+from kubernetes_controller.gateways.unbound_routes import Routes
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import Workloads
@@ -35,6 +36,7 @@ from mesh.naming import service_label, split_label
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import qualified
+from model.structs.api_gateway import Route
 
 
 class Cluster(NamedTuple):
@@ -82,6 +84,7 @@ class ClusterTranslation(NamedTuple):
     """The services whose entries matter to the documents."""
     names: Names
     owners: Owners
+    routes: Routes
 
 
 def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
@@ -174,6 +177,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         consulted | {label for entry in translation.entries for label in _list_services(entry)},
         names,
         owners,
+        {entry.key: entry.documents for entry in translation.entries if isinstance(entry.entry, Route)},
     )
 
 

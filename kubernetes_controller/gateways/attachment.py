@@ -293,7 +293,7 @@ def attach(
     sets = {item.document.metadata.key: (owner, item) for owner in gateways.values() for item in owner.listener_sets}
     for parent in spec.parent_refs:
         key = parent.namespace or metadata.namespace, parent.name
-        if (parent.group, parent.kind) == ("", "Service"):
+        if parent.kind == "Service" and parent.group in ("", "core"):  # Linkerd has its own name for that group.
             accepted_parent = Condition("Accepted", True, "Accepted")
             missing_parent = Condition("Accepted", False, "NoMatchingParent", "the Service does not exist")
             yield ParentAttachment(parent, accepted_parent if is_service(key) else missing_parent, key, ())

@@ -7,8 +7,8 @@ from typing import Any
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
-from kubernetes_controller.other_meshes.switches import ISTIO
-from mesh.extensions.rules import ISTIO_METRICS
+from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD
+from mesh.extensions.rules import ISTIO_METRICS, LINKERD_IDENTITY
 from mesh.services.labels import DEFAULTS
 
 log = logging.getLogger("lictor.kubernetes")
@@ -33,10 +33,19 @@ def compose_defaults(name: str, meshes: Collection[str]) -> dict[str, Any]:
 
 def compose_metrics(name: str) -> dict[str, Any]:
     """Return the entry that gives all Pods and gateways Istio's metrics."""
-    extension = {"Name": ISTIO_METRICS, "Required": False, "Arguments": None, "ConsulVersion": "", "EnvoyVersion": ""}
+    return _compose_extension(f"{name}-metrics", ISTIO_METRICS)
+
+
+def compose_identity(name: str) -> dict[str, Any]:
+    """Return the entry that gives all Pods Linkerd's header with the caller's identity."""
+    return _compose_extension(f"{name}-identity", LINKERD_IDENTITY)
+
+
+def _compose_extension(name: str, kind: str) -> dict[str, Any]:
+    extension = {"Name": kind, "Required": False, "Arguments": None, "ConsulVersion": "", "EnvoyVersion": ""}
     return {
         "Kind": _KIND,
-        "Name": f"{name}-metrics",
+        "Name": name,
         "Meta": _MARK,
         "Selector": {"AllNamespaces": True, "KubernetesNamespace": "*"},
         "IsDefault": True,
@@ -48,6 +57,7 @@ async def write_defaults(cluster: AsyncApiClient, name: str, meshes: Collection[
     """Write the entries unless they are up to date, and delete those that `meshes` do not need. Raises ApiError."""
     await _write(cluster, compose_defaults(name, meshes), is_wanted=bool(meshes))
     await _write(cluster, compose_metrics(name), is_wanted=ISTIO in meshes)
+    await _write(cluster, compose_identity(name), is_wanted=LINKERD in meshes)
 
 
 async def _write(cluster: AsyncApiClient, entry: dict[str, Any], is_wanted: bool) -> None:

@@ -31,6 +31,8 @@ from model.structs.api_gateway import (
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import (
     HTTPHeaderModifiers,
+    ServiceResolverConfigEntry,
+    ServiceResolverRedirect,
     ServiceRouteHTTPMatch,
     ServiceRouteHTTPMatchHeader,
     ServiceRouteHTTPMatchQueryParam,
@@ -62,7 +64,15 @@ def compose_http_route(
         if route.matches and not matches:
             continue
         backends = [item for item in route.backends if item.weight]
-        if any(item.subset for item in backends):
+        if any(item.as_http for item in backends):  # No splitter leads to TCP.
+            for position, item in ((position, item) for position, item in enumerate(backends) if item.subset):
+                virtual = f"{name}-share-{position + 1}-gateway-route-{len(rules) + 1}"
+                protocol = "tcp" if item.as_http else protocol_of(item.service, item.port)
+                redirect = ServiceResolverRedirect(service=item.service, service_subset=item.subset)
+                yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=virtual, protocol=protocol)
+                yield ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=virtual, redirect=redirect)
+                backends[position] = item._replace(service=virtual, subset="")
+        elif any(item.subset for item in backends):
             splitter_name = f"{name}-gateway-route-{len(rules) + 1}"
             protocol = protocol_of(backends[0].service, backends[0].port)
             yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=splitter_name, protocol=protocol)
@@ -76,6 +86,7 @@ def compose_http_route(
                 response_filters=_compose_response_filters(item.response_headers),
                 outside=item.outside,
                 port=item.port,
+                as_http=item.as_http,
             )
             for item in backends
         ]

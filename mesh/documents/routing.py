@@ -34,7 +34,7 @@ _ALL_SHARES = 100_00
 class Backend(NamedTuple):
     """The target of some of a route's requests. Weights are relative to those of the other backends.
 
-    `port` is a named one. Only gateways call one that is `outside` the mesh.
+    `port` is a named one. Only gateways call one that is `outside` the mesh, or a TCP port `as_http`.
     """
 
     service: str
@@ -44,6 +44,7 @@ class Backend(NamedTuple):
     response_headers: HTTPHeaderModifiers | None = None
     port: str = ""
     outside: bool = False
+    as_http: bool = False
 
 
 class Scope(NamedTuple):

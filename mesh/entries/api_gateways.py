@@ -416,8 +416,13 @@ def normalize_certificate_files(entry: FileSystemCertificateConfigEntry) -> File
     return msgspec.structs.replace(entry, kind=CERTIFICATE_KINDS[1])
 
 
-def target_ports(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> Iterable[tuple[ServiceRef, str]]:
-    """Return a route's distinct target services, each with its port name ("" for the default port)."""
+def target_ports(
+    route: HTTPRouteConfigEntry | TCPRouteConfigEntry, needs_protocol: bool = False
+) -> Iterable[tuple[ServiceRef, str]]:
+    """Return a route's distinct target services, each with its port name ("" for the default port).
+
+    With `needs_protocol`, only those that must have the route's protocol.
+    """
     services: Iterable[HTTPService | TCPService] = (
         (route.services or ())
         if isinstance(route, TCPRouteConfigEntry)
@@ -426,7 +431,7 @@ def target_ports(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> Iterable[
     return dict.fromkeys(
         (ServiceRef(service.name, resolve(service.namespace, route.namespace)), service.port)
         for service in services
-        if not service.refuse
+        if not service.refuse and not (needs_protocol and isinstance(service, HTTPService) and service.as_http)
     )
 
 

@@ -58,6 +58,12 @@ class Jwt(Arguments, frozen=True):
         return [] if self.providers and all(self.providers) else ["Providers must name jwt-provider entries"]
 
 
+class LinkerdIdentity(Arguments, frozen=True):
+    """Replaces the header `l5d-client-id` by the caller's verified account; the proxy sets `trust_domain` itself."""
+
+    trust_domain: str = ""
+
+
 class PlainCallers(Arguments, frozen=True):
     """Lets a permissive sidecar also accept calls without TLS at its own port, and applies intentions to all calls."""
 

@@ -20,7 +20,8 @@ JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/trac
 EXT_AUTHZ = "builtin/ext-authz"
 CONNECTIONS, STICKY = "lictor/connections", "lictor/sticky"
 ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
-COMBINED = (ISTIO_METRICS, PLUGIN, TELEMETRY)
+LINKERD_IDENTITY = "lictor/linkerd-identity"
+COMBINED = (ISTIO_METRICS, LINKERD_IDENTITY, PLUGIN, TELEMETRY)
 """The extensions that change only listeners, where all of one name are applied together."""
 KINDS: dict[str, type[Arguments]] = {
     "builtin/aws/lambda": Lambda,
@@ -36,6 +37,7 @@ KINDS: dict[str, type[Arguments]] = {
     ISTIO_METRICS: IstioMetrics,
     JWT: own.Jwt,
     "lictor/limits": own.Limits,
+    LINKERD_IDENTITY: own.LinkerdIdentity,
     "lictor/load-balancer": own.Balancer,
     "lictor/mirror": own.Mirror,
     PLAIN_CALLERS: own.PlainCallers,

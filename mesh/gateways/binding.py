@@ -110,8 +110,8 @@ def _missing_providers(sources: Iterable[APIGatewayPolicy | HTTPRouteRule | None
 
 def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
     """Return the condition that reports whether a route leads to a service that supports its protocol."""
-    services = list(target_ports(route))
-    if not services and not has_local_responses(route):
+    services = target_ports(route, needs_protocol=True)
+    if not target_ports(route) and not has_local_responses(route):
         return _condition(
             "Accepted", False, "NoUpstreamServicesTargeted", "route must target at least one upstream service"
         )

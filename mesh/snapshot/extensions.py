@@ -21,6 +21,7 @@ from mesh.extensions.rules import (
     CALL_EXTENSIONS,
     COMBINED,
     KINDS,
+    LINKERD_IDENTITY,
     PLUGIN,
     TELEMETRY,
     TRACING,
@@ -124,6 +125,8 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     if extension.name in (TRACING, TELEMETRY):
         main = draft.registration.pod.main if draft.registration.pod is not None else draft.service
         settings.setdefault("ServiceName", main.proxy.destination_service_name or main.service)
+    if extension.name == LINKERD_IDENTITY:
+        settings = {"TrustDomain": trust_domain}
     arguments = json.dumps(settings, sort_keys=True)
     if isinstance(decoded, Plugin) and decoded.is_pulled and draft.registration.reads_http:
         _add_module(draft, decoded, arguments)

@@ -6,6 +6,7 @@ from typing import TypeVar
 
 import msgspec
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.entries.api_gateways import responds_locally
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot import requests
@@ -88,9 +89,12 @@ class RouteComposer:
             return _NO_SERVICE
         tls = backend_tls(service.tls, self._certificate) if isinstance(service, HTTPService) else None
         target = _reference(service, namespace)
-        key = target, service.port.lower(), service.outside, tls
+        as_http = isinstance(service, HTTPService) and service.as_http
+        key = target, service.port.lower(), service.outside, tls, as_http
         if key not in self._traffic_by_target:
             dependency = self._draft.local_chain(target.name, target.namespace, service.port)
+            if as_http and (chain := self._draft.require(dependency)) and chain.protocol not in L7_PROTOCOLS:
+                dependency = msgspec.structs.replace(dependency, protocol="http")
             limits = self._limits.get(target, IngressServiceConfig())
             options = compose_upstream_options(limits, self._gateway.defaults)._replace(
                 outside=service.outside, tls=tls

@@ -161,7 +161,9 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     assert not isinstance(secure, UdpTunnel)
     at_port = draft.routes[secure.routes].authorization if isinstance(secure, HttpProxy) else secure.authorization
     authorization = at_port or policies_for_port(port.authorization, port.number or OTHER_PORT)
-    if _checks_plain_callers(draft) or authorization.has_policies:
+    # Only a proxy that reads requests removes a forged `x-forwarded-client-cert`. Consul's mode by itself reads none.
+    reads_requests = isinstance(secure, HttpProxy) and bool(draft.policies)
+    if _checks_plain_callers(draft) or authorization.has_policies or reads_requests:
         return checking_plain_proxy(draft, secure, for_plain_callers(authorization, _checks_plain_callers(draft)))
     local = (WeightedCluster(draft.local_cluster_name(port.name)),)
     return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)

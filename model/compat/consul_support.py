@@ -76,7 +76,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     api_gateway.HTTPRouteRule: {"response_filters": FEATURE},
     api_gateway.HTTPService: {
         **dict.fromkeys(("refuse", "tls"), RESTRICTION),
-        **dict.fromkeys(("limits", "outside", "port", "response_filters"), FEATURE),
+        **dict.fromkeys(("as_http", "limits", "outside", "port", "response_filters"), FEATURE),
     },
     api_gateway.TCPRouteConfigEntry: {"ports": RESTRICTION, "server_names": RESTRICTION, "protocol": FEATURE},
     api_gateway.TCPService: {"refuse": RESTRICTION, **dict.fromkeys(("limits", "outside", "port", "weight"), FEATURE)},
@@ -137,7 +137,14 @@ _SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
 }
 """Fields that Consul keeps, but acts on only if they are empty or have one of these values."""
 _RESTRICTING_VALUES = frozenset(
-    ("lictor/cors", "lictor/jwt", "lictor/plain-callers", "lictor/plugin", "lictor/rate-limit")
+    (
+        "lictor/cors",
+        "lictor/jwt",
+        "lictor/linkerd-identity",
+        "lictor/plain-callers",
+        "lictor/plugin",
+        "lictor/rate-limit",
+    )
 )
 
 

@@ -111,6 +111,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         HTTPCors: ("forward_preflights", "origin_patterns"),
         HTTPFault: ("grpc_status",),
         HTTPHeaderMatch: ("claim",),
+        HTTPService: ("as_http",),
         ServiceResolverConfigEntry: ("tcp_routes",),
         ServiceRouteDestination: ("cors", "regex_rewrite"),
         ServiceRouteMatch: ("callers",),

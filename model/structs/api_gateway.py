@@ -258,7 +258,7 @@ class HTTPService(Wire, frozen=True):
     """A service with its share of the requests, sent to its named `port`, or to the default one.
 
     A service `outside` the mesh is called at its registered instances, in plain text or with `tls`. With `refuse` there
-    is no service: the share gets status 500.
+    is no service: the share gets status 500. With `as_http`, the port gets requests even if its protocol is TCP.
     """
 
     name: str = ""
@@ -270,6 +270,7 @@ class HTTPService(Wire, frozen=True):
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
     limits: Annotated[IngressServiceConfig | None, OMIT, WIRE_OMIT] = None
     tls: Annotated[BackendTLS | None, Name("TLS"), OMIT, WIRE_OMIT] = None
+    as_http: Annotated[bool, Name("AsHTTP"), OMIT, WIRE_OMIT] = False
     namespace: NamespaceReference = ""
 
 

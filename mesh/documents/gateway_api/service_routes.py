@@ -5,7 +5,7 @@ applies to the services of that namespace: it becomes a router of their own, and
 alone.
 """
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import NamedTuple
 
 from mesh.chains import L7_PROTOCOLS
@@ -14,8 +14,8 @@ from mesh.documents.draft import Draft
 from mesh.documents.gateway_api.listeners import read_namespace
 from mesh.documents.gateway_api.route_rules import read_rule
 from mesh.documents.linkerd.annotations import annotation_fields, read_settings, with_settings
-from mesh.documents.names import Place, Port, Unresolved
-from mesh.documents.routing import Backend, Route, compose_tcp_route
+from mesh.documents.names import NOT_FOUND, Place, Port, Unresolved
+from mesh.documents.routing import Backend, Route, compose_tcp_route, fixed_response
 from model.kinds import EntryKind
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouteDestination, TCPRoute
 
@@ -44,10 +44,19 @@ def read_service_parent(draft: Draft, reference: Fields, group: str, namespace: 
             port = draft.names.port(namespace, name, wanted) if (wanted := section or number) else None
         except Unresolved as error:  # Otherwise it would capture calls to the default port.
             raise reference.refuse("sectionName" if section else "port", str(error)) from None
+    if _is_missing(draft, namespace, name):
+        reference.document.note(reference.path, "refers to a Service that does not exist")
     is_foreign = namespace != reference.document.reference.namespace
     if is_foreign and not draft.names.in_kubernetes:
         raise reference.refuse("namespace", "has no counterpart other than the route's own, except in Kubernetes")
     return ServiceParent(service, port, is_foreign, group == "core")
+
+
+def _is_missing(draft: Draft, namespace: str, name: str) -> bool:
+    """Return whether a name must be that of a Service, and is not. Where hosts are near, it may be their service."""
+    names = draft.names
+    is_private = names.is_mirrored(namespace) and names.locate(namespace, name) == names.namespace(namespace)
+    return is_private and not names.has_service(namespace, name)
 
 
 def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: Sequence[ServiceParent]) -> None:
@@ -55,14 +64,16 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
     is_grpc, own_namespace = document.reference.kind == "GRPCRoute", document.reference.namespace
     spec.ignore("hostnames")  # Calls to the service itself already match its name.
     own_ports = {(item.service, item.port.name if item.port else "") for item in parents if not item.is_foreign}
-    foreign = set[str]()
+    foreign, missing = set[str](), set[str]()
     named = {item.service: item.port.named for item in parents if item.port is not None and not item.port.name}
     """The named ports of each service whose default port is the parent."""
     parent_port = next((item.port.name for item in parents if item.port is not None), "")
 
     def resolve_backend(reference: Fields) -> Place:
         is_foreign = reference.peek("namespace") not in (None, own_namespace)
-        service, port = _read_service(draft, reference, parents)
+        service, port, is_missing = _read_service(draft, reference, parents)
+        if is_missing:
+            missing.add(service)
         if is_foreign:  # We must not set the protocol of other namespaces' services.
             foreign.add(service)
         if port is not None and not port.name:
@@ -78,6 +89,7 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
     groups = [group for item in rules for group in read_rule(item, is_grpc, resolve_backend, default)]
     if not groups:
         raise spec.refuse("rules", "is required")
+    groups = [tuple(_without_missing(route, missing) for route in group) for group in groups]
     backends = (item for group in groups for route in group for item in route.backends if item != _PARENT)
     for service, port in sorted(
         own_ports | {(item.service, item.port) for item in backends if item.service not in foreign}
@@ -94,8 +106,15 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
         draft.add_routes(document, service, own, parent.port)
 
 
-def _read_service(draft: Draft, reference: Fields, parents: Sequence[ServiceParent]) -> tuple[str, Port | None]:
-    """Read the service of a backend, and its port."""
+def _without_missing(route: Route, missing: Container[str]) -> Route:
+    """Return a route that responds with 500 if none of its backends exists. A mere share can only get a 503."""
+    if not route.backends or any(item.weight and item.service not in missing for item in route.backends):
+        return route
+    return fixed_response(500)._replace(matches=route.matches)
+
+
+def _read_service(draft: Draft, reference: Fields, parents: Sequence[ServiceParent]) -> tuple[str, Port | None, bool]:
+    """Read the service of a backend, its port, and whether it is missing."""
     reference.ignore("group")
     kind, name = reference.string("kind", "Service"), reference.required("name")
     if kind != "Service":
@@ -104,8 +123,11 @@ def _read_service(draft: Draft, reference: Fields, parents: Sequence[ServicePare
         namespace = reference.string("namespace", reference.document.reference.namespace)
     else:
         namespace = read_namespace(draft, reference, "Service", name)
-    service = draft.names.service(namespace, name)
-    return service, draft.read_port(reference, (namespace, name), service)
+    service, is_missing = draft.names.service(namespace, name), _is_missing(draft, namespace, name)
+    if is_missing:
+        reason = "refers to a Service that does not exist, so nothing answers there"
+        reference.document.note(reference.path, reason, NOT_FOUND)
+    return service, draft.read_port(reference, (namespace, name), service), is_missing
 
 
 def _for_parent(route: Route, parent: ServiceParent, layers: Sequence[ServiceRouteDestination] | None) -> Route:
@@ -123,7 +145,7 @@ def add_connection_routes(document: Document, draft: Draft, spec: Fields, parent
     rules[0].ignore("name")
     backends = []
     for reference in rules[0].objects("backendRefs"):
-        service, port = _read_service(draft, reference, parents)
+        service, port, _ = _read_service(draft, reference, parents)
         weight = reference.integer("weight")
         backends.append(Backend(service, weight=1 if weight is None else weight, port=port.name if port else ""))
     if not any(backend.weight for backend in backends):

@@ -22,7 +22,15 @@ from google.protobuf import json_format, wrappers_pb2
 from mesh import naming
 from mesh.envoy.clusters import assignment_message
 from mesh.envoy.custom import CustomError
-from mesh.envoy.extensions import ext_authz, istio_metrics, otel_access_log, plugins, telemetry, tracing
+from mesh.envoy.extensions import (
+    ext_authz,
+    istio_metrics,
+    linkerd_identity,
+    otel_access_log,
+    plugins,
+    telemetry,
+    tracing,
+)
 from mesh.envoy.extensions.external_services import retry_policy
 from mesh.envoy.extensions.filters import ROUTER, TCP_PROXY, add_http_filter, add_network_filter, position_before
 from mesh.envoy.extensions.overrides import apply_patch
@@ -39,7 +47,7 @@ from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
-from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, TRACING, version_matches
+from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, LINKERD_IDENTITY, TRACING, version_matches
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
 from mesh.snapshot.parts import Cluster, Endpoint, Extension, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry
 from mesh.snapshot.requests import RouteTable
@@ -99,13 +107,16 @@ def apply_combined(
     message: Message, part: Listener, settings: Telemetry, extensions: Sequence[Extension], release: Release
 ) -> None:
     """Apply the extensions in `COMBINED` to a listener. Raises ValueError if it must not be used."""
-    if not extensions or not (direction := _reporting_direction(part)):
-        return
-    plugins.add_plugins(message, direction, extensions, release)
-    telemetry.add_telemetry(message, direction, extensions, not settings.hides_environment)
-    metrics = tuple(extension for extension in extensions if extension.name == ISTIO_METRICS)
-    if metrics and settings.workload is not None:
-        istio_metrics.add_metrics(message, direction, settings.workload, metrics)
+    if extensions and (direction := _reporting_direction(part)):
+        plugins.add_plugins(message, direction, extensions, release)
+        telemetry.add_telemetry(message, direction, extensions, not settings.hides_environment)
+        metrics = tuple(extension for extension in extensions if extension.name == ISTIO_METRICS)
+        if metrics and settings.workload is not None:
+            istio_metrics.add_metrics(message, direction, settings.workload, metrics)
+    identity = next((extension for extension in extensions if extension.name == LINKERD_IDENTITY), None)
+    if identity is not None and part.direction == "inbound":  # Also at exposed paths.
+        arguments = decode_ignoring_unknown(own.LinkerdIdentity, json.loads(identity.arguments))
+        linkerd_identity.add_identity_header(message, arguments)
 
 
 def _reporting_direction(listener: Listener) -> str:

@@ -7,7 +7,7 @@ from mesh.policies.calls import PLAIN, Call, intention_result, is_allowed, possi
 from mesh.policies.decision import evaluate
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import HttpProxy, TcpProxy
-from mesh.snapshot.requests import Authorization
+from mesh.snapshot.requests import Authorization, VirtualHost
 
 
 def checking_plain_proxy(
@@ -16,9 +16,9 @@ def checking_plain_proxy(
     """Return a copy of the proxy for callers with TLS, with the rules for those without."""
     if isinstance(secure, HttpProxy):
         name = naming.plain_routes(secure.routes)
-        draft.routes[name] = msgspec.structs.replace(
-            draft.routes[secure.routes], name=name, authorization=authorization
-        )
+        table = draft.routes[secure.routes]
+        hosts = tuple(map(_without_default_timeouts, table.hosts)) if draft.policies else table.hosts
+        draft.routes[name] = msgspec.structs.replace(table, name=name, hosts=hosts, authorization=authorization)
         return msgspec.structs.replace(secure, routes=name, client_certificate="drop")
     intentions = intention_result(next(iter(authorization.rules), None), authorization.default_allow)
     result = evaluate(authorization.policies, possible_evaluator(Call(PLAIN), authorization.port, is_http=False))
@@ -27,3 +27,9 @@ def checking_plain_proxy(
     if allowed is not False and authorization.policies and draft.registration.reads_http:
         return TcpProxy(secure.clusters, authorization=authorization, max_connections=secure.max_connections)
     return TcpProxy(secure.clusters if allowed else (), max_connections=secure.max_connections)
+
+
+def _without_default_timeouts(host: VirtualHost) -> VirtualHost:
+    """Return a host that ends no request unless a setting says so, like a permissive port that is not read."""
+    routes = (msgspec.structs.replace(x, timeout=x.timeout or 0, idle_timeout=x.idle_timeout or 0) for x in host.routes)
+    return msgspec.structs.replace(host, routes=tuple(routes))

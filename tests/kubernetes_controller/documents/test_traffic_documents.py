@@ -79,7 +79,8 @@ def test_a_route_may_lead_to_another_namespace_without_changing_it() -> None:
     base = service("shop/web"), service("data/ratings"), defaults("data/ratings", "{protocol: http}")
     spec = "{hosts: [web], http: [{route: [{destination: {host: ratings.data.svc.cluster.local}}]}]}"
     found = compiled(*base, document("VirtualService", "shop/web", spec))
-    assert found["service-splitter shop/web"]["Splits"] == [{"Service": "ratings", "Namespace": "data", "Weight": 100}]
+    (route,) = found["service-router shop/web"]["Routes"]
+    assert (route["Destination"]["Service"], route["Destination"]["Namespace"]) == ("ratings", "data")
     assert found["service-defaults data/ratings"] == compiled(*base)["service-defaults data/ratings"]
 
 
@@ -89,7 +90,7 @@ def test_routes_for_another_namespaces_host_apply_to_their_own_callers_only() ->
     found = compiled(*base, document("VirtualService", "shop/ratings", spec))
     assert "service-router data/ratings" not in found
     (router,) = found["service-defaults shop/web"]["UpstreamConfig"]["Routers"].values()
-    assert found[f"service-splitter shop/{router}"]["Splits"] == [{"Service": "web", "Weight": 100}]
+    assert routes(found[f"service-router shop/{router}"]) == [("", "web", "")]
     assert f"service-router shop/{router}" in found
 
 
@@ -186,3 +187,23 @@ def test_calls_through_an_east_west_gateway_of_istio_are_reported() -> None:
     compiled(
         document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "spec.endpoints")
     )
+
+
+def test_a_route_does_not_go_on_through_the_split_of_its_destination() -> None:
+    split = "[{destination: {host: next}, weight: 1}, {destination: {host: canary}, weight: 3}]"
+    found = survey(
+        [
+            *(service(f"shop/{name}") for name in ("web", "next", "canary")),
+            document("VirtualService", "shop/web", "{hosts: [web], http: [{route: [{destination: {host: next}}]}]}"),
+            document("VirtualService", "shop/next", f"{{hosts: [next], http: [{{route: {split}}}]}}"),
+        ]
+    )
+    assert [key.name for key in found.entries if key.kind == "service-splitter"] == ["next-route-1"]
+
+
+def test_a_route_reports_missing_services_and_responds_with_500() -> None:
+    parents = "[{kind: Service, group: core, name: web}, {kind: Service, group: core, name: nobody}]"
+    rules = "[{matches: [{path: {type: Exact, value: /gone}}], backendRefs: [{name: gone, port: 80}]}, {}]"
+    route = document("HTTPRoute", "shop/web", f"{{parentRefs: {parents}, rules: {rules}}}")
+    found = compiled(service("shop/web"), route, problems=("spec.parentRefs[1]", "spec.rules[0].backendRefs[0]"))
+    assert found["service-router shop/web"]["Routes"][0]["Destination"]["DirectResponse"]["Status"] == 500

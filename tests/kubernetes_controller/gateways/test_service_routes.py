@@ -74,3 +74,10 @@ def test_a_consumer_route_is_for_the_callers_in_its_namespace() -> None:
 def test_others_cannot_change_a_consumers_routes() -> None:
     found = synced(CALLER, document("ServiceDefaults", "web.team.consumer", "protocol: tcp"))
     assert found.entry("service-defaults", "web.team.consumer") is None
+
+
+def test_a_parent_in_linkerds_core_group_gets_a_status() -> None:
+    spec = "{parentRefs: [{group: core, kind: Service, name: %s}]}"
+    found = synced(document("HTTPRoute", "pages", spec % "web"), document("HTTPRoute", "orphan", spec % "nobody"))
+    assert [found.reasons(name)["Accepted"] for name in ("pages", "orphan")] == ["Accepted", "NoMatchingParent"]
+    assert found.api.statuses["pages"]["parents"][0]["parentRef"]["group"] == "core"

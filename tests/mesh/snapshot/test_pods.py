@@ -11,7 +11,7 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.intentions import decide, destination_side, precedence, source_side
 from mesh.naming import OTHER_PORTS_CLUSTER
 from mesh.snapshot.draft import PodServices
-from mesh.snapshot.parts import FilterChain, Snapshot, TcpProxy
+from mesh.snapshot.parts import FilterChain, HttpProxy, Snapshot, TcpProxy
 from mesh.snapshot.pod.intentions import share_port
 from mesh.snapshot.requests import Authorization, Permission, Rule
 from model.scoped_ids import ScopedID
@@ -125,6 +125,19 @@ async def test_plain_callers_reach_every_permissive_port() -> None:
         9000: [],
     }
     assert [chain.port for chain in chains(snapshot) if chain.tls] == [20000, 20000, 20000, 8080]
+
+
+async def test_plain_requests_lose_their_certificate_header_without_any_rule() -> None:
+    world = World()
+    world.default_allow = False
+    await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    await world.write(Kind="workload-policy", Name="tls", MutualTLS={"Mode": "permissive"})
+    snapshot = await compose(world, await register(world, "web", Config={"protocol": "http"}))
+    (proxy,) = (chain.proxy for chain in chains(snapshot) if chain.port == 8080)
+    assert isinstance(proxy, HttpProxy) and proxy.client_certificate == "drop"
+    (table,) = (table for table in snapshot.routes if table.name == proxy.routes)
+    assert table.authorization is not None and table.authorization.default_allow
+    assert table.hosts[0].routes[0].timeout == 0
 
 
 async def test_the_extension_of_a_further_service_applies_only_to_its_own_calls() -> None:

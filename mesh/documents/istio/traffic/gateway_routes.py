@@ -155,7 +155,14 @@ class GatewayRoutes:
         for target, backend in zip(read.targets, backends, strict=True):
             if not backend.outside:
                 require_http(self._document, self._draft, target.host, backend.port)
+        backends = [item._replace(as_http=self._stays_tcp(item)) for item in backends]
         return Route(read.simplify(matches), tuple(backends), read.how)
+
+    def _stays_tcp(self, backend: Backend) -> bool:
+        """Return whether a backend is a TCP port of another namespace, whose protocol this document must not set."""
+        draft = self._draft
+        is_foreign = not backend.outside and not draft.owns(self._document, backend.service)
+        return is_foreign and draft.declared_protocol(backend.service, backend.port) not in L7_PROTOCOLS
 
     def _backends(
         self, gateway: _Gateway, path: str, targets: Sequence[Target], port: int, protocol: str = ""

@@ -218,4 +218,6 @@ def _add_http_routes(
     is_own_share = any(
         len(route.backends) > 1 and (service, "") in (x[:2] for x in route.backends) for route in default
     )
-    draft.add_sole_routes(document, service, by_scope, len(host.ports) <= 1 and not (has_gateways and is_own_share))
+    # Istio applies one VirtualService to a call, but other routes to a service would go on through its splitter.
+    may_split = len(host.ports) <= 1 and not (has_gateways and is_own_share) and not draft.names.replaces("istio")
+    draft.add_sole_routes(document, service, by_scope, may_split)

@@ -113,6 +113,26 @@ async def test_sidecars_enforce_policies(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+async def test_no_caller_writes_its_own_identity_headers(stand: Stand) -> None:
+    await stand.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    plain_callers = [{"Name": "lictor/plain-callers"}]
+    await stand.write(Kind="service-defaults", Name="web", Protocol="http", EnvoyExtensions=plain_callers)
+    identity = [{"Name": "lictor/linkerd-identity"}]
+    await stand.write(Kind="workload-policy", Name="all", MutualTLS={"Mode": "permissive"}, EnvoyExtensions=identity)
+    give_account(stand, "cart", "shop", "buyer")
+    pod, host, exposed = free_ports(3)
+    paths = [{"Path": "/", "ListenerPort": exposed}]
+    plain = await stand.add("web", HttpApp("web"), Expose={"Paths": paths})
+    for name, port in (("cart", pod), ("batch", host)):
+        await stand.add(name, Upstreams=[{"DestinationName": "web", "LocalBindPort": port}])
+    ports = pod, host, plain, exposed
+    await stand.until(lambda: {ask(port).status for port in ports}, lambda statuses: statuses == {200})
+    seen = [ask(port, l5d_client_id="forged", x_forwarded_client_cert="forged").headers for port in ports]
+    expected = "buyer.shop.serviceaccount.identity.linkerd.cluster.local"
+    assert [headers.get("l5d-client-id") for headers in seen] == [expected, None, None, None]
+    assert not any("forged" in headers.get("x-forwarded-client-cert", "") for headers in seen)
+
+
 async def test_gateways_enforce_policies_on_open_connections_too(stand: Stand) -> None:
     (okta, sign), (_, forge) = issuer("okta"), issuer("okta")
     await stand.write(**okta)
