@@ -287,6 +287,16 @@ async def test_an_api_gateway_selects_chains_by_sni(world: World) -> None:
     assert cluster(found, others.proxy.clusters[0].cluster).tls is None, "what is not in the mesh is called as it is"
 
 
+async def test_an_api_gateway_sends_requests_to_a_tcp_port_where_its_route_says_so(world: World) -> None:
+    await world.write(Kind="api-gateway", Name="gw", Listeners=[{"Name": "web", "Port": 80, "Protocol": "http"}])
+    rules = [{"Services": [{"Name": "db", "AsHTTP": True}]}]
+    await world.write(Kind="http-route", Name="a", Parents=[{"Name": "gw"}], Rules=rules)
+    await world.bind()
+    found = await world.compose(await gateway(world, "api-gateway"))
+    (share,) = found.routes[0].hosts[0].routes[0].clusters
+    assert (cluster(found, share.cluster).service, cluster(found, share.cluster).protocol) == ("db", "http")
+
+
 async def test_chains_of_a_port_have_distinct_server_names(world: World, tmp_path: Path) -> None:
     """Envoy would reject the whole port, including all other listeners on it."""
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
