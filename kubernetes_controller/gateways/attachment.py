@@ -18,6 +18,7 @@ from kubernetes_controller.gateways.references import (
     resolve_authorities,
     resolve_certificate,
 )
+from mesh.documents.gateway_api.service_routes import LINKERD
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
 from mesh.gateways.hosts import ANY, common_hosts
 
@@ -297,6 +298,9 @@ def attach(
             accepted_parent = Condition("Accepted", True, "Accepted")
             missing_parent = Condition("Accepted", False, "NoMatchingParent", "the Service does not exist")
             yield ParentAttachment(parent, accepted_parent if is_service(key) else missing_parent, key, ())
+            continue
+        if (parent.group, parent.kind) == (LINKERD, "Server"):  # The message has what its translation finds.
+            yield ParentAttachment(parent, Condition("Accepted", True, "Accepted"), key, ())
             continue
         gateway, source = gateways.get(key), None
         if parent.kind == LISTENER_SET and key in sets:

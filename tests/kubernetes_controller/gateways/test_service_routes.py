@@ -81,3 +81,8 @@ def test_a_parent_in_linkerds_core_group_gets_a_status() -> None:
     found = synced(document("HTTPRoute", "pages", spec % "web"), document("HTTPRoute", "orphan", spec % "nobody"))
     assert [found.reasons(name)["Accepted"] for name in ("pages", "orphan")] == ["Accepted", "NoMatchingParent"]
     assert found.api.statuses["pages"]["parents"][0]["parentRef"]["group"] == "core"
+
+
+def test_a_missing_server_of_linkerd_is_in_the_status() -> None:
+    found = synced(document("HTTPRoute", "pages", "{parentRefs: [{group: policy.linkerd.io, kind: Server, name: a}]}"))
+    assert "until there is such a Server" in str(found.api.statuses["pages"]["parents"])

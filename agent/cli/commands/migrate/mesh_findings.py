@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from agent.cli.commands.migrate.identity_headers import check_protocols
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
@@ -87,6 +88,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     meshed = {workload.namespace.name for workload in workloads}
     for item, about in valid:
         findings += _check_network(item, about, meshed)
+    findings += check_protocols(valid, meshed) if switches.LINKERD in meshes else ()
     findings += _check_settings(valid, namespaces)
     findings += _check_documents([item for item, _ in valid], workloads)
     idle = {finding.subject for finding in findings if finding.text == gateways.NOT_RUN}

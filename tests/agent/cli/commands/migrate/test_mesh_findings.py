@@ -36,6 +36,13 @@ def test_an_ordinary_application_needs_only_the_flag():
     assert (review.flags, len(review.workloads), review.findings) == (["-replace=istio"], 1, [])
 
 
+@pytest.mark.parametrize(("port", "count"), [("{port: 80}", 1), ("{port: 80, appProtocol: http}", 0)])
+def test_linkerds_identity_header_needs_a_declared_protocol(port, count):
+    workload = deployment(metadata="annotations: {linkerd.io/inject: enabled}")
+    review = review_objects([workload, document("Service", f"ports: [{port}]")])
+    assert sum("l5d-client-id" in finding.text for finding in review.findings) == count
+
+
 @pytest.mark.parametrize(
     ("item", "level", "words"),
     [

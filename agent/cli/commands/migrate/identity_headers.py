@@ -1,0 +1,31 @@
+"""Finds the ports at which a caller could write Linkerd's identity header itself. Pure."""
+
+from collections.abc import Container, Iterable, Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from agent.cli.commands.migrate.findings import DIFFERS, Finding
+from kubernetes_controller.client.objects import Metadata, ServicePort
+from kubernetes_controller.documents.protocols import port_protocol
+
+
+def check_protocols(objects: Iterable[tuple[Mapping[str, Any], Metadata]], meshed: Container[str]) -> Iterator[Finding]:
+    """Yield one finding for all Services of the `meshed` namespaces with a port that declares no protocol."""
+    names = sorted(
+        f"{about.namespace or 'default'}/{about.name}"
+        for item, about in objects
+        if item.get("kind") == "Service" and (about.namespace or "default") in meshed and _lacks_protocol(item)
+    )
+    if names:
+        subject = f"Service {names[0]}" + (f" and {len(names) - 1} more" if len(names) > 1 else "")
+        text = "at a port without a declared protocol, l5d-client-id is not set, and a caller's own value passes"
+        yield Finding(DIFFERS, subject, text, "If a program trusts that header, give its port `appProtocol: http`.")
+
+
+def _lacks_protocol(service: Mapping[str, Any]) -> bool:
+    try:
+        ports = msgspec.convert(service["spec"]["ports"], list[ServicePort])
+    except (msgspec.ValidationError, KeyError, TypeError):
+        return False
+    return any(port.protocol == "TCP" and not port_protocol(port) for port in ports)
