@@ -14,6 +14,7 @@ from kubernetes_controller.gateways.backends import Backends, Ports
 from kubernetes_controller.gateways.gateways import Binding, Destinations
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.gateways.service_ports import service_documents
+from kubernetes_controller.gateways.unbound_routes import Routes
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import Workloads
@@ -38,6 +39,7 @@ from mesh.policies.selection import REGISTRY_ONLY
 from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import qualified
+from model.structs.api_gateway import Route
 
 
 class Cluster(NamedTuple):
@@ -85,6 +87,7 @@ class ClusterTranslation(NamedTuple):
     """The services whose entries matter to the documents."""
     names: Names
     owners: Owners
+    routes: Routes
     needs: Needs = Needs()
     """What sidecars must know of the Services without proxies."""
 
@@ -192,6 +195,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         consulted | {label for entry in translation.entries for label in _list_services(entry)},
         names,
         owners,
+        {entry.key: entry.documents for entry in translation.entries if isinstance(entry.entry, Route)},
         needs,
     )
 

@@ -18,6 +18,7 @@ from kubernetes_controller.gateways.references import (
     resolve_authorities,
     resolve_certificate,
 )
+from mesh.documents.gateway_api.service_routes import LINKERD
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
 from mesh.gateways.hosts import ANY, common_hosts
 
@@ -293,10 +294,13 @@ def attach(
     sets = {item.document.metadata.key: (owner, item) for owner in gateways.values() for item in owner.listener_sets}
     for parent in spec.parent_refs:
         key = parent.namespace or metadata.namespace, parent.name
-        if (parent.group, parent.kind) == ("", "Service"):
+        if parent.kind == "Service" and parent.group in ("", "core"):  # Linkerd has its own name for that group.
             accepted_parent = Condition("Accepted", True, "Accepted")
             missing_parent = Condition("Accepted", False, "NoMatchingParent", "the Service does not exist")
             yield ParentAttachment(parent, accepted_parent if is_service(key) else missing_parent, key, ())
+            continue
+        if (parent.group, parent.kind) == (LINKERD, "Server"):  # The message has what its translation finds.
+            yield ParentAttachment(parent, Condition("Accepted", True, "Accepted"), key, ())
             continue
         gateway, source = gateways.get(key), None
         if parent.kind == LISTENER_SET and key in sets:
