@@ -228,6 +228,7 @@ class ControlPlane:
         with self.island.inside():
             done = subprocess.run(
                 [self.program, "kubectl", f"--kubeconfig={self.kubeconfig}", *words],
+                env={**os.environ, "KUBECACHEDIR": str(self.folder / "cache")},  # All clusters have one address.
                 input=text,
                 capture_output=True,
                 text=True,
