@@ -37,6 +37,7 @@ _NAMES = {
     "/v1/connect/intentions/exact": "?source=caller-1&destination=service-1",
     "/v1/connect/intentions/check": "?source=caller-1&destination=service-1",
     "/v1/connect/intentions/match": "?by=source&name=caller-1",
+    "/v1/connect/policies": "?destination=service-1",
     "/v1/internal/ui/node/": "node-1",
     "/v1/internal/ui/service-topology/": "web?kind=",
     "/v1/config/": "service-intentions",
