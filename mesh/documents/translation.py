@@ -11,7 +11,7 @@ from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overla
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.gateway_api import kinds, listeners
 from mesh.documents.istio import mesh_config, plugins, security, services, telemetry
-from mesh.documents.linkerd import authorizations, profiles, servers
+from mesh.documents.linkerd import authorizations, egress, profiles, servers
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import Names
 from mesh.documents.namespaces import LabelledEntries, from_labels, spell_labels
@@ -47,6 +47,7 @@ TRANSLATORS: dict[tuple[str, str], Translator] = {
         for kind, translator in kinds.KINDS.items()
     },
     **authorizations.KINDS,
+    **egress.KINDS,
     **security.KINDS,
     **telemetry.KINDS,
     **plugins.KINDS,

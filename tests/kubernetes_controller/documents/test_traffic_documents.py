@@ -5,6 +5,7 @@ from typing import Any
 import yaml
 
 from kubernetes_controller.documents.offline import survey
+from mesh.policies.selection import Workload, outbound_policy, select
 from model.go.json import to_json
 
 _GROUPS = {"ServiceProfile": "linkerd.io", "HTTPRoute": "policy.linkerd.io", "TCPRoute": "gateway.networking.k8s.io"}
@@ -207,3 +208,16 @@ def test_a_route_reports_missing_services_and_responds_with_500() -> None:
     route = document("HTTPRoute", "shop/web", f"{{parentRefs: {parents}, rules: {rules}}}")
     found = compiled(service("shop/web"), route, problems=("spec.parentRefs[1]", "spec.rules[0].backendRefs[0]"))
     assert found["service-router shop/web"]["Routes"][0]["Destination"]["DirectResponse"]["Status"] == 500
+
+
+def test_an_egress_network_that_denies_closes_the_way_out_of_its_namespace_or_of_all() -> None:
+    def modes(path: str, policy: str) -> list[str]:
+        network = {**document("EgressNetwork", path, f"trafficPolicy: {policy}"), "apiVersion": "policy.linkerd.io/v1"}
+        found = survey([network])
+        assert len(found.problems) == 1
+        pods = (Workload("web", name, {"k8s-namespace": name}) for name in ("shop", "other"))
+        return [outbound_policy(select(found.entries.values(), pod)) for pod in pods]
+
+    assert modes("shop/all", "Deny") == modes("shop/all", "Dney") == ["registry-only", ""]
+    assert modes("linkerd-egress/all", "Deny") == ["registry-only"] * 2
+    assert modes("shop/all", "Allow") == ["", ""]

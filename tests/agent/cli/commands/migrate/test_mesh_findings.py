@@ -56,7 +56,7 @@ def test_linkerds_identity_header_needs_a_declared_protocol(port, count):
         (deployment("ports: 5"), UNKNOWN, "no valid Pod"),
         (document("NetworkPolicy", "ingress: [{ports: [{port: 80}]}]", "networking.k8s.io/v1"), MUST, "port 20000"),
         (document("EnvoyFilter", "configPatches: []", "networking.istio.io/v1alpha3"), MUST, "counterpart"),
-        (document("EgressNetwork", "trafficPolicy: Deny", "policy.linkerd.io/v1alpha1"), MUST, "counterpart"),
+        (document("EgressNetwork", "trafficPolicy: Deny", "policy.linkerd.io/v1alpha1"), MUST, "refuses all calls"),
         (document("Gateway", ASM, "networking.istio.io/v1"), MUST, "is not run"),
         (deployment(metadata="annotations: {linkerd.io/inject: ingress}"), DIFFERS, "l5d-dst-override"),
         (document("Link", "targetClusterName: a", "multicluster.linkerd.io/v1alpha1"), DIFFERS, "does not read"),
