@@ -15,6 +15,9 @@ def _translate_egress_network(document: Document, draft: Draft) -> None:
     spec, (_, _, namespace, name) = document.spec(), document.reference
     is_open = spec.peek("trafficPolicy") == "Allow"
     spec.ignore()
+    if draft.names.in_kubernetes and not draft.names.replaces("linkerd"):
+        document.note("", "has no effect unless lictor is installed with -replace=linkerd")
+        return
     if is_open:
         document.note("", "has no effect: its routes have no counterpart, and all calls pass")
         return
