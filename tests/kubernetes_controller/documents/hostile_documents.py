@@ -53,6 +53,7 @@ TEAM = [
     ("WorkloadEntry", "{address: 192.0.2.2, labels: {app: 'NAME'}, serviceAccount: 'NAME'}"),
     ("WorkloadGroup", "{metadata: {labels: {app: 'NAME'}}, template: {}}"),
     ("Sidecar", "{workloadSelector: {labels: {'LABEL': 'NAME'}}, egress: [{hosts: ['SPACE/*']}]}"),
+    ("EgressNetwork", "{trafficPolicy: Deny}"),
     ("Telemetry", f"{{{_SELECTOR}, accessLogging: [{{providers: [{{name: envoy}}]}}]}}"),
     ("WasmPlugin", f"{{{_TARGET}, url: 'https://plugins.test/a.wasm', sha256: {'a' * 64}}}"),
     ("TrafficExtension", f"{{{_SELECTOR}, lua: {{inlineCode: 'function envoy_on_request(handle) end'}}}}"),
