@@ -34,7 +34,7 @@ def metadata_key(label: str) -> str:
 
 def shadow_key(key: str) -> str:
     """Return the key for a Pod's label whose own `key` is taken by other metadata, such as `managed-by`."""
-    return metadata_key(f"label-{key}")
+    return metadata_key(f"_label-{key}")  # No label starts with an underscore.
 
 
 def pod_key(uid: str, proxy_port: int) -> str:

@@ -188,6 +188,12 @@ def test_policies_see_labels_that_other_metadata_overrides_but_no_label_names_th
         )
 
 
+def test_no_label_is_taken_for_another() -> None:
+    for body in made(labels={"app": "web", "label-app": "other", "label-tier": "admin"}).values():
+        workload = Workload("web", meta=body["Service"]["Meta"])
+        assert list(map(workload.label, ("app", "label-app", "tier"))) == ["web", "other", None]
+
+
 def test_a_pod_whose_labels_do_not_fit_is_refused() -> None:
     def problem(labels: dict[str, str]) -> str:
         pod = Pod(Metadata("p", "shop", labels=labels))
