@@ -71,10 +71,11 @@ def read_manifests(names: Sequence[str], namespace: str = "") -> tuple[Objects, 
                 kind, metadata = str(value.get("kind")), value.get("metadata")
                 if kind == "IstioOperator" and isinstance(metadata or {}, dict):  # istioctl needs no name.
                     metadata = value["metadata"] = {"name": "istio", "namespace": "istio-system", **(metadata or {})}
-                if not isinstance(metadata, dict) or not metadata.get("name"):
+                if not isinstance(metadata, dict) or not (metadata.get("name") or metadata.get("generateName")):
                     if kind not in _NAMELESS_KINDS:
                         findings.append(Finding(UNKNOWN, file, f"has an object of the kind {kind} without a name"))
                     continue
+                metadata["name"] = metadata.get("name") or metadata["generateName"]
                 if namespace and kind not in _CLUSTER_KINDS and not metadata.get("namespace"):
                     metadata["namespace"] = namespace
                 path = f"{metadata.get('namespace') or 'default'}/{metadata['name']}"

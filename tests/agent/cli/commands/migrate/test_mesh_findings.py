@@ -122,6 +122,14 @@ def test_files_are_named_for_objects_without_a_name_or_with_two_versions(tmp_pat
     assert twice.subject == "Service shop/web" and "b.yaml and" in twice.text and nameless.subject.endswith("d.yaml")
 
 
+def test_a_job_with_a_generated_name_is_checked(tmp_path):
+    job = {**deployment("ports: [{containerPort: 20000}]"), "apiVersion": "batch/v1", "kind": "Job"}
+    (tmp_path / "hook.yaml").write_text(json.dumps({**job, "metadata": {"generateName": "schema-"}}))
+    objects, unread = read_manifests([str(tmp_path)], "shop")
+    [finding] = review_objects([SHOP, *objects]).findings
+    assert (unread, finding.level, finding.subject) == ([], MUST, "Job shop/schema-")
+
+
 def test_an_unreadable_file_does_not_hide_the_others(tmp_path):
     (tmp_path / "consul.json").write_text("{}")
     assert not are_manifests([str(tmp_path)])
