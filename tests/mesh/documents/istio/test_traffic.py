@@ -253,6 +253,18 @@ spec:
     }
 
 
+def test_a_retry_budget_keeps_its_interval_and_has_istios_defaults():
+    found = entries("""
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: web}
+spec: {host: web, trafficPolicy: {retryBudget: {percent: 10, budgetInterval: 5s}}}
+""")
+    [budget] = found["service-defaults/web"]["EnvoyExtensions"]
+    assert budget["Name"] == "lictor/retry-budget"
+    assert budget["Arguments"] == {"Percent": 10, "AtLeast": 3, "Interval": "5s"}
+
+
 def test_a_subset_may_have_a_policy_of_its_own():
     found = translated("""
 apiVersion: networking.istio.io/v1
