@@ -20,10 +20,10 @@ from mesh.chains import L7_PROTOCOLS
 from mesh.documents.names import INGRESS_NAMESPACES, Callers, Names, Place, Port, Selection, catalog_service
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import configured_protocol
+from mesh.documents.selectors import LabelSelector
 from mesh.documents.state import MADE_OF
 from mesh.lookup import bind_lookup
 from mesh.naming import service_label
-from mesh.policies.selection import meets
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.structs.workload_policy import LabelRequirement
@@ -190,16 +190,12 @@ class ClusterNames(Names):
         self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement] = ()
     ) -> list[str]:
         """Return the namespace's own services that have Pods with these labels, or select such Pods."""
-        names = {
-            item.service
-            for item in self._workloads.by_namespace.get(namespace, ())
-            if _matches(item.labels, labels, expressions)
-        }
+        matches = LabelSelector(labels, expressions).matches
+        names = {item.service for item in self._workloads.by_namespace.get(namespace, ()) if matches(item.labels)}
         names |= {
             item.metadata.name
             for item in self._selectable.get(namespace, ())
-            if _matches(item.spec.selector, labels, expressions)
-            and all(x.key in item.spec.selector for x in expressions)
+            if matches(item.spec.selector) and all(x.key in item.spec.selector for x in expressions)
         }
         own = (name for name in names if not self._owner_of(name, namespace))
         return sorted(service_label(name, self.namespace(namespace)) for name in own)
@@ -249,10 +245,10 @@ class ClusterNames(Names):
         self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement], port: str
     ) -> list[tuple[str, Port]]:
         """Return the services and ports that lead to a port of some Pods, unless their Services declare a protocol."""
-        result = set()
+        matches, result = LabelSelector(labels, expressions).matches, set()
         for name, pod in self._workloads.by_namespace.get(namespace, ()):
             service, number = self._services.get((namespace, name)), pod.resolve_port(port)
-            for item in service.spec.ports if service and _matches(pod.metadata.labels, labels, expressions) else ():
+            for item in service.spec.ports if service and matches(pod.metadata.labels) else ():
                 is_served = item.protocol == "TCP" and number == pod.resolve_port(str(item.target_port or item.port))
                 if number and is_served and not port_protocol(item):
                     result.add((self.service(namespace, name), self.port(namespace, name, item.port) or Port()))
@@ -327,7 +323,3 @@ class ClusterNames(Names):
             return self._entries.get(key)
 
         return configured_protocol(bind_lookup(find), service, port)
-
-
-def _matches(actual: Mapping[str, str], labels: Mapping[str, str], expressions: Sequence[LabelRequirement]) -> bool:
-    return labels.items() <= actual.items() and all(meets(item, actual.get(item.key)) for item in expressions)

@@ -20,6 +20,7 @@ from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.compiler import compile_entries
 from mesh.documents.document import Problem, Reference
+from mesh.documents.gateway_api.listeners import NAME_LABEL
 from mesh.documents.state import State
 from mesh.documents.submissions import parse_submission
 from model.names import EntryKey
@@ -53,7 +54,7 @@ def survey(
 
     def labels_of(name: str) -> Mapping[str, str]:
         namespace = namespaces.get(("", name))
-        return {**(namespace.metadata.labels if namespace is not None else {}), "kubernetes.io/metadata.name": name}
+        return {**(namespace.metadata.labels if namespace is not None else {}), NAME_LABEL: name}
 
     checks = CertificateChecks(secrets, _Index(objects, ConfigMap, problems))
     binding = GatewayBinder(services, labels_of, checks, lambda: inherited_classes).bind(resources, True)

@@ -32,7 +32,7 @@ class MeshConfigMap(Resource, frozen=True):
 
     def __post_init__(self) -> None:
         namespace, name = self.metadata.key
-        is_istio = namespace == ISTIO_ROOT and name.partition("-")[0] == mesh_config.CONFIG_MAP
+        is_istio = namespace == ISTIO_ROOT and mesh_config.is_config_map_name(name)
         key = mesh_config.KEY if is_istio else linkerd_defaults.KEY * (self.metadata.key == linkerd_defaults.CONFIG_MAP)
         force_setattr(self, "kind", "ConfigMap")
         force_setattr(self, "api_version", "v1")

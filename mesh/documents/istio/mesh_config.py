@@ -16,10 +16,15 @@ WHERE = f"meshConfig.extensionProviders of an {OPERATOR}, or of the ConfigMap {I
 """Where providers are defined, for messages."""
 
 
+def is_config_map_name(name: str) -> bool:
+    """Return whether a name is that of Istio's ConfigMap, or of the one of a revision."""
+    return name.partition("-")[0] == CONFIG_MAP
+
+
 def is_mesh_config(document: Document) -> bool:
-    """Return whether a ConfigMap is Istio's, or that of one of its revisions."""
+    """Return whether a ConfigMap has Istio's settings."""
     data = document.fields.peek("data")
-    return document.reference.name.partition("-")[0] == CONFIG_MAP and isinstance(data, dict) and KEY in data
+    return is_config_map_name(document.reference.name) and isinstance(data, dict) and KEY in data
 
 
 def find_provider(draft: Draft, document: Document, name: str) -> tuple[str, Fields] | None:

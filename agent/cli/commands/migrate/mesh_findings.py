@@ -197,7 +197,7 @@ def _check_settings(
             if policy != linkerd_defaults.OPEN and not is_kept:
                 advice = f"Before that: kubectl annotate namespace lictor {DEFAULT_INBOUND_POLICY}={policy}"
                 yield Finding(MUST, subject, f"has the default policy {policy}, until Linkerd is uninstalled", advice)
-        elif namespace != ISTIO_ROOT and name.partition("-")[0] == mesh_config.CONFIG_MAP and mesh_config.KEY in keys:
+        elif namespace != ISTIO_ROOT and mesh_config.is_config_map_name(name) and mesh_config.KEY in keys:
             yield Finding(MUST, subject, "has settings of Istio, and is not read", f"Copy it to {ISTIO_ROOT}.")
 
 
