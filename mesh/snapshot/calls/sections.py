@@ -3,9 +3,10 @@
 A transparent proxy may call every service, and most changes concern one of them.
 """
 
-from collections.abc import Callable, Hashable
-from typing import TypeVarTuple
+from collections.abc import Callable, Hashable, Iterable
+from typing import Any, TypeVarTuple
 
+from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft, Section
 from mesh.snapshot.parts import FilterChain
 from model.budget import charge
@@ -19,13 +20,13 @@ def add_section(
 ) -> tuple[FilterChain, ...]:
     """Add what `make` adds to an empty draft, and return its chains. It may depend only on its arguments."""
     section = draft.earlier.get(key)
-    if section is None or section.inputs != inputs or section.results != _find_results(draft, section):
+    if section is None or section.inputs != inputs or section.results != _find_results(draft, section.dependencies):
         own = draft.begin_section()
         chains = tuple(make(own, *inputs))
         section = Section(
             inputs,
             tuple(own.dependencies),
-            (),
+            _find_results(draft, own.dependencies),
             chains,
             own.clusters,
             own.endpoints,
@@ -33,7 +34,6 @@ def add_section(
             own.peers,
             own.problems,
         )
-        section = section._replace(results=_find_results(draft, section))
     charge(10 * len(section.dependencies))
     draft.sections[key] = section
     draft.dependencies.update(section.dependencies)
@@ -50,5 +50,5 @@ def add_section(
     return section.chains
 
 
-def _find_results(draft: Draft, section: Section) -> tuple[object, ...]:
-    return tuple([draft.results.get(dependency, _MISSING) for dependency in section.dependencies])
+def _find_results(draft: Draft, dependencies: Iterable[Dependency[Any]]) -> tuple[object, ...]:
+    return tuple([draft.results.get(dependency, _MISSING) for dependency in dependencies])
