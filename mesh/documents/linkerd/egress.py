@@ -31,7 +31,7 @@ def _translate_egress_network(document: Document, draft: Draft) -> None:
         egress=PolicyEgress(outbound_policy=REGISTRY_ONLY),
     )
     draft.add(document, entry)
-    reason = "refuses all calls of Pods to other than Services, whatever its networks and routes are"
+    reason = "refuses all calls to anything but Services, whatever its networks and routes say"
     document.note("spec.trafficPolicy", f"{reason}: open hosts with a ServiceEntry", DENIES_MORE)
 
 

@@ -26,7 +26,7 @@ _SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
 _PROXY_USERS = {switches.ISTIO: 1337, switches.LINKERD: 2102}
 _PROXY_API = re.compile(r"(?:localhost|127\.0\.0\.1):(?:15000|15020|15021|4191)\b|\blinkerd-await\b")
 _RESTRICTING = ("EnvoyFilter", "EgressNetwork", "HTTPLocalRateLimitPolicy")
-"""Kinds without a counterpart that may restrict calls."""
+"""Kinds that may restrict calls, and that lictor follows in part or not at all."""
 _IS_RUN = "gets Pods and a load balancer of its own, in lictor's namespace"
 _Object = Mapping[str, Any]
 
