@@ -1,7 +1,9 @@
 """Chooses the server for a client's calls, and decides on retries. No I/O: `agent.cluster.client` makes the calls.
 
-The list is shuffled once; its first server is used for everything until a call to it fails, then it moves to the end.
-The list is reshuffled periodically, so that load spreads over servers that were added later.
+The list is in random order; its first server is used for everything until a call to it fails, then it moves to the end.
+Gossip reports servers one by one, and calls begin with the first, so at the start a new server may take any place.
+Later it never takes the first, or a share of all agents would come at once while it still catches up: it gets its share
+as each agent reshuffles its list.
 """
 
 from collections.abc import Iterable
@@ -26,6 +28,8 @@ class Router:
         self._random = random
         self._servers: list[str] = []
         self._rebalance_at = 0.0
+        self._is_settled = False
+        """Whether the list has been reshuffled since it was last empty."""
 
     @property
     def servers(self) -> list[str]:
@@ -33,12 +37,13 @@ class Router:
         return list(self._servers)
 
     def update(self, addresses: Iterable[str]) -> None:
-        """Replace the servers: existing ones keep their places, new ones go to random places after the first."""
+        """Replace the servers: existing ones keep their order, new ones go to random places."""
         current = set(addresses)
         self._servers = [address for address in self._servers if address in current]
+        if not self._servers:
+            self._is_settled, self._rebalance_at = False, 0.0
         for address in sorted(current - set(self._servers)):
-            start = 1 if self._servers else 0
-            self._servers.insert(self._random.randint(start, len(self._servers)), address)
+            self._servers.insert(self._random.randint(1 if self._is_settled else 0, len(self._servers)), address)
 
     def pick(self, now: float) -> str | None:
         """Return the server for the next call; None when none is known."""
@@ -47,6 +52,7 @@ class Router:
         if now >= self._rebalance_at:
             if self._rebalance_at:
                 self._random.shuffle(self._servers)
+                self._is_settled = True
             self._rebalance_at = now + REBALANCE_AFTER * (1 + self._random.random() / 2)
         return self._servers[0]
 
