@@ -17,7 +17,8 @@ from typing import Any, BinaryIO
 import msgpack
 
 from eventloop import memory
-from model.codec.wire import WireError, from_wire, pack_builtins, raw_bytes, unpack, unpack_builtins
+from model.codec.typed_reader import unpack_typed
+from model.codec.wire import WireError, from_wire, pack_builtins, raw_bytes, unpack_builtins
 from model.commands import IGNORE_IF_UNKNOWN, SNAPSHOT_ORDER, Command, CommandType, Record, encode_command
 from model.compat.consul_support import RECORD_TYPES
 from model.errors import RpcError, StaleCommand, UnreadableCommand
@@ -287,7 +288,7 @@ class Fsm:
 
 def _decode_request(entry: Command, command: bytes) -> Any:
     """Decode a command's request. Raises WireError."""
-    return unpack(entry.request, command[1:])
+    return unpack_typed(entry.request, command[1:])
 
 
 def _identity(value: Any) -> Any:

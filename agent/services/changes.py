@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 
 from agent.services.file_updates import FileUpdate, apply_updates, is_applied
 from agent.services.registration_store import RegistrationStore
@@ -35,29 +35,6 @@ class Change:
     from_files: bool = False
     """Whether the added entries are the complete set from the configuration files. They replace stored ones."""
 
-    @cached_property
-    def _service_ids(self) -> set[ScopedID]:
-        return {*self.services, *self.removed_services}
-
-    @cached_property
-    def _check_ids(self) -> set[ScopedID]:
-        return {*self.checks, *self.removed_checks}
-
-    @cached_property
-    def _owner_ids(self) -> set[ScopedID]:
-        return {owner_key(check) for check, _, _ in self.checks.values()}
-
-    def conflicts_with(self, other: "Change") -> bool:
-        """Return whether one of two complete changes might have been planned differently after the other."""
-        return (
-            self.from_files
-            or other.from_files
-            or not self._service_ids.isdisjoint(other._service_ids)
-            or not self._check_ids.isdisjoint(other._check_ids)
-            or not self._service_ids.isdisjoint(other._owner_ids)
-            or not self._owner_ids.isdisjoint(other._service_ids)
-        )
-
     def to_files(self, store: RegistrationStore) -> FileUpdate:
         """Return the update of the stored files.
 
@@ -74,6 +51,36 @@ class Change:
             for service, token in self.services.values():
                 update |= store.encode_service(service, token)
         return update | store.removal("services", removed_services) | store.removal("checks", removed_checks)
+
+
+class Claims:
+    """What the changes of one batch depend on."""
+
+    def __init__(self) -> None:
+        self._is_empty = True
+        self._is_exclusive = False
+        self._services: set[ScopedID] = set()
+        self._checks: set[ScopedID] = set()
+        self._owners: set[ScopedID] = set()
+
+    def try_add(self, change: Change) -> bool:
+        """Add a complete change, unless it or an earlier one might have been planned differently after the other."""
+        services, checks = {*change.services, *change.removed_services}, {*change.checks, *change.removed_checks}
+        owners = {owner_key(check) for check, _, _ in change.checks.values()}
+        if not self._is_empty and (
+            self._is_exclusive
+            or change.from_files
+            or not self._services.isdisjoint(services)
+            or not self._checks.isdisjoint(checks)
+            or not self._services.isdisjoint(owners)
+            or not self._owners.isdisjoint(services)
+        ):
+            return False
+        self._is_empty, self._is_exclusive = False, change.from_files
+        self._services |= services
+        self._checks |= checks
+        self._owners |= owners
+        return True
 
 
 Plan = Callable[[], Change]
@@ -132,12 +139,12 @@ class ChangeQueue:
 
     def _plan_batch(self) -> list[FileUpdate]:
         """Move waiting changes to the batch, up to the first one that depends on another in it."""
-        updates = []
+        updates, claims = [], Claims()
         for _ in range(min(MAX_BATCH, len(self._waiting))):
             plan, done = self._waiting.popleft()
             with _forward_errors(done):
                 change = plan()
-                if any(change.conflicts_with(other) for other, _ in self._batch):
+                if not claims.try_add(change):
                     self._waiting.appendleft((plan, done))
                     break
                 updates.append(change.to_files(self._store))

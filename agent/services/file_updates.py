@@ -13,6 +13,7 @@ from model.go.errors import go_text
 log = logging.getLogger("lictor.agent")
 
 TEMPORARY_SUFFIX = ".tmp"
+_READ_BYTES = 8192
 _numbers = itertools.count(1)
 
 FileUpdate = dict[Path, bytes | None]
@@ -112,10 +113,19 @@ def replace_without_flush(path: Path, data: bytes) -> None:
 
 def _read(path: Path) -> bytes | None:
     try:
-        with open(path, "rb", buffering=0) as file:
-            return file.readall()
+        descriptor = os.open(path, os.O_RDONLY)  # `open` makes twice as many system calls.
     except FileNotFoundError:
         return None
+    try:
+        data = os.read(descriptor, _READ_BYTES)
+        while more := os.read(descriptor, max(_READ_BYTES, len(data))):
+            data += more
+        return data
+    except OSError as error:
+        error.filename = str(path)
+        raise
+    finally:
+        os.close(descriptor)
 
 
 def _write_temporary(path: Path, data: bytes) -> str:

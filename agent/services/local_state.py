@@ -320,9 +320,10 @@ class LocalState:
         """
         if not self._tasks:
             return
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(MAX_HOLD_WAIT):
-                await self._nothing_held.wait()
+        if self._holds:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(MAX_HOLD_WAIT):
+                    await self._nothing_held.wait()
         if self._attempted_count < self._change_count:
             waiter = asyncio.get_running_loop().create_future()
             self._waiters.append((self._change_count, waiter))

@@ -11,6 +11,7 @@ so they never take those registrations for ones in `default`.
 
 import contextlib
 import contextvars
+import functools
 import hashlib
 import logging
 import math
@@ -193,10 +194,14 @@ class RegistrationStore:
                         log.error("cannot read %s: %s", path, error)
 
     def _path(self, kind: Kind, identifier: ScopedID) -> Path | None:
-        if self._directory is None:
-            return None
-        directory = self._directory / _NAMESPACES / identifier.namespace if identifier.namespace else self._directory
-        return directory / kind / _file_name(identifier.id)
+        return _make_path(self._directory, kind, identifier) if self._directory is not None else None
+
+
+@functools.lru_cache(1024)
+def _make_path(root: Path, kind: Kind, identifier: ScopedID) -> Path:
+    """Return the path of an entry. Building one costs as much as encoding the entry, and most are written often."""
+    directory = root / _NAMESPACES / identifier.namespace if identifier.namespace else root
+    return directory / kind / _file_name(identifier.id)
 
 
 def _encode(body: dict[str, Any]) -> bytes:

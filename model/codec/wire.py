@@ -301,7 +301,7 @@ def _read_expression(field: Field, where: str, names: Globals) -> str:
     if isinstance(kind, type) and issubclass(kind, Wire):
         convert = names.add_lazily(_from_wire, _compile_from_wire, kind)
     else:
-        convert = names.add(_compile_reader(kind, field.optional, where))
+        convert = names.add(compile_reader(kind, field.optional, where))
     if kind in (str, int, bool, float):
         zero = None if field.optional else kind()
         return f"v if (v := {value}).__class__ is {kind.__name__} else {zero!r} if v is None else {convert}(v)"
@@ -316,7 +316,7 @@ def _expect_map(value: Any, where: str) -> dict[str, Any]:
     return value
 
 
-def _compile_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], Any]:
+def compile_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], Any]:
     """Return the function that validates and converts one decoded value; `where` names the field in errors."""
     origin = typing.get_origin(kind)
     if kind is Any:
@@ -327,11 +327,11 @@ def _compile_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], An
         return _scalar_reader(kind, optional, where)
     if origin is list:
         element, may_be_none = unwrap(typing.get_args(kind)[0], [])
-        return _list_reader(_compile_reader(element, may_be_none, where), optional, where)
+        return _list_reader(compile_reader(element, may_be_none, where), optional, where)
     if origin is dict:
         key, element = typing.get_args(kind)
         element, may_be_none = unwrap(element, [])
-        return _dict_reader(key, _compile_reader(element, may_be_none, where), optional, where)
+        return _dict_reader(key, compile_reader(element, may_be_none, where), optional, where)
     if isinstance(kind, type) and issubclass(kind, Wire):
         return lambda value: None if optional and value is None else from_wire(kind, value)
     raise TypeError(f"{kind} has no form on the wire ({where})")

@@ -4,6 +4,7 @@ Names are matched ignoring case, `null` leaves a zero value, a wrong type names 
 rejected where the endpoint requires that. Bounded in depth; the caller bounds the size.
 """
 
+import functools
 import re
 import struct
 import typing
@@ -221,7 +222,8 @@ def parse_json(raw: bytes, allow_trailing: bool = True) -> Any:
         raise JsonError("exceeded max depth") from None
     except UnicodeDecodeError:
         return parse_json(raw.decode("utf-8", "replace").encode(), allow_trailing)
-    if value.__class__ in CONTAINERS and is_nested_deeper(value, MAX_DEPTH):
+    may_be_deep = value.__class__ in CONTAINERS and raw.count(b"{") + raw.count(b"[") > MAX_DEPTH
+    if may_be_deep and is_nested_deeper(value, MAX_DEPTH):
         raise JsonError("exceeded max depth")
     return value
 
@@ -297,12 +299,18 @@ _WITH_PARTITION = frozenset(("CoordinateUpdateRequest",))
 class _StructFields:
     """The fields of a struct, indexed for lookups that ignore case."""
 
-    __slots__ = ("agent_aliases", "agent_ignores", "by_fold", "by_name", "cls", "has_partition", "ignores")
+    __slots__ = ("agent_aliases", "agent_ignores", "by_fold", "by_name", "cls", "has_partition", "ignores", "simple")
 
     def __init__(self, cls: type[Wire]) -> None:
         self.cls = cls
         visible = [field for field in fields_of(cls) if not field.hidden]
         self.by_name = {field.name: field for field in visible}
+        self.simple = {
+            field.name: field
+            for field in visible
+            if field.kind in (str, bool) and not field.namespace_marker and not field.is_partition
+        }
+        """The fields that take a value of their type as it is."""
         self.by_fold = {field.name.lower(): field for field in visible}
         self.has_partition = cls.__name__ in _WITH_PARTITION or any(
             field.namespace_marker or field.is_partition for field in visible
@@ -360,6 +368,9 @@ def fields_from_json(cls: type[W], value: Any, *, unknown: Literal["error", "ign
         reader = _readers[cls] = _StructFields(cls)
     values: dict[str, Any] = {}
     for key, item in value.items():
+        if (simple := reader.simple.get(key)) is not None and item.__class__ is simple.kind:
+            values[simple.attribute] = item
+            continue
         field = reader.find(key, style)
         if field is not None and field.namespace_marker and NAMESPACES_IN_JSON.get() is False:
             field = None
@@ -442,13 +453,18 @@ def _owner_name(owner: str, style: Style) -> str:
     return ".Alias" if style == "agent" else owner
 
 
+@functools.cache
+def _describe_container(kind: Any) -> tuple[Any, Any, bool]:
+    """Return `list` or `dict`, the kind of its elements, and whether they may be None; for a struct, None."""
+    origin = typing.get_origin(kind)
+    return (origin, *unwrap(typing.get_args(kind)[-1], [])) if origin in (list, dict) else (None, None, False)
+
+
 def _container_from_json(
     kind: Any, value: Any, unknown: Literal["error", "ignore"], style: Style, path: str, owner: str
 ) -> Any:
-    origin = typing.get_origin(kind)
-    arguments = typing.get_args(kind)
+    origin, element, optional = _describe_container(kind)
     if origin is list:
-        element, optional = unwrap(arguments[0], [])
         if value.__class__ is not list:
             type_name = _GO_TYPES.get(element) or getattr(element, "__name__", "any")
             raise _mismatch_error(value, _owner_name(owner, style), path, f"[]{type_name}")
@@ -460,8 +476,6 @@ def _container_from_json(
             for item in value
         ]
     if origin is dict:
-        markers: list[Any] = []
-        element, optional = unwrap(arguments[1], markers)
         if value.__class__ is not dict:
             type_name = _GO_TYPES.get(element) or getattr(element, "__name__", "interface {}")
             raise _mismatch_error(value, _owner_name(owner, style), path, f"map[string]{type_name}")

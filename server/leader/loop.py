@@ -92,7 +92,7 @@ class LeaderLoop:
 
     async def wait_until_reconciled(self, seconds: float) -> None:
         """Wait up to `seconds` until this leader has tried to reconcile the members."""
-        if self._task is not None:
+        if self._task is not None and not self._attempted.is_set():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._attempted.wait()

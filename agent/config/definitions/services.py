@@ -32,6 +32,8 @@ from model.structs.catalog import (
     Weights,
 )
 
+_EMPTY_CHECK = CheckType()
+
 
 class DefinitionError(ValueError):
     """An invalid definition; `status` is the HTTP status to respond with."""
@@ -123,7 +125,7 @@ def validate_weights(weights: Weights | None) -> None:
 
 def _is_unspecified(address: str) -> bool:
     try:
-        return ipaddress.ip_address(address).is_unspecified
+        return bool(address) and ipaddress.ip_address(address).is_unspecified
     except ValueError:
         return False
 
@@ -175,6 +177,8 @@ def _raise_problems(problems: list[str]) -> None:
 
 def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress]:
     tagged = dict(definition.tagged_addresses or {})
+    if not definition.address:
+        return tagged
     port = definition.port or default_port(definition.ports or ())
     try:
         version = ipaddress.ip_address(definition.address).version
@@ -201,7 +205,7 @@ def create_checks(
 
 def is_empty(check: CheckType) -> bool:
     """Return whether a check stanza is empty."""
-    return check == CheckType()
+    return check == _EMPTY_CHECK
 
 
 def list_checks(definition: ServiceDefinition) -> list[CheckType]:

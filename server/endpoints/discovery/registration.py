@@ -131,7 +131,7 @@ def prepare_service(service: NodeService, has_namespaces: bool) -> NodeService:
 
 def _is_utf8(name: str) -> bool:
     """Return whether a name was valid UTF-8: other bytes are kept as halves of surrogate pairs."""
-    return not any("\ud800" <= letter <= "\udfff" for letter in name)
+    return name.isascii() or not any("\ud800" <= letter <= "\udfff" for letter in name)
 
 
 def prepare_check(check: HealthCheck, node: str) -> HealthCheck:
@@ -148,7 +148,9 @@ def check_type(definition: HealthCheckDefinition) -> str:
 
     Types that probe something need an interval.
     """
-    probing = {
+    if definition.interval <= 0:
+        return "ttl" if definition.ttl else "alias" if definition.alias_node or definition.alias_service else ""
+    kinds = {
         "http": definition.http,
         "tcp": definition.tcp,
         "udp": definition.udp,
@@ -157,7 +159,7 @@ def check_type(definition: HealthCheckDefinition) -> str:
         "os_service": definition.os_service,
         "docker": definition.docker_container_id and definition.script_args,
         "script": definition.script_args,
+        "ttl": definition.ttl,
+        "alias": definition.alias_node or definition.alias_service,
     }
-    passive = {"ttl": definition.ttl, "alias": definition.alias_node or definition.alias_service}
-    kinds = {**(probing if definition.interval > 0 else {}), **passive}
     return next((kind for kind, value in kinds.items() if value), "")
