@@ -26,6 +26,7 @@ from server.raft.engine_host import EngineHost
 from server.raft.errors import ConfigurationError, LeadershipLost, NotLeader, ProposalTimeout, Stopped
 from server.raft.node_config import RaftConfig, Server, StateMachine, clock
 from server.raft.pending_proposals import PendingProposals
+from server.raft.proposal_batcher import ProposalBatcher
 from server.raft.protocol import messages as m
 from server.raft.protocol.confchange import MembershipChange
 from server.raft.protocol.messages import Configuration
@@ -74,6 +75,7 @@ class RaftNode:
         self._fsm = fsm
         self._send: Callable[[link.EngineRequest], None]
         self._pending = PendingProposals(asyncio.get_running_loop())
+        self._batcher = ProposalBatcher(lambda request: self._send(request))
         self._applier = Applier(fsm, engine_host.snapshots, self._on_progress, self._fail)
         self._snapshotter = SnapshotScheduler(engine_host.snapshots, fsm, self._applier, self._on_snapshot)
         self._chunked_proposal_lock = asyncio.Lock()
@@ -116,6 +118,7 @@ class RaftNode:
         if self._closed:
             return
         self._stopped = self._closed = True
+        self._batcher.clear()
         await self._applier.close()
         self._pending.fail_all(Stopped())
         await self._engine_host.stop()
@@ -133,6 +136,7 @@ class RaftNode:
         self._stopped = True
         if self.failed is not None and not self.failed.done():
             self.failed.set_result(error)
+        self._batcher.clear()
         self._pending.fail_all(Stopped())
 
     def accept(self, connection: socket.socket, data: bytes) -> None:
@@ -201,7 +205,7 @@ class RaftNode:
                     result = await self._propose(chunk, m.CHUNK, timeout)
             except BaseException:
                 if self.is_leader:  # Have every server drop its part of the command; no need to wait for that.
-                    self._send(link.Propose(0, m.NOOP, b""))
+                    self._batcher.send(link.Propose(0, m.NOOP, b""))
                 raise
             return result
 
@@ -210,7 +214,7 @@ class RaftNode:
         (_BARRIERS if kind == m.BARRIER else _PROPOSED).add()
         began = time.perf_counter()
         ticket, outcome = self._pending.add(timeout)
-        self._send(link.Propose(ticket, kind, data))
+        self._batcher.propose(link.Propose(ticket, kind, data))
         try:
             return await outcome
         finally:
@@ -253,7 +257,7 @@ class RaftNode:
         """Add, promote, demote or remove servers once earlier changes are done. Raises ConfigurationError, …"""
         self._require_leadership()
         ticket, done = self._pending.add(timeout)
-        self._send(link.ChangeMembers(ticket, changes, timeout))
+        self._batcher.send(link.ChangeMembers(ticket, changes, timeout))
         await done
 
     async def add_server(self, server: Server, timeout: float = 30.0) -> None:
@@ -271,7 +275,7 @@ class RaftNode:
         """Hand leadership to `target`, or the voter with the longest log. Raises NotLeader, ConfigurationError."""
         self._require_leadership()
         ticket, done = self._pending.add(timeout + 1.0)
-        self._send(link.Transfer(ticket, target or "", timeout))
+        self._batcher.send(link.Transfer(ticket, target or "", timeout))
         await done
 
     def on_leadership(self, callback: Callable[[bool], None]) -> None:
@@ -417,6 +421,7 @@ class RaftNode:
             return
         match event:
             case link.EntriesCommitted():
+                self._batcher.finish(event.tickets)
                 self._applier.extend(zip(event.entries, map(self._pending.pop, event.tickets), strict=True))
                 self._applier.apply_pending()
             case link.ReadIndexConfirmed():
@@ -433,6 +438,7 @@ class RaftNode:
             case link.RequestDone():
                 self._complete(event.ticket, None)
             case link.RequestFailed():
+                self._batcher.finish([event.ticket])
                 self._complete(event.ticket, link.decode_error(event.error, event.details))
             case link.SnapshotInstalled():
                 self._applier.enqueue(event.snapshot)
@@ -443,6 +449,7 @@ class RaftNode:
             case link.EngineFailed():
                 self._fail(link.decode_error(event.error, event.details))
             case link.EngineRestarted():
+                self._batcher.clear()
                 self._pending.fail_callers(LeadershipLost())
                 self._update_status(msgspec.structs.replace(self._status, role="Follower", leader_id=""))
             case link.LogRecord():
