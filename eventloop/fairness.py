@@ -48,7 +48,7 @@ class _Scheduler:
     def defer(self, loop: asyncio.AbstractEventLoop, work: Callable[[], object]) -> None:
         """Call `work` in a later iteration that has time left."""
         self._deferred.append(work)
-        self._schedule(loop)
+        self.schedule(loop)
 
     async def wait(self, loop: asyncio.AbstractEventLoop) -> None:
         """Wait for a later iteration that has time left."""
@@ -68,10 +68,11 @@ class _Scheduler:
 
     def _future_turn(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         """Return a future for a later iteration; its result is whether to continue even if no time is left."""
-        self._schedule(loop)
+        self.schedule(loop)
         return loop.create_future()
 
-    def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
+    def schedule(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Have the next iteration start a turn."""
         if not self._is_scheduled:
             self._is_scheduled = True
             loop.call_soon(self._start_turn, loop)
@@ -91,7 +92,7 @@ class _Scheduler:
                     woken += 1
         self._is_scheduled = False
         if self._waiting or self._urgent:
-            self._schedule(loop)
+            self.schedule(loop)
         self._run_deferred(loop)
 
     def _run_deferred(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -103,7 +104,7 @@ class _Scheduler:
                     break
         finally:  # The loop reports a failure, and the rest still runs.
             if self._deferred:
-                self._schedule(loop)
+                self.schedule(loop)
 
 
 _schedulers: WeakKeyDictionary[asyncio.AbstractEventLoop, _Scheduler] = WeakKeyDictionary()
@@ -124,6 +125,12 @@ async def checkpoint(is_urgent: bool = False) -> None:
     # That costs almost nothing.
     if time.thread_time() >= scheduler.end + is_urgent * TIME_SLICE:
         await (scheduler.wait_urgently if is_urgent else scheduler.wait)(loop)
+
+
+def expect_jobs() -> None:
+    """Give the next iteration its allowance from the start, for tasks that are about to be created."""
+    loop = asyncio.get_running_loop()
+    _scheduler_of(loop).schedule(loop)
 
 
 def is_time_left() -> bool:

@@ -10,7 +10,7 @@ import contextlib
 import logging
 import socket
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
@@ -40,11 +40,12 @@ from rpc.incoming_connection import (
     HandOver,
     IncomingConnection,
 )
-from rpc.messages import ForwardingInfo, OutOfData, ValueReader, encode_reply, is_urgent, parse_forwarding
+from rpc.messages import ForwardingInfo, OutOfData, ValueReader, encode_body, encode_reply, is_urgent, parse_forwarding
+from rpc.pipeline import GREETING, PIPELINED_METHODS, Call, PipelineServer, Reply, error_reply
 from rpc.security import Security
 from rpc.session import Session, Stream
 from rpc.streams import send
-from rpc.unknown_fields import check_unknown_fields
+from rpc.unknown_fields import args_reader, check_unknown_fields
 
 log = logging.getLogger("lictor.rpc")
 
@@ -70,7 +71,7 @@ MAX_BUFFERED = 256 << 20
 """Maximum total bytes of incomplete calls that are larger than `LARGE_CALL`."""
 
 GossipHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-Dispatch = Callable[[str, Any, Callable[[Any], Any], ForwardingInfo], Awaitable[Any]]
+Dispatch = Callable[[str, Any, Callable[[Any], Any], ForwardingInfo], Coroutine[Any, Any, Any]]
 
 
 class Listener:
@@ -106,6 +107,7 @@ class Listener:
         self._dispatch = dispatch
         self._raft = raft
         self._snapshot = snapshot
+        self._pipelines = PipelineServer(self._handle_pipelined_call)
         self._servers: list[asyncio.Server] = []
         self.per_client: Counter[str] = Counter()
         self._sessions: set[Session] = set()
@@ -133,9 +135,11 @@ class Listener:
         for server in self._servers:
             server.close()
         self._writes_finished = asyncio.Event()
+        self._pipelines.refuse_calls()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WRITE_GRACE):
                 await asyncio.gather(*(session.send_go_away() for session in list(self._sessions)))
+                await self._pipelines.wait_for_calls()
                 if self._pending_writes:
                     await self._writes_finished.wait()
 
@@ -238,6 +242,9 @@ class Listener:
             inner_writer.close()
 
     async def _serve_stream(self, stream: Stream, client: str) -> None:
+        if await stream.skip(GREETING):
+            await self._pipelines.serve(stream, client)
+            return
         await self._serve_calls(partial(stream.read, is_urgent), stream.write, client, None, stream.cancel_on_reset)
 
     async def _serve_calls(
@@ -351,6 +358,28 @@ class Listener:
         except Exception:
             log.exception("an RPC failed: method=%s", method)
             return encode_reply(sequence, method, "internal error", None), True
+
+    async def _handle_pipelined_call(self, call: Call, client: str) -> Reply:
+        method, passed = call.method, call.passed
+        if method not in PIPELINED_METHODS:
+            return error_reply(call.number, f"{UnknownMethod.TEXT}method {method}")
+        try:
+            args = args_reader(method)(call.args)
+        except WireError as error:
+            return error_reply(call.number, f"codec.decoder: {error}")
+        _REQUESTS.add()
+        WORK.set(method)
+        usage = Usage(passed.client or client, bool(passed.client))
+        usage.size = len(call.args)
+        try:
+            handling = self._dispatch(method, args, encode_body, passed)
+            return Reply(call.number, False, await account_for(usage, handling, len))
+        except RpcError as error:
+            _REQUEST_ERRORS.add()
+            return error_reply(call.number, error.text)
+        except Exception:
+            log.exception("an RPC failed: method=%s", method)
+            return error_reply(call.number, "internal error")
 
 
 def _is_read(method: str) -> bool:

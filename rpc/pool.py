@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from eventloop.offload import Unanswered, run_or_offload
-from model.codec.wire import Wire, WireError
+from model.codec.wire import Wire, WireError, unpack_builtins
 from model.compat.namespace_fields import needs_namespaces
 from model.errors import RpcError, classify
 from model.go.durations import SECOND
@@ -26,6 +26,7 @@ from rpc.messages import (
     encode_request,
     is_urgent,
 )
+from rpc.pipeline import PIPELINED_METHODS, Pipeline
 from rpc.session import Session, Stream
 from rpc.streams import set_acknowledgement_timeout
 
@@ -47,6 +48,8 @@ class _Connection:
     def __init__(self, session: Session) -> None:
         self.session = session
         self.idle: list[tuple[Stream, ValueReader]] = []
+        self.pipeline: Pipeline | None = None
+        """Opened with the first frequent write, which does not wait for it."""
 
     @property
     def has_room(self) -> bool:
@@ -88,7 +91,16 @@ class Pool:
         definition = METHODS[method]
         if passed is NOT_FORWARDED and ((usage := USAGE.get()) is None or usage.is_settled):
             passed = OWN_CALL
-        connection = await self._connection((address, self._separates_writes and definition.is_urgent))
+        route = address, self._separates_writes and definition.is_urgent
+        connection = self._find_connection(route) or await self._connection(route)
+        if method in PIPELINED_METHODS and (sent := self._try_pipeline(connection, address, method, args, passed)):
+            try:
+                reply = decode_reply(definition.reply, unpack_builtins(await sent))
+            except TimeoutError:
+                raise ConnectionResetError(f"{address} did not respond to {method} in time") from None
+            except WireError as error:
+                raise ConnectionResetError(f"{address} sent an invalid response to {method}: {error}") from None
+            return reply if finish is None else finish(reply)
         stream, values = connection.idle.pop() if connection.idle else (connection.session.open(), ValueReader())
         reusable = False
         blocking_seconds = _blocking_seconds(args)
@@ -126,7 +138,20 @@ class Pool:
                 stream.abort()
 
     def _find_connection(self, route: _Route) -> _Connection | None:
-        return next((connection for connection in self._connections.get(route, ()) if connection.has_room), None)
+        for connection in self._connections.get(route, ()):
+            if connection.has_room:
+                return connection
+        return None
+
+    def _try_pipeline(
+        self, connection: _Connection, address: str, method: str, args: Wire, passed: ForwardingInfo
+    ) -> asyncio.Future[bytes] | None:
+        """Send a write without a stream of its own; None if it needs one."""
+        if connection.pipeline is None:
+            if address.rpartition("/")[2] not in self.older_servers and connection.session.is_usable:
+                connection.pipeline = Pipeline(connection.session, lambda: (LIVENESS_DELAY, self.call_timeout))
+            return None
+        return connection.pipeline.try_call(method, args, passed)
 
     async def _connection(self, route: _Route) -> _Connection:
         connection = self._find_connection(route)

@@ -2,7 +2,8 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from typing import Any
 
 from eventloop.fairness import checkpoint, defer
 from eventloop.tasks import Tasks, race
@@ -32,6 +33,7 @@ class Stream:
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
         self._cancellable_task: asyncio.Task[object] | None = None
+        self._receive: Callable[[bytes], None] | None = None
 
     @contextlib.contextmanager
     def cancel_on_reset(self) -> Iterator[None]:
@@ -47,18 +49,57 @@ class Stream:
 
         Data that `is_urgent` is returned before that of other streams.
         """
-        while not self._buffer:
-            if self._is_reset:
-                raise ConnectionResetError("stream reset")
-            if self._at_eof:
-                return b""
-            self._readable.clear()
-            await self._readable.wait()
+        if not await self._wait_for_data():
+            return b""
         await checkpoint(is_urgent(self._buffer))  # One packet may have brought hundreds of calls or replies.
         data = bytes(self._buffer)
         self._buffer.clear()
         self.session.acknowledge(self.number, len(data))
         return data
+
+    async def _wait_for_data(self) -> bool:
+        while not self._buffer:
+            if self._is_reset:
+                raise ConnectionResetError("stream reset")
+            if self._at_eof:
+                return False
+            self._readable.clear()
+            await self._readable.wait()
+        return True
+
+    async def skip(self, byte: bytes) -> bool:
+        """Wait for the next byte; if it is this one, drop it and return True. Raises ConnectionError after a reset."""
+        if not (await self._wait_for_data() and self._buffer.startswith(byte)):
+            return False
+        del self._buffer[:1]
+        self.session.acknowledge(self.number, 1)
+        return True
+
+    async def read_into(self, receive: Callable[[bytes], None]) -> None:
+        """Have the session pass all data to `receive`, which is quick and does not raise; returns at the end.
+
+        Raises ConnectionError after a reset.
+        """
+        self._receive = receive
+        try:
+            if self._buffer:
+                data, self._buffer = bytes(self._buffer), bytearray()
+                self.on_data(data)
+            await self._wait_for_data()
+        finally:
+            self._receive = None
+
+    def try_write(self, data: bytes) -> bool:
+        """Send everything if the stream is open and its window has room, or else nothing."""
+        return not self._is_reset and self.session.try_send(self.number, data)
+
+    async def wait_for_window(self) -> None:
+        """Wait until the window has grown. Raises ConnectionError, TimeoutError."""
+        if self._is_reset or self.session.closed:
+            raise ConnectionResetError("stream closed")
+        self._writable.clear()
+        async with asyncio.timeout(WRITE_TIMEOUT):
+            await self._writable.wait()
 
     async def write(self, data: bytes) -> None:
         """Send everything, waiting for the window. Raises ConnectionError."""
@@ -69,9 +110,7 @@ class Stream:
             sent = self.session.send(self.number, view)
             view = view[sent:]
             if view and not sent:
-                self._writable.clear()
-                async with asyncio.timeout(WRITE_TIMEOUT):
-                    await self._writable.wait()
+                await self.wait_for_window()
         await self.session.drain()
 
     def close(self) -> None:
@@ -85,6 +124,10 @@ class Stream:
 
     def on_data(self, data: bytes) -> None:
         """Add data; called by the session."""
+        if self._receive is not None:
+            self.session.acknowledge(self.number, len(data))
+            self._receive(data)
+            return
         self._buffer += data
         self._readable.set()
 
@@ -164,6 +207,18 @@ class Session:
         self._flush_soon()
         return count
 
+    def try_send(self, number: int, data: bytes) -> bool:
+        """Send data on a stream if all of it can be sent."""
+        if not self._yamux.has_window(number, len(data)):
+            return False
+        self._yamux.send(number, data)
+        self._flush_soon()
+        return True
+
+    def spawn(self, what: str, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine until it is done or the session ends."""
+        self._tasks.run(what, work)
+
     def acknowledge(self, number: int, count: int) -> None:
         """Acknowledge data that a stream's reader has taken."""
         self._yamux.acknowledge(number, count)
@@ -182,8 +237,9 @@ class Session:
 
     async def drain(self) -> None:
         """Wait until the connection accepts more data."""
-        async with asyncio.timeout(WRITE_TIMEOUT):
-            await self._writer.drain()
+        if self._writer.transport.get_write_buffer_size() or self._writer.is_closing():
+            async with asyncio.timeout(WRITE_TIMEOUT):
+                await self._writer.drain()
 
     def _flush_soon(self) -> None:
         """Send the output at the end of this loop iteration: one packet for the frames of many calls."""

@@ -149,6 +149,11 @@ class Yamux:
             self.out += data
         return count
 
+    def has_window(self, stream: int, count: int) -> bool:
+        """Return whether `send` would take `count` bytes at once."""
+        state = self._streams.get(stream)
+        return state is not None and count <= state.send_window and not (state.local_closed or self.closed)
+
     def acknowledge(self, stream: int, count: int) -> None:
         """Record that the reader consumed `count` bytes; sends a window update once half of the window is due."""
         state = self._streams.get(stream)

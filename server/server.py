@@ -438,7 +438,8 @@ class Server(GossipPools):
     async def _handle_remote_call(
         self, method: str, args: Any, finish: Finish | None = None, passed: ForwardingInfo = NOT_FORWARDED
     ) -> Any:
-        await self._wait_until_serving()
+        if not self._serving.is_set():
+            await self._wait_until_serving()
         return await dispatch(self, method, args, passed=passed, finish=finish)
 
     async def _wait_until_serving(self) -> None:
@@ -455,7 +456,7 @@ class Server(GossipPools):
         check_receiver(args, lambda: self._find_log_format(address))
         usage = USAGE.get()
         if usage is not None:
-            passed = passed._replace(client=usage.address)
+            passed = ForwardingInfo(passed.final, passed.datacenters, usage.address, passed.is_own)
         return await self.pool.call(address, method, args, passed=passed)
 
     def _find_log_format(self, address: str) -> int | None:

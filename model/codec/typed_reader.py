@@ -10,7 +10,6 @@ import typing
 from collections.abc import Callable
 from typing import Any
 
-import msgpack
 import msgspec
 from msgspec import Raw
 
@@ -30,8 +29,8 @@ from model.codec.wire import (
 
 _NIL = Raw(b"\xc0")
 _SCALARS = (str, int, bool, float)
-_STRING_STARTS = frozenset((*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB))
-"""The first bytes of raw strings."""
+_STRING_HEADERS = {**dict.fromkeys(range(0xA0, 0xC0), 1), 0xD9: 2, 0xDA: 3, 0xDB: 5}
+"""The lengths of the headers of raw strings, by their first byte."""
 _Reader = Callable[[Any], Any]
 
 
@@ -43,7 +42,11 @@ def unpack_typed(cls: type[W], data: bytes | Raw) -> W:
 
 @functools.cache
 def _reader_of(cls: type[Wire]) -> _Reader:
-    lenient = functools.partial(unpack, cls)
+    return compile_typed_reader(cls, functools.partial(unpack, cls))
+
+
+def compile_typed_reader(cls: type[Wire], lenient: _Reader) -> _Reader:
+    """Compile `unpack_typed` for one struct; `lenient(data)` decodes it where its own fields are not as expected."""
     if cls.WIRE_FORM is not None:
         return lenient
     names, fields = Globals(), fields_of(cls)
@@ -96,5 +99,7 @@ def _convert_raw(kind: Any, optional: bool, value: str, where: str, names: Globa
 
 
 def _unpack_bytes(data: Any) -> Any:
-    """Like `unpack_builtins`, but leaves a raw string as bytes."""
-    return msgpack.unpackb(data, raw=True) if memoryview(data)[0] in _STRING_STARTS else unpack_builtins(data)
+    """Like `unpack_builtins`, for one complete value, but leaves a raw string as bytes."""
+    raw = bytes(data)
+    header = _STRING_HEADERS.get(raw[0])
+    return raw[header:] if header else unpack_builtins(raw)

@@ -292,7 +292,7 @@ async def _run_on_leader(
             raise NoLeader()  # The server that forwarded it retries with the next leader.
         elif (leader := raft.leader) is not None and leader.address:
             try:
-                return await context.forward(method, args, leader.address, passed._replace(final=True))
+                return await context.forward(method, args, leader.address, ForwardingInfo(True, *passed[1:]))
             except RpcError as error:
                 if not isinstance(error, NoLeader):
                     raise error.prefixed(FORWARDED) from None
