@@ -7,13 +7,17 @@ begins, from the sizes of the tables that it reads and the strings that it parse
 
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
+
+import msgspec
 
 T = TypeVar("T")
 
 BUDGET = 10_000
 """The budget of a query on the event loop, in units of 1 to 2 us."""
+BYTES_PER_UNIT = 40
+"""Bytes of a struct, as msgspec packs it, whose conversion to Consul's JSON or msgpack costs one unit."""
 
 
 class BudgetExceeded(BaseException):
@@ -32,6 +36,18 @@ def charge(amount: float) -> None:
     left = _account.left = _account.left - amount
     if left < 0:
         raise BudgetExceeded
+
+
+def charge_by_size(rows: Iterable[msgspec.Struct]) -> None:
+    """Account for encoding rows that have no usual size, such as entries with lists. Raises BudgetExceeded."""
+    if _account.left == math.inf:
+        return
+    for row in rows:
+        try:
+            size = len(msgspec.msgpack.encode(row))  # Takes an eighth of the time that it predicts.
+        except (UnicodeEncodeError, OverflowError):
+            size = len(repr(row))
+        charge(size / BYTES_PER_UNIT)
 
 
 def run_within_budget(question: Callable[[], T], budget: float = BUDGET) -> T:

@@ -15,6 +15,7 @@ from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
 from mesh.intention_changes import check_sources_unqualified
 from mesh.services import central_defaults
+from model.budget import charge_by_size
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
 from model.kinds import SHARED_KINDS, EntryKind
@@ -194,12 +195,18 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
         entries,
         lambda entry: _can_read(authz, entry),
         lambda seen, hidden: IndexedConfigEntries(
-            kind=args.kind, entries=list(map(with_hash, seen)), index=index, results_filtered_by_acls=hidden
+            kind=args.kind, entries=_for_reply(seen), index=index, results_filtered_by_acls=hidden
         ),
         kind=ServiceConfigEntry,
         expression=args.filter,
         hides_name=_may_hide(authz, namespace, args.kind),
     )
+
+
+def _for_reply(entries: list[Any]) -> list[Any]:
+    """Return entries as a list shows them. One may have thousands of sources or routes."""
+    charge_by_size(entries)
+    return list(map(with_hash, entries))
 
 
 _FILTERABLE_KIND = EntryKind.SERVICE_DEFAULTS
@@ -229,4 +236,4 @@ def list_all(context: Context, args: ConfigEntryListAllRequest, watch: Watch | N
     matches = [entry for entry in entries if not kinds or kind_of(entry) in kinds]
     seen = [entry for entry in matches if _can_read(authz, entry)]
     hidden = len(seen) < len(matches) or _may_hide(authz, namespace, "")
-    return IndexedGenericConfigEntries(entries=list(map(with_hash, seen)), index=index, results_filtered_by_acls=hidden)
+    return IndexedGenericConfigEntries(entries=_for_reply(seen), index=index, results_filtered_by_acls=hidden)

@@ -7,14 +7,16 @@ import msgspec
 import pytest
 
 from mesh.entries import graph
+from model.budget import BudgetExceeded, run_within_budget
 from model.commands import CommandType, encode_command
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.catalog import NodeService
 from model.structs.config_entries import ServiceConfigEntry
-from model.structs.config_rpc import ConfigEntryRequest
+from model.structs.config_rpc import ConfigEntryListAllRequest, ConfigEntryQuery, ConfigEntryRequest
 from model.structs.intentions import IntentionMatchEntry, IntentionQueryCheck, IntentionQueryMatch
 from server.query.context import ServerMember
+from server.query.registry import READS
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.mesh.entries import delete, entry, put, refused
 
@@ -513,3 +515,17 @@ async def test_a_server_of_the_last_release_blocks_only_what_it_lacks(server: Fa
     server.members[-1] = server.members[-1]._replace(log_format=LogFormat.RELEASE_0_3)
     assert await put(server, Kind="mesh", HTTP=normalization)
     assert "ValidateClusters" in await refused(put(server, Kind="mesh", HTTP=normalization, ValidateClusters=True))
+
+
+@pytest.mark.parametrize("method", ["ConfigEntry.List", "ConfigEntry.ListAll"])
+async def test_a_list_is_charged_by_the_size_of_its_entries(server: FakeServer, method: str) -> None:
+    def read() -> Any:
+        args = ConfigEntryQuery(kind="service-intentions") if method.endswith("List") else ConfigEntryListAllRequest()
+        return run_within_budget(lambda: READS[method](server, args, None), 500)
+
+    await put(server, {"Kind": "service-intentions", "Name": "a", "Sources": [{"Name": "b", "Action": "allow"}]})
+    assert len(read().entries) == 1
+    sources = [{"Name": f"caller-{number}", "Action": "allow"} for number in range(200)]
+    await put(server, {"Kind": "service-intentions", "Name": "a", "Sources": sources})
+    with pytest.raises(BudgetExceeded):
+        read()
