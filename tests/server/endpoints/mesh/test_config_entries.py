@@ -523,9 +523,9 @@ async def test_a_list_is_charged_by_the_size_of_its_entries(server: FakeServer, 
         args = ConfigEntryQuery(kind="service-intentions") if method.endswith("List") else ConfigEntryListAllRequest()
         return run_within_budget(lambda: READS[method](server, args, None), 500)
 
-    await put(server, {"Kind": "service-intentions", "Name": "a", "Sources": [{"Name": "b", "Action": "allow"}]})
+    await put(server, Kind="service-intentions", Name="a", Sources=[{"Name": "b", "Action": "allow"}])
     assert len(read().entries) == 1
     sources = [{"Name": f"caller-{number}", "Action": "allow"} for number in range(200)]
-    await put(server, {"Kind": "service-intentions", "Name": "a", "Sources": sources})
+    await put(server, Kind="service-intentions", Name="a", Sources=sources)
     with pytest.raises(BudgetExceeded):
         read()
