@@ -157,9 +157,8 @@ class Agent:
         LOAD.uses_tokens = config.acl.enabled
         slow_addresses = server.request_limits.slow_addresses if server is not None else ()
         reader = server.reader if server is not None else None
-        self.http = HttpServer(self, reader, open_ports, slow_addresses)
-        if server is not None and self.http.responses is not None:
-            server.on_namespaces_switched.append(self.http.responses.clear)
+        views = self.delegate.views if isinstance(self.delegate, Client) else None
+        self.http = HttpServer(self, reader or views, open_ports, slow_addresses)
         packets = PacketCache(
             reader or self.cache, self.delegate, lambda: tokens.dns, config, self.dns_cache, self._has_namespaces
         )

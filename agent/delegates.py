@@ -30,6 +30,7 @@ def create_client(config: Config, data: DataDir, security: Security) -> Client:
             rate=config.rpc_limit.rate,
             burst=config.rpc_limit.burst,
             remember=not config.acl.enabled or config.acl.down_policy != "deny",
+            has_views=config.use_streaming_backend,
             security=security,
         )
     )

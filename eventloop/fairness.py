@@ -24,6 +24,8 @@ A write needs a dozen iterations to complete.
 """
 URGENT_TIME_SLICE = 0.005
 """The same limit for urgent jobs that have had to wait."""
+LONG_JOB_SLICE = 0.003
+"""Seconds for which a job that takes many iterations runs in each."""
 BATCH_SIZE = 32
 """Maximum jobs woken per iteration. Those that find no time left are woken again later."""
 
@@ -135,3 +137,23 @@ def defer(work: Callable[[], object]) -> None:
     """Call `work` in a later loop iteration that has time left, after the work that is already queued."""
     loop = asyncio.get_running_loop()
     _scheduler_of(loop).defer(loop, work)
+
+
+class Slices:
+    """Divides one long job: `if slices.is_over: await slices.pause()` between its steps."""
+
+    __slots__ = ("_end",)
+
+    def __init__(self) -> None:
+        self._end = time.perf_counter() + LONG_JOB_SLICE
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the job has run for long enough in this loop iteration."""
+        return time.perf_counter() > self._end
+
+    async def pause(self) -> None:
+        """Let others run."""
+        loop = asyncio.get_running_loop()
+        await _scheduler_of(loop).wait(loop)
+        self._end = time.perf_counter() + LONG_JOB_SLICE

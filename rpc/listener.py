@@ -26,7 +26,7 @@ from model.load import Usage
 from model.methods import METHODS
 from model.metrics import METRICS
 from model.structs.base import Query
-from rpc import snapshot_stream
+from rpc import snapshot_stream, views
 from rpc.addresses import listen_hosts
 from rpc.grpc.server import GrpcServer
 from rpc.incoming_connection import (
@@ -70,6 +70,7 @@ MAX_BUFFERED = 256 << 20
 """Maximum total bytes of incomplete calls that are larger than `LARGE_CALL`."""
 
 GossipHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+ViewHandler = Callable[[Callable[[], Awaitable[bytes]], Callable[[bytes], Awaitable[None]], str], Awaitable[None]]
 Dispatch = Callable[[str, Any, Callable[[Any], Any], ForwardingInfo], Awaitable[Any]]
 
 
@@ -103,6 +104,8 @@ class Listener:
         """Serves gRPC; without it such connections are refused."""
         self.gossip: dict[int, GossipHandler] = {}
         """The WAN pool's handlers for connections through mesh gateways: GOSSIP_PACKETS and GOSSIP_STREAM."""
+        self.serve_views: ViewHandler | None = None
+        """Takes over a stream whose call is `views.METHOD`: gets its `read`, its `write` and the client's address."""
         self._dispatch = dispatch
         self._raft = raft
         self._snapshot = snapshot
@@ -282,6 +285,11 @@ class Listener:
                     return
                 sequence, method = header.get("Seq"), header.get("ServiceMethod")
                 if not isinstance(sequence, int) or not isinstance(method, str):
+                    return
+                if method == views.METHOD and self.serve_views is not None and allowed is None:
+                    await next_value()
+                    await write(encode_reply(sequence, method, "", {}))
+                    await self.serve_views(read, write, client)
                     return
                 with self._track_write(method) as is_late:
                     body = await next_value()

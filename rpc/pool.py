@@ -13,7 +13,7 @@ from model.errors import RpcError, classify
 from model.go.durations import SECOND
 from model.load import USAGE
 from model.methods import METHODS
-from model.structs.base import Query
+from model.structs.base import Empty, Query
 from rpc import yamux
 from rpc.dial import MULTIPLEXED, Dialer
 from rpc.messages import (
@@ -124,6 +124,27 @@ class Pool:
                 connection.idle.append((stream, values))
             else:
                 stream.abort()
+
+    async def open_stream(self, address: str, method: str) -> Stream:
+        """Make a call after which its stream carries another protocol. Raises RpcError, ConnectionError."""
+        session = (await self._connection((address, False))).session
+        stream, values = session.open(), ValueReader()
+        liveness_timer = asyncio.get_running_loop().call_later(LIVENESS_DELAY, session.check_liveness)
+        try:
+            async with asyncio.timeout(self.call_timeout):
+                await stream.write(encode_request(next(self._sequence), method, Empty(), OWN_CALL))
+                header = await _read_value(stream, values)
+                await _read_value(stream, values)
+            if not isinstance(header, dict) or header.get("Error"):
+                raise classify(str(header["Error"]) if isinstance(header, dict) else "the reply has no header")
+        except BaseException as error:
+            stream.abort()
+            if isinstance(error, TimeoutError | WireError):
+                raise ConnectionResetError(f"{address} did not open {method}") from None
+            raise
+        finally:
+            liveness_timer.cancel()
+        return stream
 
     def _find_connection(self, route: _Route) -> _Connection | None:
         return next((connection for connection in self._connections.get(route, ()) if connection.has_room), None)

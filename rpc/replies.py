@@ -2,12 +2,12 @@
 
 A server caches what it reads from its own state (`server.query.state_cache`), a client agent what it follows on its
 servers (`agent.cluster.cache`). Both are a `ReplyCache`, and detect on their own when a reply is no longer valid. A
-server also offers `DirectReads`.
+server also offers `DirectReads`, and so do the views of a client agent (`agent.cluster.views`).
 """
 
 import enum
 import functools
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -16,9 +16,11 @@ from model.codec.wire import pack
 from model.metrics import METRICS
 from model.structs.base import Meta, Query
 from model.structs.kv import DirEntry
+from rpc.caller import Finish
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+T_contra = TypeVar("T_contra", contravariant=True)
 
 QUERIES = METRICS.counter("rpc.query")
 """Counts the read requests that a server received."""
@@ -104,8 +106,19 @@ class CachedQuery(Protocol):
         """
 
 
+Call = Callable[[str, Any, Finish], Awaitable[Any]]
+"""Makes a call, given its method, its arguments and a `Finish`."""
+
+
+class Done(Protocol[T_contra]):
+    """Takes the outcome of a read without a task."""
+
+    def __call__(self, encoded: T_contra | None, call: Call | None = None) -> None:
+        """None means that the caller has to make the call, without an index; by `call`, if that is given."""
+
+
 class DirectReads(Protocol):
-    """The reads that a server can answer without a call or a task."""
+    """The reads that a server, or a client agent from its views, can answer without a call or a task."""
 
     def query(self, method: str, args: Query) -> CachedQuery | None:
         """Return the query of a call; None for one that has to be made each time."""
@@ -120,11 +133,11 @@ class DirectReads(Protocol):
         """
 
     def wait_at_follower(
-        self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
+        self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Done[T]
     ) -> Waiter:
         """For AT_FOLLOWER: wait as `CachedQuery.wait` does, then call `done` with the encoded reply.
 
-        `done(None)` means that the caller has to make the call, without an index. Raises RpcError, WouldBlock.
+        Raises RpcError, WouldBlock.
         """
 
 

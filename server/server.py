@@ -63,6 +63,7 @@ from server.endpoints.operator import snapshot
 from server.endpoints.operator.rate_limits import EntryWatch
 from server.endpoints.operator.recovery import log_outages
 from server.endpoints.peering.peer_port import serve_peers
+from server.endpoints.views.streams import Read, ViewStreams, Write
 from server.failed_commands import FailedCommands
 from server.fsm import Fsm
 from server.leader.loop import LeaderLoop
@@ -120,6 +121,7 @@ class Server(GossipPools):
         self._limit_entries = EntryWatch(self.fsm, self.request_limits)
         self.acl = self._create_resolver()
         self.reader = Reader(self)
+        self.views = ViewStreams(self)
         self.edits = asyncio.Lock()
         self.document_edits = asyncio.Lock()
         self.entry_edits = asyncio.Lock()
@@ -158,14 +160,13 @@ class Server(GossipPools):
             self._require_snapshot_right,
             GrpcServer({**subscription_methods(self), **peering_calls(self)}, MAX_CALLS),
         )
+        self.listener.serve_views = self._serve_views
         self.rpc_port = config.rpc_port
         self._gossip: Gossip | None = None
         self.wan: WanPool | None = None
         self._raft: RaftNode | None = None
         self._leader_loop: LeaderLoop | None = None
         self._bootstrap: Bootstrap | None = None
-        self.on_namespaces_switched: list[Callable[[], None]] = []
-        """Called when `has_namespaces` has changed."""
         self._stopped = False
         self._serving = asyncio.Event()
         self._tasks = Tasks(log)
@@ -311,8 +312,6 @@ class Server(GossipPools):
             if store.namespaces.enabled != is_advertised:
                 is_advertised = store.namespaces.enabled
                 self.gossip.set_tags({**tags, NAMESPACES_TAG: "1"} if is_advertised else tags)
-                for hook in self.on_namespaces_switched:
-                    hook()
             await watch.until_fired(store.watches)
 
     def _check_admission(self, member: Member) -> str:
@@ -440,6 +439,10 @@ class Server(GossipPools):
     ) -> Any:
         await self._wait_until_serving()
         return await dispatch(self, method, args, passed=passed, finish=finish)
+
+    async def _serve_views(self, read: Read, write: Write, client: str) -> None:
+        await self._serving.wait()
+        await self.views.serve(read, write, client)
 
     async def _wait_until_serving(self) -> None:
         """Hold calls that arrive between opening the port and reading the disk. Raises RpcError."""

@@ -10,7 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
+import msgspec
+
 from agent.cluster.stale_reads import StaleReads
+from agent.cluster.views.link import Detour
+from agent.cluster.views.reads import ViewReads
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
@@ -26,6 +30,7 @@ from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from model.codec.wire import Wire
+from model.compat.log_formats import LogFormat
 from model.compat.newer_fields import check_receiver
 from model.errors import FORWARDED, NoServers, RateLimited, RpcError
 from model.metrics import METRICS
@@ -62,7 +67,7 @@ class ClientConfig:
     """A client agent's settings.
 
     If `data_dir` is None, nothing is stored on disk. With `remember`, stale reads are answered from the last replies
-    while no server is reachable.
+    while no server is reachable. Without `has_views`, every blocking query goes to a server.
     """
 
     node_name: str
@@ -80,6 +85,7 @@ class ClientConfig:
     rate: float = 0.0
     burst: int = 1000
     remember: bool = True
+    has_views: bool = True
     extra_tags: dict[str, str] = field(default_factory=dict)
     security: Security = field(default_factory=Security)
 
@@ -97,6 +103,8 @@ class Client:
         self.dialer = Dialer(config.bind if config.bind.startswith("127.") else "", config.security)
         self.pool = Pool(self.dialer)
         self._stale = StaleReads(self.router, self.pool.call, config.hold_timeout, config.remember)
+        self.record_reply = self._stale.record_reply
+        self.views = ViewReads(self)
         tags = client_tags(config.node_id, config.datacenter, config.build, config.reconnect)
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
         settings = options.settings(
@@ -128,6 +136,7 @@ class Client:
             return
         self._stopped = True
         await self._tasks.close()
+        await self.views.close()
         await self._stale.close()
         await self.gossip.stop()
         await self.pool.close()
@@ -171,8 +180,32 @@ class Client:
         if self._bucket is not None and not self._bucket.try_acquire(time.monotonic()):
             _EXCEEDED.add()
             raise RateLimited()
+        if isinstance(args, Query) and (outcome := await self.views.read(method, args)) is not None:
+            if isinstance(outcome, Detour):
+                return await self.take_detour(outcome, method, args, finish)
+            return outcome if finish is None else await run_or_offload(lambda: finish(outcome))
+        return await self._call_servers(method, args, finish)
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether calls have a rate limit."""
+        return self._bucket is not None
+
+    def has_views(self, address: str) -> bool:
+        """Return whether blocking queries may use views of the server at `ip:port`."""
+        return self.config.has_views and (self._find_log_format(address) or 0) >= LogFormat.RELEASE_0_7
+
+    async def take_detour(self, detour: Detour, method: str, args: Query, finish: Finish | None) -> Any:
+        """Go on with a read that has waited for a view, as a call. Raises RpcError."""
+        args = msgspec.structs.replace(args, min_query_index=detour.index, max_query_time=detour.max_query_time)
+        return await self._call_servers(method, args, finish, detour.was_lost)
+
+    async def _call_servers(self, method: str, args: Wire, finish: Finish | None, is_retry: bool = False) -> Any:
+        """`is_retry`: the read has lost its connection before."""
         if isinstance(args, Query) and args.allow_stale and not args.require_consistent:
-            return await self._stale_call(method, args, finish)
+            return await self._stale_call(method, args, finish, is_retry)
+        if is_retry:
+            args = reset_index(args, ConnectionResetError())
         loop = asyncio.get_running_loop()
         hold = self.config.hold_timeout
         deadline = loop.time() + hold
@@ -201,10 +234,10 @@ class Client:
     def _find_log_format(self, address: str) -> int | None:
         return find_log_format(self.gossip.servers(), address)
 
-    async def _stale_call(self, method: str, args: Query, finish: Finish | None) -> Any:
+    async def _stale_call(self, method: str, args: Query, finish: Finish | None, is_retry: bool) -> Any:
         """Make a read that any server may answer, or return the last reply when none can. Raises RpcError."""
         try:
-            reply = await self._stale.read(method, args)
+            reply = await self._stale.read(method, args, is_retry)
         except (RpcError, ConnectionError) as error:
             raise _to_rpc_error(error) from None
         return reply if finish is None else await run_or_offload(lambda: finish(reply))

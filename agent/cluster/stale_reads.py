@@ -81,10 +81,13 @@ class StaleReads:
         age = round((time.monotonic() - last.heard) * SECOND)
         return msgspec.structs.replace(last.reply, known_leader=False, last_contact=last.reply.last_contact + age)
 
-    async def read(self, method: str, args: Query) -> Any:
-        """Return the reply of any server, or the last one. Raises RpcError, ConnectionError when there is none."""
+    async def read(self, method: str, args: Query, is_retry: bool = False) -> Any:
+        """Return the reply of any server, or the last one. Raises RpcError, ConnectionError when there is none.
+
+        `is_retry`: the read has lost its connection before.
+        """
         started, backoff = time.monotonic(), Backoff(PAUSE, LONGEST_PAUSE, HALF_EITHER_WAY)
-        current_args = args
+        current_args = reset_index(args, ConnectionResetError()) if is_retry else args
         while True:
             try:
                 return await self._try_servers(method, current_args)

@@ -286,6 +286,11 @@ class ApiRequest:
         return self.has("cached") and self.agent.config.http.use_cache
 
     @property
+    def limits_age(self) -> bool:
+        """Whether `consistency` has found a maximum age for a stale read."""
+        return self._max_stale is not None
+
+    @property
     def consistency_mode(self) -> str:
         """The consistency of the response, as its headers show it."""
         if self._max_stale is not None:

@@ -86,7 +86,7 @@ class HttpServer:
         early: Ports | None = None,
         slow_addresses: Container[str] = frozenset(),
     ) -> None:
-        """`reads` is None on a client agent, which caches no responses.
+        """Without `reads`, every request gets a task.
 
         `slow_addresses` are clients whose requests must be counted, and therefore never take the fast path.
         """

@@ -4,7 +4,7 @@ State changes only inside a command. Each table writes its changes to the one `J
 half-way leaves nothing behind. The journal also collects the topics that the command touched, for the watches.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
@@ -24,6 +24,10 @@ class Journal:
         self.undo: list[tuple[Any, ...]] = []
         """For each change, the function that undoes it, and its arguments."""
         self.touched: set[Topic] = set()
+        self.rows: dict[Topic, list[Any]] = {}
+        """For some of the touched topics, the keys of all their rows that may have changed."""
+        self.committed_rows: dict[Topic, list[Any]] = {}
+        """The `rows` of the last command, for the watches that it fires."""
         self.discarded: list[list[Any]] = []
         """Rows that were deleted in bulk: to be freed gradually once the command is finished."""
         self.index_changes = 0
@@ -44,17 +48,23 @@ class Journal:
         """Mark topics as changed."""
         self.touched.update(topics)
 
+    def note_row(self, topic: Topic, key: Any) -> None:
+        """Name a row whose change touches a topic, so that views of it need not compare all others."""
+        self.rows.setdefault(topic, []).append(key)
+
     def rollback(self) -> None:
         """Undo all changes of the command."""
         while self.undo:
             function, *arguments = self.undo.pop()
             function(*arguments)
         self.touched.clear()
+        self.rows.clear()
         self.discarded.clear()
 
     def commit(self) -> set[Topic]:
         """Finish the command; returns the topics that it touched."""
         self.undo.clear()
+        self.committed_rows, self.rows = self.rows, {}
         touched, self.touched = self.touched, set()
         return touched
 
@@ -163,6 +173,10 @@ class Table(Generic[Key, Row]):
     def __contains__(self, key: Key) -> bool:
         return key in self._rows
 
+    def keys(self) -> Collection[Key]:
+        """Return all keys, in no order; not a copy."""
+        return self._rows.keys()
+
     def rows(self) -> list[Row]:
         """Return all rows sorted by their keys; a copy that later changes do not affect."""
         charge(len(self._rows))
@@ -188,6 +202,10 @@ class Table(Generic[Key, Row]):
         start, end = prefix or None, _prefix_end(prefix)
         charge(self._keys.count_between(start, end))
         return map(self._rows.__getitem__, self._keys.between(start, end))
+
+    def has_prefix(self: "Table[str, Row]", prefix: str) -> bool:
+        """Return whether any string key begins with `prefix`."""
+        return any(key.startswith(prefix) for key in self._keys.neighbours(prefix))
 
     def longest_common_prefix(self: "Table[str, Row]", text: str) -> str:
         """Return the longest prefix that a string has in common with any string key."""

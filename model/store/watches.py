@@ -60,6 +60,8 @@ class WatchRegistry:
         self._by_topic: dict[Topic, dict[Watch, None]] = {}
         """Watches in the order of registration."""
         self._prefixes = 0
+        self.cause = topics.EVERYTHING
+        """While a watch fires: the touched topic that makes it."""
         self.waiting_reads = 0
         """Number of waiting blocking reads."""
 
@@ -87,6 +89,7 @@ class WatchRegistry:
         if not by_topic:
             return
         for topic in touched:
+            self.cause = topic
             for watch in by_topic.get(topic, ()):
                 watch.fire()
             if topic[0] == topics.TREE_KIND:
@@ -103,6 +106,7 @@ class WatchRegistry:
         """Wake all watches: the whole state was replaced."""
         for record in self.records:
             record.add(topics.EVERYTHING)
+        self.cause = topics.EVERYTHING
         self._fire_each(list(self._by_topic))
 
 

@@ -92,7 +92,8 @@ class FollowerReads:
         self._leader_index = theirs.index
         return True
 
-    async def _pass_barrier(self) -> bool:
+    async def pass_barrier(self) -> bool:
+        """Wait for a comparison with the leader that begins from now on; return whether it succeeded."""
         passed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         waiter = self.barrier.wait(lambda is_confirmed: None if passed.done() else passed.set_result(is_confirmed))
         try:
@@ -134,7 +135,7 @@ class FollowerReads:
         """Run a read as a call; returns its reply as `Reader.run` does, or that of `ask_leader`. Raises RpcError."""
         context, cache, index = self._context, self.cache, args.min_query_index
         # A client that has just read from the leader is ahead of this server.
-        if not has_reached(context, index) and not (await self._pass_barrier() and has_reached(context, index)):
+        if not has_reached(context, index) and not (await self.pass_barrier() and has_reached(context, index)):
             return await ask_leader(args)
         await checkpoint()
         query, read = cache.find_query(method, args), _AwaitedRead(self)

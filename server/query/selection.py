@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from mesh.lookup import Lookup, WithoutNamespaces
 from mesh.services.central_defaults import defaults_name, resolve_defaults, upstreams_of, with_defaults
 from model.budget import charge
+from model.catalog_rows import matches_meta
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import BAD_FILTER, FilterError, compile_filter
@@ -18,7 +19,7 @@ from model.kinds import PROXY_KINDS, SHARED_KINDS
 from model.store.watches import Watch
 from model.structs.base import Meta
 from model.structs.catalog import HealthCheck, NodeService
-from model.structs.catalog_rpc import QuerySource, ServiceSpecificRequest
+from model.structs.catalog_rpc import QuerySource
 from model.structs.config_rpc import ServiceConfigResponse
 from model.structs.coordinate import estimate_round_trip
 from server.query.authorizer import Authorizer, is_foreign, scope
@@ -119,28 +120,6 @@ def _apply_filter(expression: str, cls: type[W], rows: list[W]) -> list[W]:
         return [row for row in rows if matches(row)]
     except FilterError as error:
         raise RpcError(f"{BAD_FILTER}{str(error).removeprefix(BAD_FILTER)}") from None
-
-
-def matches_meta(meta: Mapping[str, str] | None, criteria: Mapping[str, str] | None) -> bool:
-    """Return whether metadata has all the given pairs."""
-    return not criteria or all((meta or {}).get(key) == value for key, value in criteria.items())
-
-
-def matches_tags(tags: Iterable[str] | None, criteria: Sequence[str]) -> bool:
-    """Return whether all the given tags are present, ignoring case."""
-    if not criteria:
-        return True
-    present = {tag.lower() for tag in tags or ()}
-    return all(tag.lower() in present for tag in criteria)
-
-
-def requested_tags(args: ServiceSpecificRequest) -> list[str]:
-    """Return the requested tags, whether sent by a new or an old client."""
-    if not args.tag_filter:
-        return []
-    if args.service_tags:
-        return list(args.service_tags)
-    return [args.service_tag]
 
 
 def node_matches_meta(catalog: CatalogTables, name: str, meta: Mapping[str, str] | None) -> bool:

@@ -222,7 +222,7 @@ class Catalog(CatalogTables):
         self._journal.touch(topics.NODES)
         self._touch_node(index, node.node)
         for instance in self.instances_on(node.node):
-            self._touch_service(index, instance.service)
+            self._touch_service(index, instance.node, instance.service)
         self._touch_shared(index, node.node)
 
     def _require_free_name(self, node: Node, owner: Node, renaming: bool) -> None:
@@ -292,12 +292,12 @@ class Catalog(CatalogTables):
             self._mark_plain_proxies_changed(index)
         self._notify_presence_change(index, before)
         if old is not None:
-            self._release_references(index, old.service, service)
+            self._release_references(index, node, old.service, service)
             if old.service.service != service.service:
                 for check in self._checks_by_instance.find(key):
                     self.put_check(index, check)
         self._mark_services_changed(index, node)
-        self._touch_service(index, service)
+        self._touch_service(index, node, service)
         self._notify_server_change(index, service)
 
     def _put_instance(self, node: str, service: NodeService) -> None:
@@ -378,8 +378,8 @@ class Catalog(CatalogTables):
         self._drop_plain_proxy(index, row)
         self._notify_presence_change(index, before)
         self._mark_services_changed(index, node)
-        self._touch_service(index, row.service)
-        self._release_references(index, row.service, None)
+        self._touch_service(index, node, row.service)
+        self._release_references(index, node, row.service, None)
         self._notify_server_change(index, row.service)
         if namespace and not self.has_instances_on(node):
             self._root._placements.delete(placement_key(node, namespace))
@@ -405,11 +405,11 @@ class Catalog(CatalogTables):
         self._touch(topics.SERVICES)
         self._touch_node(index, node)
 
-    def _release_references(self, index: int, old: NodeService, new: NodeService | None) -> None:
+    def _release_references(self, index: int, node: str, old: NodeService, new: NodeService | None) -> None:
         """Drop indexes and addresses that were only there for an instance that is gone or has changed."""
         name, served_name = ServiceName(old.service), ServiceName(connect_name(old))
         if new is None or ServiceName(new.service) != name or new.kind != old.kind:
-            self._touch_service(index, old)
+            self._touch_service(index, node, old)
             if not self.has_instances(old.kind, old.service):
                 self._indexes.set(index, f"kind_service_names.{kind_name(old.kind)}")
         if name not in self._instances_by_name:
@@ -417,7 +417,8 @@ class Catalog(CatalogTables):
             self._indexes.set(index, SERVICE_EXTINCTION)
         if served_name and (new is None or ServiceName(connect_name(new)) != served_name):
             self._connect_indexes.set(index, served_name)
-            self._touch(topics.connect(served_name))
+            self._touch(topic := topics.connect(served_name))
+            self._journal.note_row(topics.within(self.namespace, topic), instance_key(node, old.id))
             if served_name not in self._instances_by_connect_name:
                 self._connect_indexes.drop(served_name)
                 self._indexes.set(index, SERVICE_EXTINCTION)
@@ -484,6 +485,7 @@ class Catalog(CatalogTables):
     def _mark_check_changed(self, index: int, check: HealthCheck) -> None:
         self._indexes.set(index, "checks", f"{LOCAL}checks")
         self._touch(topics.CHECKS)
+        self._journal.note_row(topics.within(self.namespace, topics.CHECKS), check_key(check.node, check.check_id))
         self._touch_node(index, check.node)
         if check.service_id:
             instance = self.instance(check.node, check.service_id)
@@ -494,7 +496,7 @@ class Catalog(CatalogTables):
             self._journal.touch(topics.NODE_CHECKS)
             self._touch_shared(index, check.node)
         for instance in instances:
-            self._touch_service(index, instance.service)
+            self._touch_service(index, instance.node, instance.service)
         if check.service_name and not (instances and instances[0].service.service == check.service_name):
             name = ServiceName(check.service_name)  # Its instance is gone, or has another name now.
             self._touch(topics.service(name))
@@ -521,16 +523,18 @@ class Catalog(CatalogTables):
         for part in self._parts_on(node):
             self._indexes.set(index, ANY_CHANGE)
             for instance in part.instances_on(node):
-                part._touch_service(index, instance.service)
+                part._touch_service(index, instance.node, instance.service)
 
-    def _touch_service(self, index: int, service: NodeService) -> None:
+    def _touch_service(self, index: int, node: str, service: NodeService) -> None:
         name, kind = ServiceName(service.service), kind_name(service.kind)
         self._indexes.set(index, service_part(name), f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}")
-        self._touch(topics.service(name), topics.service_kind(service.kind))
+        self._touch(topic := topics.service(name), topics.service_kind(service.kind))
+        self._journal.note_row(topics.within(self.namespace, topic), key := instance_key(node, service.id))
         served_name = ServiceName(connect_name(service))
         if served_name:
             self._connect_indexes.set(index, served_name)
-            self._touch(topics.connect(served_name))
+            self._touch(topic := topics.connect(served_name))
+            self._journal.note_row(topics.within(self.namespace, topic), key)
 
     # Snapshots
 

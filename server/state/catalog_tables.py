@@ -5,7 +5,7 @@ and tracks on the watch what it has read. Each namespace has tables of instances
 are in those of `default`, and shared by all.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 
 import msgspec
 
@@ -29,7 +29,7 @@ from model.store.row_keys import (
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
 from model.store.topics import Topic
 from model.store.watches import Watch
-from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, ServiceRef, Weights
+from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceRef
 
 LOCAL = "peer.~:"
 """The prefix of index rows about this cluster's own nodes, as opposed to imported ones."""
@@ -250,8 +250,7 @@ class CatalogTables:
         """Return all proxies for a service and its native instances."""
         key = ServiceName(name)
         self._track(watch, topics.connect(key))
-        index = self._connect_indexes.get(key) or self._indexes.get(SERVICE_EXTINCTION)
-        return self._instances_by_connect_name.find(key), max(index or self._catalog_index(), self._root.connect_floor)
+        return self._instances_by_connect_name.find(key), self.connect_index(key)
 
     def instances_of_kind(self, kind: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all instances of a kind; "" is that of plain services."""
@@ -306,7 +305,7 @@ class CatalogTables:
     def checks_in_state(self, state: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         """Return the checks with a status, or all for "any"."""
         self._track(watch, topics.CHECKS)
-        rows, index = self._own_checks_in_state(state), self._indexes.get("checks")
+        rows, index = self._own_checks_in_state(state), self.checks_index()
         if not self.namespace:
             return rows, index
         if watch is not None:
@@ -331,7 +330,30 @@ class CatalogTables:
                 results.append(CheckServiceNode(node=node, service=row.service, checks=checks))
         return results
 
+    # Keys of the rows of lists, in no order, and valid until the next command
+
+    def service_keys(self, name: ServiceName) -> Collection[InstanceKey]:
+        """Return the keys of `service_instances`."""
+        return self._instances_by_name.keys.get(name, ())
+
+    def connect_keys(self, name: ServiceName) -> Collection[InstanceKey]:
+        """Return the keys of `connect_instances`."""
+        return self._instances_by_connect_name.keys.get(name, ())
+
+    def check_keys(self, state: str) -> Collection[CheckKey]:
+        """Return the keys of `checks_in_state` in `default`."""
+        return self.checks.keys() if state == "any" else self._checks_by_status.keys.get(state.lower(), ())
+
     # Indexes
+
+    def checks_index(self) -> int:
+        """Return the index of the last change of a check in this namespace."""
+        return self._indexes.get("checks")
+
+    def connect_index(self, name: ServiceName) -> int:
+        """Return the index of the instances that serve a name in the mesh."""
+        index = self._connect_indexes.get(name) or self._indexes.get(SERVICE_EXTINCTION)
+        return max(index or self._catalog_index(), self._root.connect_floor)
 
     def service_index(self, name: ServiceName) -> int:
         """Return the index of a service; if there is none of that name, that of the last one that vanished."""
@@ -381,33 +403,3 @@ def tags_by_name(instances: Iterable[tuple[str, Iterable[str] | None]]) -> dict[
     for name, tags in instances:
         tags_of.setdefault(name, {}).update(dict.fromkeys(tags or ()))
     return {name: list(tags_of[name]) for name in sorted(tags_of)}
-
-
-def flatten(node: Node, service: NodeService) -> ServiceNode:
-    """Return a node and one of its services as one row, the form of the catalog's results."""
-    return ServiceNode(
-        id=node.id,
-        node=node.node,
-        address=node.address,
-        datacenter=node.datacenter,
-        tagged_addresses=node.tagged_addresses,
-        node_meta=node.meta,
-        service_kind=service.kind,
-        service_id=service.id,
-        service_name=service.service,
-        service_address=service.address,
-        service_tagged_addresses=service.tagged_addresses,
-        service_tags=service.tags,
-        service_meta=service.meta or {},
-        service_port=service.port,
-        service_ports=service.ports,
-        service_socket_path=service.socket_path,
-        service_weights=service.weights or Weights(passing=1, warning=1),
-        service_enable_tag_override=service.enable_tag_override,
-        service_proxy=service.proxy,
-        service_connect=service.connect,
-        service_locality=service.locality,
-        create_index=service.create_index,
-        modify_index=service.modify_index,
-        namespace=service.namespace,
-    )

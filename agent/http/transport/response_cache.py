@@ -1,4 +1,4 @@
-"""The fast path for frequent reads: it uses a server's reply cache like all other code, only earlier.
+"""The fast path for frequent reads: it uses a server's reply cache, or a client agent's views, like all other code.
 
 Each request head is cached in parsed form: a query (`rpc.replies`), and how to turn its reply into a response. The
 response is attached to the reply and freed with it. The server alone decides whether a reply is valid and where a read
@@ -15,7 +15,6 @@ import gzip
 import logging
 import re
 import time
-from collections.abc import Callable
 from typing import IO, Any, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
@@ -37,7 +36,7 @@ from model.namespaces import NAMESPACES_IN_JSON
 from model.store.clock_cache import Admission
 from model.structs.base import Query
 from model.targets import describe_namespace, describe_target
-from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, DirectReads, WouldBlock
+from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, Call, DirectReads, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
 
@@ -127,7 +126,7 @@ class ResponseEncoder:
             self._responder.with_common_headers(self._incoming, self._responder.error_response(self._incoming, error))
         )
 
-    async def call(self, call: Callable[..., Any]) -> Response:
+    async def call(self, call: Call) -> Response:
         """Run the query, and encode its reply without blocking the event loop."""
         args = msgspec.structs.replace(self._read.args, min_query_index=0)
         response: Response = await call(self._read.method, args, lambda reply: encode_response(self._respond(reply)))
@@ -139,7 +138,7 @@ class ParsedRequest(msgspec.Struct, frozen=True):
 
     encoder: ResponseEncoder
     options: Query
-    """The consistency mode, whether there is an index, and the wait."""
+    """The consistency mode, the wait, and whether there are an index and a maximum age."""
 
 
 _UNCACHEABLE = object()
@@ -147,11 +146,12 @@ _UNCACHEABLE = object()
 
 
 class ResponseCache:
-    """Responds to requests whose heads were seen before, from a server's cache of replies."""
+    """Responds to requests whose heads were seen before, from a server's replies or a client agent's views."""
 
     def __init__(self, agent: AgentContext, reads: DirectReads, responder: Responder) -> None:
         self.agent = agent
         self._config = agent.config
+        self._has_namespaces = False
         self.reads = reads
         self._responder = responder
         self._heads: dict[bytes, Any] = {}
@@ -174,7 +174,7 @@ class ResponseCache:
 
     def _respond(self, connection: HttpConnection, head: bytes) -> bool:
         started = time.perf_counter()
-        if self.agent.config is not self._config:
+        if self.agent.config is not self._config or self._responder.has_namespaces != self._has_namespaces:
             self.clear()
         parsed = self._heads.get(head)
         index = 0
@@ -222,7 +222,7 @@ class ResponseCache:
 
     def clear(self) -> None:
         """Drop all parsed heads, after a change of the configuration, the agent's tokens, or `has_namespaces`."""
-        self._config = self.agent.config
+        self._config, self._has_namespaces = self.agent.config, self._responder.has_namespaces
         self._heads.clear()
         self._head_bytes = 0
         self._admission.clear()
@@ -284,6 +284,7 @@ class ResponseCache:
             max_query_time=args.max_query_time,
             allow_stale=args.allow_stale,
             require_consistent=args.require_consistent,
+            max_stale_duration=int(request.limits_age),
         )
         return ParsedRequest(encoder, options)
 
@@ -319,13 +320,14 @@ class WaitingRequest:
             QUERIES.add()
             self.wake()
         else:
-            self.encode_long(may_use_cache=False)
+            self.encode_long(self._cache.agent.delegate.call)
 
-    def finish(self, response: Response | None) -> None:
-        """Respond to a read that waited at a follower; if `response` is None, use the leader's reply."""
-        if response is None:
-            self.encode_long(may_use_cache=False)
+    def finish(self, encoded: Response | None, call: Call | None = None) -> None:
+        """Respond to a read that waited at a follower or a view; see `rpc.replies.Done`."""
+        if encoded is None:
+            self.encode_long(call or self._cache.agent.delegate.call)
             return
+        response = encoded
         started = time.perf_counter()
         self._encoder.measured.count_success()
         self._deliver(response)
@@ -347,17 +349,17 @@ class WaitingRequest:
         seconds = time.perf_counter() - started
         self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
 
-    def encode_long(self, may_use_cache: bool = True) -> None:
-        """Respond once a large response has been encoded."""
-        self._connection.wait_for(asyncio.get_running_loop().create_task(self._encode_long(may_use_cache)))
+    def encode_long(self, call: Call | None = None) -> None:
+        """Respond once a large response has been encoded, or with the reply of `call`."""
+        self._connection.wait_for(asyncio.get_running_loop().create_task(self._encode_long(call)))
 
-    async def _encode_long(self, may_use_cache: bool) -> None:
+    async def _encode_long(self, call: Call | None) -> None:
         encoder = self._encoder
         try:
-            if may_use_cache and self._is_answered_here():
+            if call is None and self._is_answered_here():
                 encoding = encoder.query.encode_long(encoder)
             else:
-                encoding = encoder.call(self._cache.agent.delegate.call)
+                encoding = encoder.call(call or self._cache.agent.delegate.call)
             usage = encoder.source.usage(self._connection.remote)
             response = await account_for(usage, encoding, lambda response: len(response.rest))
             encoder.measured.count_success()

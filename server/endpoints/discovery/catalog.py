@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from model.catalog_rows import flatten, matches_meta, matches_tags, requested_tags
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.ip import is_same_ip
@@ -55,17 +56,14 @@ from server.query.selection import (
     Selection,
     central_defaults_index,
     instance_read_check,
-    matches_meta,
-    matches_tags,
     may_hide_services,
     node_matches_meta,
     open_catalog,
-    requested_tags,
     rows_with_central_defaults,
     with_central_defaults,
 )
 from server.query.writes import propose
-from server.state.catalog_tables import Instance, flatten, tags_by_name
+from server.state.catalog_tables import Instance, tags_by_name
 from server.state.store import Store
 
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import cast
 
 from mesh.services.unproxied_pods import is_unproxied
+from model.catalog_rows import matches_tags, requested_tags
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import ServiceName
@@ -29,11 +30,9 @@ from server.query.selection import (
     can_read_check,
     central_defaults_index,
     instance_read_check,
-    matches_tags,
     may_hide_services,
     node_matches_meta,
     open_catalog,
-    requested_tags,
     rows_with_central_defaults,
 )
 from server.state.catalog_tables import CatalogTables, Instance

@@ -7,6 +7,7 @@ import msgspec
 from mesh.entries.sameness_groups import ENTERPRISE_ONLY
 from mesh.services.metadata import pairs_problem
 from model.acl.authorizer import Access
+from model.catalog_rows import matches_meta
 from model.commands import CommandType
 from model.errors import MalformedId, NamespacesDisabled, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import DurationError, parse_duration
@@ -35,7 +36,7 @@ from server.endpoints.mesh.gateways import connect_instances
 from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.registry import follow_up, read, write
-from server.query.selection import matches_meta, sort_by_distance
+from server.query.selection import sort_by_distance
 from server.query.writes import propose, serialize_writes
 from server.state.store import Store
 

@@ -122,7 +122,8 @@ class Clients:
         number = len(self.last_seen)
         self.last_seen.append(None)
         while True:
-            if mode != "cached" or not agent.is_up:
+            stays = mode == "cached" or (agent is self.datacenter.client and self.dice.random() < 0.7)  # At its view.
+            if not stays or not agent.is_up:
                 agent = self.choose_agent()
             if mode == "cached" and agent.processes is not processes:
                 processes, index = agent.processes, 0  # Another cache may be behind.

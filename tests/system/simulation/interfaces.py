@@ -81,9 +81,7 @@ class Interfaces:
             access=SimpleNamespace(authorizer=_allow_all, is_enabled=True),
             explain_unavailability=lambda may_name: "",
         )
-        self._http = HttpServer(agent, reader)
-        if self._http.responses is not None:
-            delegate.on_namespaces_switched.append(self._http.responses.clear)
+        self._http = HttpServer(agent, reader or delegate.views)
         self._dns = PacketCache(
             reader or self.cache, delegate, lambda: "", config, dns_cache, lambda: namespaces.enabled
         )

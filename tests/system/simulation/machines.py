@@ -32,6 +32,7 @@ from server.server import Server
 from server.server_config import ServerConfig
 from tests.server.raft.simulated_disk import SimulatedFolder
 from tests.system.simulation.interfaces import Interfaces
+from tests.system.simulation.streams import SimulatedStream
 from tests.system.simulation.virtual_time import Process, WallClock
 
 if TYPE_CHECKING:
@@ -268,6 +269,14 @@ class SimulatedPool:
 
         reply = await self._datacenter.network.call(self._name, receiver.name, work, isinstance(args, Query))
         return reply if finish is None else finish(reply)
+
+    async def open_stream(self, address: str, method: str) -> SimulatedStream:
+        receiver = self._datacenter.servers_by_address[address]
+        return SimulatedStream(
+            self._datacenter.network,
+            (self._name, receiver.name),
+            lambda read, write: receiver.server._serve_views(read, write, self._name),
+        )
 
     def check_liveness(self, address: str) -> None:
         self._datacenter.network.reset(self._datacenter.servers_by_address[address].name, self._name)

@@ -45,7 +45,7 @@ class Network:
         held, self._held = self._held, []
         for since, link, deliver, args in held:
             self.note_delay(since)
-            self._carry(link, deliver, *args, since=since)
+            self.carry(link, deliver, *args, since=since)
 
     def note_delay(self, since: float) -> None:
         """Note that messages may have been held back from some time until now."""
@@ -60,7 +60,8 @@ class Network:
         if link not in self._cuts and not (self.loss and self._dice.random() < self.loss):
             self._loop.call_later(self._dice.random() * self.slowness, deliver, message, context=process.context)
 
-    def _carry(self, link: Link, deliver: Callable[..., None], *args: Any, since: float = 0.0) -> None:
+    def carry(self, link: Link, deliver: Callable[..., None], *args: Any, since: float = 0.0) -> None:
+        """Deliver something as TCP would: late, if the link is cut."""
         if link in self._cuts:
             self._held.append((since or self._loop.now, link, deliver, args))
         else:
@@ -78,19 +79,19 @@ class Network:
         async def serve() -> None:
             CAUSE.set(cause)
             try:
-                self._carry((receiver, sender), _complete, outcome, await work(), None)
+                self.carry((receiver, sender), _complete, outcome, await work(), None)
             except Exception as error:
-                self._carry((receiver, sender), _complete, outcome, None, error)
+                self.carry((receiver, sender), _complete, outcome, None, error)
 
         def arrive() -> None:
             process = self.listeners.get(receiver)
             if process is None:
-                self._carry((receiver, sender), _complete, outcome, None, ConnectionRefusedError("connection refused"))
+                self.carry((receiver, sender), _complete, outcome, None, ConnectionRefusedError("connection refused"))
             elif not (is_read and outcome.done()):
                 tasks.append(process.spawn(serve()))
 
         self._calls[outcome] = sender, receiver
-        self._carry((sender, receiver), arrive)
+        self.carry((sender, receiver), arrive)
         try:
             return await outcome
         finally:

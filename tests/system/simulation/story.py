@@ -27,6 +27,7 @@ from tests.system.simulation.history import Observation
 from tests.system.simulation.history_checker import HistoryChecker
 from tests.system.simulation.model import Key
 from tests.system.simulation.reads import Read
+from tests.system.simulation.streams import small_views
 from tests.system.simulation.virtual_time import EPOCH, VirtualLoop, virtual_clocks
 from tests.system.simulation.workloads import IN_DEFAULT, WORKLOADS, Workload, Writer
 from tests.system.simulation.writes import Write
@@ -96,6 +97,7 @@ class Story:
         random.seed(self.dice.getrandbits(64))  # Seeds the agents' own random choices.
         with (
             virtual_clocks(self.loop),
+            small_views(self.dice),
             patch.dict(LEADER_TASKS, {"deletion of namespaces": SlowDeletion}),
             patch.object(namespace_deletion, "STEP", 1),
         ):

@@ -4,14 +4,15 @@ from typing import Any
 
 import msgspec
 
+from agent.cluster.views.rows import Instances
 from agent.http.descriptions import ASK, CACHED, MERGE, NEAR, NODE_META, PEER, ROWS, Operation, Param
 from agent.http.merged_reads import PARTIAL
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.catalog_rows import is_passing
 from model.errors import PermissionDenied
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
-from model.kinds import PASSING
 from model.structs.catalog import (
     CheckServiceNode,
     GatewayService,
@@ -218,11 +219,6 @@ def health_state(request: ApiRequest) -> ReadPlan:
     return ReadPlan("Health.ChecksInState", args, lambda reply: request.json(reply.health_checks or [], reply))
 
 
-def passing(instance: CheckServiceNode, allowed: tuple[str, ...] = (PASSING,)) -> bool:
-    """Return whether all checks of an instance and of its node have one of these statuses."""
-    return all(check.status in allowed for check in instance.checks or ())
-
-
 def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -> ReadPlan:
     if not request.rest:
         raise HttpError(400, "Missing service name")
@@ -250,7 +246,9 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
             only_passing = True
         elif value.lower() not in FALSE:
             raise HttpError(400, "Invalid value for ?passing", meta_headers(reply, request))
-    instances = [instance for instance in reply.nodes or [] if not only_passing or passing(instance)]
+    instances = reply.nodes or []
+    if only_passing:
+        instances = instances.passing() if isinstance(instances, Instances) else list(filter(is_passing, instances))
     headers = meta_headers(reply, request, backend="streaming" if streaming else "")
     if streaming:
         headers["X-Consul-KnownLeader"] = "false"  # As in responses of Consul's streaming backend.

@@ -1,0 +1,418 @@
+"""The stream to one server (`rpc.views`), its subscriptions, and the reads that wait for them.
+
+One rule gives views the guarantees of the default mode: **a read is answered only at the end of a round that has its
+view, and whose mark was sent after the read arrived.** Marks are sent in passing while reads wait, so the round that
+brings a change usually has one already. Otherwise the read asks for a round, which costs a round trip but no rows.
+
+One task applies the rounds and answers the reads, so none sees half of a change. A read that cannot be answered here
+takes a `Detour`: it is made as a call, which also reports any error.
+"""
+
+import asyncio
+import itertools
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from agent.cluster.views.rows import Criteria, Selection, View
+from eventloop.fairness import Slices
+from eventloop.memory import release_gradually
+from eventloop.tasks import race
+from model.codec.wire import WireError
+from model.filter import FilterError
+from model.go.durations import SECOND
+from model.structs.base import Meta
+from rpc.messages import MAX_MESSAGE
+from rpc.pool import LIVENESS_DELAY
+from rpc.session import Stream
+from rpc.views import (
+    MAX_SUBSCRIPTIONS,
+    SUBSCRIPTIONS_PER_REQUEST,
+    FrameReader,
+    Message,
+    Request,
+    Settings,
+    Subscribe,
+    encode_frame,
+)
+
+MARK_DELAY = 0.25
+"""Seconds after a read begins to wait until a mark is sent for it, and for all others of that time."""
+KEEP = 60.0
+"""Seconds for which a subscription or selection is kept without a read, and a refusal is remembered."""
+PATIENCE = 10.0
+"""Seconds without any message after which a server that owes a round is given up."""
+MAX_BYTES = 256 << 20
+"""The approximate memory of all views. One that would exceed it is dropped, and its reads are made as calls."""
+MAX_SELECTIONS = 64
+"""Of one view: each is tested with every change."""
+
+Subject = tuple[str, bytes]
+"""The method and the arguments of a subscription."""
+
+
+class Detour(msgspec.Struct, frozen=True):
+    """How a read goes on as a call: its index, and the rest of its wait in nanoseconds.
+
+    `was_lost`: the stream broke, so the index may be of a state that is no longer the servers'.
+    """
+
+    index: int
+    max_query_time: int
+    was_lost: bool = False
+
+
+class _Subscription:
+    __slots__ = ("number", "subject", "used_at", "view", "waiters")
+
+    def __init__(self, number: int, subject: Subject) -> None:
+        self.number = number
+        self.subject = subject
+        self.view: View | None = None
+        self.waiters: dict[Waiter, None] = {}
+        self.used_at = 0.0
+
+
+class Waiter:
+    """A read that waits for an index above its own."""
+
+    __slots__ = (
+        *("criteria", "done", "index", "is_due", "is_syncing", "mark", "max_query_time", "started"),
+        *("subscription", "timer"),
+    )
+
+    def __init__(
+        self,
+        subscription: _Subscription,
+        criteria: Criteria,
+        index: int,
+        max_query_time: int,
+        done: Callable[[Meta | Detour], None],
+    ) -> None:
+        self.subscription = subscription
+        self.criteria = criteria
+        self.index = index
+        self.max_query_time = max_query_time
+        self.done: Callable[[Meta | Detour], None] | None = done
+        self.started = 0.0
+        self.mark = 0
+        """The lowest mark of a round that may answer it."""
+        self.is_syncing = False
+        """Whether it has asked for a round."""
+        self.is_due = False
+        self.timer: asyncio.TimerHandle | None = None
+
+    def cancel(self) -> None:
+        """Stop waiting."""
+        self.done = None
+        self.subscription.waiters.pop(self, None)
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
+
+class Link:
+    """Views over one stream, which `run` opens. `after_round` is called when the reads of a round are answered."""
+
+    def __init__(self, after_round: Callable[[], None]) -> None:
+        self._after_round = after_round
+        self._loop = asyncio.get_running_loop()
+        self.is_suspended = False
+        self._settings = Settings()
+        self._subscriptions: dict[Subject, _Subscription] = {}
+        self._by_number: dict[int, _Subscription] = {}
+        self._numbers = itertools.count(1)
+        self._refused: dict[Subject, float] = {}
+        """When subscriptions were ended."""
+        self._views: dict[int, View] = {}
+        self._bytes = 0
+        self._updated: dict[View, None] = {}
+        """The views of the current round."""
+        self._syncing: deque[Waiter] = deque()
+        """In the order of their marks."""
+        self._request = Request(1)
+        """The next one."""
+        self._must_send = asyncio.Event()
+        self._mark_timer: asyncio.TimerHandle | None = None
+        self._heard_at = 0.0
+        """When the server last sent something, or began to owe a round."""
+
+    def __len__(self) -> int:
+        """Return the number of subscriptions."""
+        return len(self._subscriptions)
+
+    # Reads
+
+    def accepts(self, subject: Subject, index: int) -> bool:
+        """Return whether a read may wait here. One that does not block only uses a view that exists."""
+        if self.is_suspended:
+            return False
+        if subject in self._subscriptions:
+            return True
+        return index > 0 and subject not in self._refused and len(self._subscriptions) < MAX_SUBSCRIPTIONS
+
+    def wait(
+        self,
+        subject: Subject,
+        criteria: Criteria,
+        index: int,
+        max_query_time: int,
+        done: Callable[[Meta | Detour], None],
+    ) -> Waiter:
+        """Call `done`, in a later loop iteration, with a reply whose index is above `index`, or when the wait ends."""
+        subscription = self._subscriptions.get(subject) or self._subscribe(subject)
+        waiter = Waiter(subscription, criteria, index, max_query_time, done)
+        subscription.waiters[waiter] = None
+        waiter.started = subscription.used_at = self._loop.time()
+        if subscription.view is None or subscription.view.index != index:
+            self._sync(waiter)
+        else:
+            waiter.mark = self._request.mark
+            self._start_timer(waiter)
+            if self._mark_timer is None:
+                self._mark_timer = self._loop.call_later(MARK_DELAY, self._must_send.set)
+        return waiter
+
+    def _subscribe(self, subject: Subject) -> _Subscription:
+        subscription = _Subscription(next(self._numbers), subject)
+        self._subscriptions[subject] = self._by_number[subscription.number] = subscription
+        self._request.subscribe.append(Subscribe(subscription.number, *subject))
+        return subscription
+
+    def _sync(self, waiter: Waiter) -> None:
+        """Ask for a round with a read's view."""
+        if not self._syncing:
+            self._heard_at = self._loop.time()
+        waiter.mark, waiter.is_syncing = self._request.mark, True
+        self._syncing.append(waiter)
+        self._request.sync.append(waiter.subscription.number)
+        self._must_send.set()
+
+    def _seconds_to_wait(self, waiter: Waiter) -> float:
+        settings = self._settings
+        seconds = waiter.max_query_time / SECOND if waiter.max_query_time > 0 else settings.default_query_time
+        return min(seconds, settings.max_query_time)
+
+    def _start_timer(self, waiter: Waiter) -> None:
+        if waiter.timer is None:
+            seconds = self._seconds_to_wait(waiter) * (1 + random.random() / 16)  # The jitter of a server.
+            waiter.timer = self._loop.call_at(waiter.started + seconds, self._on_due, waiter)
+
+    def _on_due(self, waiter: Waiter) -> None:
+        waiter.is_due, waiter.timer = True, None
+        if not waiter.is_syncing:
+            self._sync(waiter)
+
+    def _finish(self, waiter: Waiter, outcome: Meta | Detour) -> None:
+        done = waiter.done
+        waiter.cancel()
+        waiter.subscription.used_at = self._loop.time()
+        if done is not None:
+            done(outcome)
+
+    def _divert(self, waiter: Waiter, was_lost: bool = False) -> None:
+        left = round((waiter.started + self._seconds_to_wait(waiter) - self._loop.time()) * SECOND)
+        self._finish(waiter, Detour(waiter.index, left, was_lost) if left > 0 else Detour(0, 0))
+
+    async def _divert_all(self, subscriptions: list[_Subscription], was_lost: bool = False) -> None:
+        slices = Slices()
+        for subscription in subscriptions:
+            for waiter in list(subscription.waiters):
+                self._divert(waiter, was_lost)
+                if slices.is_over:
+                    await slices.pause()
+
+    # The stream
+
+    async def run(self, open_stream: Callable[[], Awaitable[Stream]], should_end: Callable[[], bool]) -> None:
+        """Serve reads until `should_end`, or until none is left; then all take a detour. Raises OSError, RpcError."""
+        stream, was_lost = None, False
+        try:
+            stream = await open_stream()
+            was_lost, self._heard_at = True, self._loop.time()
+            await race(self._receive(stream), self._send(stream), self._supervise(stream, should_end))
+            was_lost = False
+        except WireError as error:
+            raise ConnectionResetError(f"invalid changes: {error}") from None
+        finally:
+            self.is_suspended = True
+            if stream is not None:
+                stream.abort()
+            if self._mark_timer is not None:
+                self._mark_timer.cancel()
+            self._syncing.clear()
+            await self._divert_all(list(self._subscriptions.values()), was_lost)
+            for number in list(self._views):
+                self._close_view(number)
+
+    async def _send(self, stream: Stream) -> None:
+        while True:
+            await self._must_send.wait()
+            self._must_send.clear()
+            if self._mark_timer is not None:
+                self._mark_timer.cancel()
+                self._mark_timer = None
+            request, self._request = self._request, Request(self._request.mark + 1)
+            request.sync = list(dict.fromkeys(request.sync))
+            while len(request.subscribe) > SUBSCRIPTIONS_PER_REQUEST:  # Only the last part has the new mark.
+                part = Request(request.mark - 1, request.subscribe[-SUBSCRIPTIONS_PER_REQUEST:])
+                del request.subscribe[-SUBSCRIPTIONS_PER_REQUEST:]
+                await stream.write(encode_frame(part))
+            await stream.write(encode_frame(request))
+
+    async def _supervise(self, stream: Stream, should_end: Callable[[], bool]) -> None:
+        """Give up a server that does not send the round which it owes, and drop what is no longer used."""
+        sweep_at = self._loop.time() + KEEP / 2
+        while True:
+            await asyncio.sleep(LIVENESS_DELAY / 2)
+            now = self._loop.time()
+            if self._syncing and now - self._heard_at > PATIENCE:
+                raise ConnectionResetError("the server sends no changes")
+            if self._syncing and now - self._heard_at > LIVENESS_DELAY:
+                stream.session.check_liveness()
+            if now >= sweep_at:
+                sweep_at = now + KEEP / 2
+                self._sweep(now - KEEP)
+                if should_end() or not (self._subscriptions or self._refused):
+                    return
+
+    def _sweep(self, since: float) -> None:
+        self._refused = {subject: ended for subject, ended in self._refused.items() if ended > since}
+        for subscription in list(self._subscriptions.values()):
+            if not subscription.waiters and subscription.used_at < since:
+                self._unsubscribe(subscription)
+        for view in self._views.values():
+            for criteria in [criteria for criteria, kept in view.selections.items() if kept.used_at < since]:
+                waiters = (waiter for item in view.subscriptions.values() for waiter in item.waiters)
+                if not any(waiter.criteria == criteria for waiter in waiters):
+                    del view.selections[criteria]
+
+    def _unsubscribe(self, subscription: _Subscription) -> None:
+        del self._subscriptions[subscription.subject], self._by_number[subscription.number]
+        self._attach(subscription, None)
+        self._request.unsubscribe.append(subscription.number)
+        self._must_send.set()
+
+    def _attach(self, subscription: _Subscription, view: View | None) -> None:
+        if subscription.view is not None:
+            del subscription.view.subscriptions[subscription.number]
+        subscription.view = view
+        if view is not None:
+            view.subscriptions[subscription.number] = subscription
+
+    def _close_view(self, number: int) -> None:
+        if (view := self._views.pop(number, None)) is not None:
+            self._bytes -= view.size
+            for subscription in list(view.subscriptions.values()):
+                self._attach(subscription, None)
+            rows = list(view.rows.values())
+            view.clear()
+            release_gradually(rows)
+
+    # Rounds
+
+    async def _receive(self, stream: Stream) -> None:
+        """Apply the server's messages, until one calls for a new stream. Raises OSError, WireError."""
+        frames = FrameReader(Message, MAX_MESSAGE)
+        while data := await stream.read():
+            frames.feed(data)
+            while (message := frames.next_value()) is not None:
+                if message.settings is not None:
+                    if self._views and message.settings.has_namespaces != self._settings.has_namespaces:
+                        return  # The JSON of all rows changes.
+                    self._settings = message.settings
+                slices = Slices()
+                await self._apply_updates(message, slices)
+                if message.is_suspended:
+                    self.is_suspended = True
+                    self._syncing.clear()
+                    await self._divert_all(list(self._subscriptions.values()))
+                elif message.mark is not None:
+                    await self._end_round(message, message.mark, slices)
+                self._heard_at = self._loop.time()
+        raise ConnectionResetError("EOF")
+
+    async def _apply_updates(self, message: Message, slices: Slices) -> None:
+        has_namespaces = self._settings.has_namespaces
+        for update in message.updates:
+            view = self._views.get(update.view)
+            if view is None:
+                view = self._views[update.view] = View()
+            if len(update.keys) != len(update.rows):
+                raise WireError("keys and rows do not match")
+            self._updated[view] = None
+            self._bytes -= view.size
+            view.begin(update)
+            for key, packed in zip(update.keys, update.rows, strict=True):
+                view.put(update.method, key, packed, has_namespaces)
+                if slices.is_over:
+                    await slices.pause()
+            if self._bytes + view.size > MAX_BYTES:
+                view.give_up()
+            self._bytes += view.size
+
+    async def _end_round(self, message: Message, mark: int, slices: Slices) -> None:
+        updated, self._updated = self._updated, {}
+        for number, view_number in message.attached:
+            if view_number not in self._views:
+                raise WireError("a subscription has an unknown view")
+            if number in self._by_number:
+                self._attach(self._by_number[number], self._views[view_number])
+        ended = [self._by_number[number] for number in message.ended if number in self._by_number]
+        ended += (item for view in updated if view.is_given_up for item in view.subscriptions.values())
+        for subscription in dict.fromkeys(ended):
+            self._unsubscribe(subscription)
+            if len(self._refused) < MAX_SUBSCRIPTIONS:
+                self._refused[subscription.subject] = self._loop.time()
+        if ended:
+            await self._divert_all(ended)
+        for number in message.closed:
+            self._close_view(number)
+        self.is_suspended = False
+        waiters = [
+            waiter
+            for view in updated
+            for subscription in view.subscriptions.values()
+            for waiter in subscription.waiters
+            if not waiter.is_syncing
+        ]
+        while self._syncing and self._syncing[0].mark <= mark:
+            waiters.append(waiter := self._syncing.popleft())
+            waiter.is_syncing = False
+        for waiter in waiters:
+            view = waiter.subscription.view
+            if waiter.done is None or waiter.is_syncing:
+                continue
+            if view is None or (view.index < waiter.index and waiter.mark <= mark and not waiter.is_due):
+                self._divert(waiter)  # Only a server can tell whether the index is of another state.
+            elif view.index == waiter.index and not waiter.is_due:
+                self._start_timer(waiter)
+            elif waiter.mark > mark:
+                self._sync(waiter)
+            elif (selection := view.selections.get(waiter.criteria)) is not None or (
+                selection := await self._select(view, waiter.criteria, slices)
+            ) is not None:
+                selection.used_at = self._loop.time()
+                self._finish(waiter, view.reply(selection))
+            else:
+                self._divert(waiter)
+            if slices.is_over:
+                await slices.pause()
+        self._after_round()
+
+    async def _select(self, view: View, criteria: Criteria, slices: Slices) -> Selection | None:
+        """Add a selection to a view; None if it has too many, or the filter is not valid."""
+        if len(view.selections) >= MAX_SELECTIONS:
+            return None
+        try:
+            selection = Selection(criteria, self._settings.has_namespaces)
+            for key, row in view.rows.items():
+                selection.put(key, row)
+                if slices.is_over:
+                    await slices.pause()
+        except FilterError:
+            return None
+        view.selections[criteria] = selection
+        return selection

@@ -1,0 +1,201 @@
+"""The server's end of `rpc.views`: reads an agent's requests, and sends it rounds.
+
+A round is as good as a read in the default mode. A follower therefore compares its state with the leader's before and
+after it collects one, as for blocking queries (`server.query.follower_reads`), and suspends its streams if it cannot.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+
+from eventloop.fairness import Slices, checkpoint
+from eventloop.tasks import race
+from model.codec.wire import WireError, pack, unpack
+from model.methods import METHODS
+from model.structs.base import Query
+from rpc import views
+from rpc.views import FrameReader, Message, Request, Settings, Subscribe, Update, encode_frame, encode_key
+from server.endpoints.views.sources import Sources
+from server.endpoints.views.subscriber import Restored, Round, Subscriber
+from server.query.dispatch import Dispatcher
+from server.query.reads import can_serve_reads
+from server.query.routing import MAX_LAG
+
+Read = Callable[[], Awaitable[bytes]]
+Write = Callable[[bytes], Awaitable[None]]
+
+RECHECK = 0.5
+"""Seconds between checks of whether the state is as good as the leader's."""
+MESSAGE_BYTES = 64 << 10
+"""The size of rows from which they are sent before their round ends."""
+MAX_QUEUED = 4 * views.MAX_SUBSCRIPTIONS
+"""Subscriptions that the requests of an agent may name while they wait for a round."""
+
+
+class ViewStreams:
+    """The streams of a server."""
+
+    def __init__(self, context: Dispatcher) -> None:
+        self.context = context
+        self.sources = Sources()
+        self._streams: dict[_Stream, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of subscriptions of all agents."""
+        return sum(len(stream.subscriber) for stream in self._streams)
+
+    async def serve(self, read: Read, write: Write, client: str) -> None:
+        """Serve an agent until its stream ends. Raises OSError, WireError."""
+        stream = _Stream(self, write, client)
+        self._streams[stream] = None
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(RECHECK, self._supervise)
+        try:
+            with contextlib.suppress(Restored):
+                await race(stream.read_requests(read), stream.send_rounds())
+        finally:
+            del self._streams[stream]
+            stream.subscriber.close()
+
+    @property
+    def is_leading(self) -> bool:
+        """Whether this server answers in the default mode by itself."""
+        return can_serve_reads(self.context) and not self.context.raft.staleness
+
+    @property
+    def can_be_current(self) -> bool:
+        """Whether it leads, or follows closely."""
+        return self.is_leading or self.context.reader.follower.can_compare(MAX_LAG)
+
+    async def confirm(self) -> bool:
+        """Return whether the state here has all that the leader had when this was called, and the other way round."""
+        return self.is_leading or (self.can_be_current and await self.context.reader.follower.pass_barrier())
+
+    def _supervise(self) -> None:
+        """Suspend the streams if this server has fallen behind: it then has no changes that would wake them."""
+        if not self.can_be_current:
+            for stream in self._streams:
+                stream.is_due.set()
+        self._timer = asyncio.get_running_loop().call_later(RECHECK, self._supervise) if self._streams else None
+
+
+class _Stream:
+    """The stream of one agent."""
+
+    def __init__(self, streams: ViewStreams, write: Write, client: str) -> None:
+        self._streams = streams
+        self._write = write
+        self._client = client
+        self.is_due = asyncio.Event()
+        self.is_suspended = False
+        self.subscriber = Subscriber(streams.context, streams.sources, self.is_due.set)
+        self._requests: deque[Request] = deque()
+        self._queued = 0
+        self._mark = 0
+        self._settings: Settings | None = None
+
+    async def read_requests(self, read: Read) -> None:
+        """Queue requests until the stream ends. Raises OSError, WireError."""
+        frames = FrameReader(Request, views.MAX_REQUEST)
+        while data := await read():
+            frames.feed(data)
+            while (request := frames.next_value()) is not None:
+                self._mark = request.mark
+                if size := len(request.subscribe) + len(request.unsubscribe) + len(request.sync):
+                    self._queued += size
+                    if self._queued > MAX_QUEUED or any(map(_is_too_long, request.subscribe)):
+                        raise WireError("too many or too long subscriptions")
+                    self._requests.append(request)
+                    self.is_due.set()
+
+    async def send_rounds(self) -> None:
+        """Send a round whenever one is due. Raises OSError, Restored."""
+        follower = self._streams.context.reader.follower
+        while True:
+            await self.is_due.wait()
+            await checkpoint()  # One change may wake thousands.
+            mark, requests = self._mark, len(self._requests)
+            await self._confirm()
+            self.is_due.clear()
+            await self._apply_requests(requests)
+            collected = await self.subscriber.collect()
+            if not self._streams.is_leading and follower.is_ahead:
+                await self._confirm()
+            await self._send(collected, mark)
+            self.is_suspended = False
+            if self._requests:
+                self.is_due.set()
+
+    async def _confirm(self) -> None:
+        """Wait until the state is as good as the leader's; meanwhile the agent makes calls."""
+        while not await self._streams.confirm():
+            if not self.is_suspended:
+                self.is_suspended = True
+                await self._write(encode_frame(Message(is_suspended=True)))
+            await asyncio.sleep(RECHECK)
+
+    async def _apply_requests(self, count: int) -> None:
+        subscriber, slices = self.subscriber, Slices()
+        for _ in range(count):
+            request = self._requests.popleft()
+            self._queued -= len(request.subscribe) + len(request.unsubscribe) + len(request.sync)
+            for item in request.subscribe:
+                if (args := self._parse_arguments(item)) is None:
+                    subscriber.refuse(item.number)
+                else:
+                    await subscriber.subscribe(item.number, item.method, args)
+                if slices.is_over:
+                    await slices.pause()
+            for number in request.unsubscribe:
+                subscriber.unsubscribe(number)
+            for number in request.sync:
+                subscriber.sync(number)
+
+    def _parse_arguments(self, item: Subscribe) -> Query | None:
+        """Return the arguments of a subscription; None unless this version has a view for exactly these."""
+        if item.method not in (views.INSTANCES, views.CHECKS, views.KEYS):
+            return None
+        try:
+            args = unpack(METHODS[item.method].args, item.args)
+        except WireError:
+            return None
+        assert isinstance(args, Query)
+        subject = views.subject_of(args, self._streams.context.datacenter)
+        return args if subject is not None and pack(subject) == item.args else None
+
+    async def _send(self, collected: Round, mark: int) -> None:
+        context, message, size, slices = self._streams.context, Message(), 0, Slices()
+        limits = context.limits
+        settings = Settings(limits.default_query_time, limits.max_query_time, context.fsm.store.namespaces.enabled)
+        if settings != self._settings:
+            message.settings = self._settings = settings
+        for view in collected.updates:
+            started, sent = time.perf_counter(), 0
+            flags = view.is_filtered, view.has_default_group
+            message.updates.append(
+                update := Update(view.view, view.method, view.index, [], [], view.is_new_start, *flags)
+            )
+            for key, row in view.changes:
+                if size > MESSAGE_BYTES:
+                    await self._write(encode_frame(message))
+                    await slices.pause()
+                    update = Update(view.view, view.method, view.index, [], [], False, *flags)
+                    message, size = Message(updates=[update]), 0
+                    started = time.perf_counter()
+                encoded_key, packed = encode_key(key), row.pack() if row is not None else None
+                update.keys.append(encoded_key)
+                update.rows.append(packed)
+                size += (length := len(encoded_key) + len(packed or b""))
+                sent += length
+            view.load.add(self._client, started, time.perf_counter() - started, sent)
+        message.mark, message.attached = mark, collected.attached
+        message.ended, message.closed = collected.ended, collected.closed
+        await self._write(encode_frame(message))
+
+
+def _is_too_long(item: Subscribe) -> bool:
+    return len(item.args) + len(item.method) > views.MAX_ARGUMENTS
