@@ -302,6 +302,7 @@ class Catalog(CatalogTables):
 
     def _put_instance(self, node: str, service: NodeService) -> None:
         self.instances.put(row := Instance(node, service))
+        self._tags.pop(ServiceName(service.service), None)
         if self.namespace:
             self._root._placements.put(placement_key(node, self.namespace))
         if is_plain_proxy(service):
@@ -408,6 +409,7 @@ class Catalog(CatalogTables):
     def _release_references(self, index: int, node: str, old: NodeService, new: NodeService | None) -> None:
         """Drop indexes and addresses that were only there for an instance that is gone or has changed."""
         name, served_name = ServiceName(old.service), ServiceName(connect_name(old))
+        self._tags.pop(name, None)
         if new is None or ServiceName(new.service) != name or new.kind != old.kind:
             self._touch_service(index, node, old)
             if not self.has_instances(old.kind, old.service):

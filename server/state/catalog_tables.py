@@ -12,6 +12,7 @@ import msgspec
 from mesh.entries.defaults import PERMISSIVE
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
+from model.budget import charge
 from model.kinds import CONNECT_PROXY
 from model.names import NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE
@@ -89,6 +90,8 @@ class CatalogTables:
         """The lowest index of a result about the mesh: after a restore, older ones are unknown."""
         self._service_names: tuple[int, dict[str, list[str]]] | None = None
         """The last result of `service_names` and its index, which every change of an instance raises."""
+        self._tags: dict[ServiceName, dict[str, list[str]]] = {}
+        """The parts of that result for the services whose instances have not changed since."""
         if root is None:
             self.nodes: Table[NodeName, Node] = Table(journal, lambda row: NodeName(row.node))
             self._nodes_by_id = self.nodes.add_index(lambda row: (row.id.lower(),) if row.id else ())
@@ -231,8 +234,14 @@ class CatalogTables:
         self._track(watch, topics.SERVICES)
         index = self._indexes.get("services") or self._floor()
         if self._service_names is None or self._service_names[0] != index:
-            services = ((row.service.service, row.service.tags) for row in self.instances)
-            self._service_names = index, tags_by_name(services)
+            spellings: dict[str, list[str]] = {}
+            for name in self._instances_by_name.values():
+                if name not in self._tags:
+                    rows = self._instances_by_name.find(name)
+                    charge(len(rows))
+                    self._tags[name] = tags_by_name((row.service.service, row.service.tags) for row in rows)
+                spellings.update(self._tags[name])
+            self._service_names = index, dict(sorted(spellings.items()))
         return self._service_names[1], index
 
     def service_refs(self, watch: Watch | None = None) -> tuple[list[ServiceRef], int]:

@@ -9,6 +9,7 @@ takes a `Detour`: it is made as a call, which also reports any error.
 """
 
 import asyncio
+import contextlib
 import itertools
 import random
 from collections import deque
@@ -166,7 +167,8 @@ class Link:
         waiter = Waiter(subscription, criteria, index, max_query_time, done)
         subscription.waiters[waiter] = None
         waiter.started = subscription.used_at = self._loop.time()
-        if subscription.view is None or subscription.view.index != index:
+        view = subscription.view
+        if view is None or view.index != index or criteria not in view.selections:
             self._sync(waiter)
         else:
             waiter.mark = self._request.mark
@@ -284,9 +286,9 @@ class Link:
             if not subscription.waiters and subscription.used_at < since:
                 self._unsubscribe(subscription)
         for view in self._views.values():
-            for criteria in [criteria for criteria, kept in view.selections.items() if kept.used_at < since]:
-                waiters = (waiter for item in view.subscriptions.values() for waiter in item.waiters)
-                if not any(waiter.criteria == criteria for waiter in waiters):
+            awaited = {waiter.criteria for item in view.subscriptions.values() for waiter in item.waiters}
+            for criteria in view.selections.keys() - awaited:
+                if view.selections[criteria].used_at < since:
                     del view.selections[criteria]
 
     def _unsubscribe(self, subscription: _Subscription) -> None:
@@ -382,37 +384,39 @@ class Link:
             waiters.append(waiter := self._syncing.popleft())
             waiter.is_syncing = False
         for waiter in waiters:
-            view = waiter.subscription.view
-            if waiter.done is None or waiter.is_syncing:
-                continue
-            if view is None or (view.index < waiter.index and waiter.mark <= mark and not waiter.is_due):
-                self._divert(waiter)  # Only a server can tell whether the index is of another state.
-            elif view.index == waiter.index and not waiter.is_due:
-                self._start_timer(waiter)
-            elif waiter.mark > mark:
-                self._sync(waiter)
-            elif (selection := view.selections.get(waiter.criteria)) is not None or (
-                selection := await self._select(view, waiter.criteria, slices)
-            ) is not None:
-                selection.used_at = self._loop.time()
-                self._finish(waiter, view.reply(selection))
-            else:
-                self._divert(waiter)
+            if waiter.done is not None:
+                view = waiter.subscription.view
+                if view is not None and waiter.criteria not in view.selections:
+                    await self._select(view, waiter.criteria, slices)
+                if waiter.done is not None and not waiter.is_syncing:
+                    self._decide(waiter, mark)
             if slices.is_over:
                 await slices.pause()
         self._after_round()
 
-    async def _select(self, view: View, criteria: Criteria, slices: Slices) -> Selection | None:
-        """Add a selection to a view; None if it has too many, or the filter is not valid."""
-        if len(view.selections) >= MAX_SELECTIONS:
-            return None
-        try:
-            selection = Selection(criteria, self._settings.has_namespaces)
-            for key, row in view.rows.items():
-                selection.put(key, row)
-                if slices.is_over:
-                    await slices.pause()
-        except FilterError:
-            return None
-        view.selections[criteria] = selection
-        return selection
+    def _decide(self, waiter: Waiter, mark: int) -> None:
+        """Answer a read whose view was in the round with this mark, or let it wait."""
+        view = waiter.subscription.view
+        if view is None or (selection := view.selections.get(waiter.criteria)) is None:
+            self._divert(waiter)
+            return
+        selection.used_at = self._loop.time()
+        if view.index == waiter.index and not waiter.is_due:
+            self._start_timer(waiter)
+        elif waiter.mark > mark:
+            self._sync(waiter)
+        elif view.index < waiter.index and not waiter.is_due:
+            self._divert(waiter)  # Only a server can tell whether the index is of another state.
+        else:
+            self._finish(waiter, view.reply(selection))
+
+    async def _select(self, view: View, criteria: Criteria, slices: Slices) -> None:
+        """Add a selection to a view, unless it has too many, or the filter is not valid."""
+        if len(view.selections) < MAX_SELECTIONS:
+            with contextlib.suppress(FilterError):
+                selection = Selection(criteria, self._settings.has_namespaces)
+                for key, row in view.rows.items():
+                    selection.put(key, row)
+                    if slices.is_over:
+                        await slices.pause()
+                view.selections[criteria] = selection

@@ -1,0 +1,1 @@
+"""Tests of `agent.cluster.views`, together with `server.endpoints.views`."""
