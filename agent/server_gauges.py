@@ -24,7 +24,7 @@ def update_server_gauges(server: Server, metrics: Metrics) -> None:
     metrics.set_gauge("raft.peers", float(len(raft.servers)))
     metrics.set_gauge("raft.applied_index", float(raft.applied_index))
     metrics.set_gauge("raft.last_index", float(raft.last_index))
-    metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads))
+    metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads + server.views.sources.subscriptions))
     health = server.autopilot.health(server.config.node_id) if is_leader else None
     metrics.set_gauge("autopilot.healthy", float(health.healthy) if health is not None else math.nan)
     metrics.set_gauge(

@@ -158,7 +158,7 @@ class Server(GossipPools):
             self.snapshot,
             config.security,
             self._require_snapshot_right,
-            GrpcServer({**subscription_methods(self), **peering_calls(self)}, MAX_CALLS),
+            GrpcServer({**subscription_methods(self, self.views.sources), **peering_calls(self)}, MAX_CALLS),
         )
         self.listener.serve_views = self._serve_views
         self.rpc_port = config.rpc_port

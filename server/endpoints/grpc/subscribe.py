@@ -1,8 +1,9 @@
 """Streams of a service's instances, for client agents of Consul: they keep a view of each service that they
 query.
 
-The stream begins with all instances, followed by their changes. It is built on the ordinary blocking read, so
-permissions, datacenters and forwarding are those of every other query.
+The stream begins with all instances, followed by their changes. The beginning is an ordinary read, so permissions,
+datacenters and forwarding are those of every other query. The changes come from a view, as for lictor's own agents;
+where there is none, as for another datacenter, they are the differences between the replies to blocking reads.
 """
 
 import asyncio
@@ -10,15 +11,21 @@ from typing import NamedTuple
 
 import msgspec
 
+from eventloop.fairness import checkpoint
 from model.codec.protobuf import OMIT_EMPTY, REJECT_UNKNOWN, UINT64, Inline, Message, ProtobufError, UnknownFieldError
 from model.errors import AccessDenied, InvalidNamespace, NamespacesDisabled, RpcError
 from model.go.durations import SECOND
 from model.namespaces import ANY_NAMESPACE, partition_problem, stored
+from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.messages.catalog_messages import INSTANCE, NODE, SERVICE
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
+from rpc.views import INSTANCES, subject_of
+from server.endpoints.views.sources import Sources
+from server.endpoints.views.subjects import Key
+from server.endpoints.views.subscriber import Restored, Subscriber, ViewUpdate
 from server.query.context import Context
 
 METHOD = "/subscribe.StateChangeSubscription/Subscribe"
@@ -32,6 +39,7 @@ BATCH_SIZE = 100
 MAX_UPDATE = 2 << 20
 """Maximum size of one update in bytes; clients accept 4 MiB."""
 _REGISTERED, _DEREGISTERED = 0, 1
+_RESTORED = "the state was restored from a snapshot: subscribe again"
 _Key = tuple[str, str, str]
 
 
@@ -124,12 +132,12 @@ def _parse_request(data: bytes) -> _Request:
     return request
 
 
-def subscription_methods(context: Context) -> dict[str, Method]:
+def subscription_methods(context: Context, sources: Sources) -> dict[str, Method]:
     """Return the handler of subscriptions, by its method."""
 
     async def subscribe(message: bytes, call: Call) -> None:
         try:
-            await _Subscription(context, _parse_request(message), call).run()
+            await _Subscription(context, _parse_request(message), call).run(sources)
         except RpcError as error:
             if isinstance(error, InvalidNamespace | NamespacesDisabled):
                 raise CallError(Code.INVALID_ARGUMENT, error.text) from None
@@ -155,7 +163,7 @@ class _Subscription:
         )
         self._instances: dict[_Key, CheckServiceNode] = {}
 
-    async def run(self) -> None:
+    async def run(self, sources: Sources) -> None:
         """Send all instances, and then their changes, forever. Raises RpcError, CallError."""
         index, instances = await self._read(0)
         if self._has_view:
@@ -167,22 +175,69 @@ class _Subscription:
             )
         self._call.send(_EVENT.encode(_Event(index, ends_snapshot=True)))
         self._instances = instances
+        subject = subject_of(self._args, self._context.datacenter)
+        if subject is not None and self._context.raft.has_caught_up:
+            index = await self._follow_view(sources, subject, index)
         while True:
             last_index = index
             index, instances = await self._read(last_index)
             if index < last_index:
-                raise CallError(Code.ABORTED, "the state was restored from a snapshot: subscribe again")
-            await self._send_changes(index, instances)
+                raise CallError(Code.ABORTED, _RESTORED)
+            await self._send_differences(index, instances)
+
+    async def _follow_view(self, sources: Sources, subject: Query, index: int) -> int:
+        """Send the changes of a view until it ends; return the last index. Raises CallError."""
+        is_due = asyncio.Event()
+        subscriber = Subscriber(self._context, sources, is_due.set)
+        keys: dict[Key, _Key] = {}
+        try:
+            await subscriber.subscribe(1, INSTANCES, subject)
+            while not (collected := await subscriber.collect()).ended:
+                for update in collected.updates:
+                    if update.index < index:
+                        raise CallError(Code.ABORTED, _RESTORED)
+                    if update.index == index and not update.is_new_start and update.changes:
+                        raise CallError(Code.ABORTED, "the permissions of the token have changed: subscribe again")
+                    index = update.index
+                    await self._send_update(update, keys)
+                await is_due.wait()
+                await checkpoint()  # One change may wake thousands.
+                is_due.clear()
+        except Restored:
+            raise CallError(Code.ABORTED, _RESTORED) from None
+        finally:
+            subscriber.close()
+        return index
+
+    async def _send_update(self, update: ViewUpdate, keys: dict[Key, _Key]) -> None:
+        """`keys` has the keys by which the client knows the rows of the view."""
+        if update.is_new_start:
+            keys.clear()
+        gone = [keys.pop(key) for key, row in update.changes if row is None and key in keys]
+        present = {}
+        for key, row in update.changes:
+            if row is not None:
+                keys[key] = _key(row.value)
+                present[keys[key]] = row.value
+        if update.is_new_start:
+            await self._send_differences(update.index, present)
+        else:
+            removed = [self._instances.pop(key) for key in gone if key in self._instances and key not in present]
+            self._instances.update(present)
+            await self._send_changes(update.index, removed, list(present.values()))
 
     async def _read(self, index: int) -> tuple[int, dict[_Key, CheckServiceNode]]:
         args = msgspec.structs.replace(self._args, min_query_index=index)
         reply = await self._context.call("Health.ServiceNodes", args)
         return reply.index, {_key(row): row for row in reply.nodes or ()}
 
-    async def _send_changes(self, index: int, current: dict[_Key, CheckServiceNode]) -> None:
+    async def _send_differences(self, index: int, current: dict[_Key, CheckServiceNode]) -> None:
         previous, self._instances = self._instances, current
         removed = [row for key, row in previous.items() if key not in current]
         changed = [row for key, row in current.items() if previous.get(key) != row]
+        await self._send_changes(index, removed, changed)
+
+    async def _send_changes(self, index: int, removed: list[CheckServiceNode], changed: list[CheckServiceNode]) -> None:
         events: list[bytes] = []
         size = 0
         for op, rows in ((_DEREGISTERED, removed), (_REGISTERED, changed)):

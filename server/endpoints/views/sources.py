@@ -153,6 +153,7 @@ class Sources:
         self._sources: dict[tuple[Store, Hashable], Source] = {}
         self.size = 0
         """The rows that sources and private views hold."""
+        self.subscriptions = 0
 
     def __len__(self) -> int:
         return len(self._sources)

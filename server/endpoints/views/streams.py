@@ -43,11 +43,6 @@ class ViewStreams:
         self._streams: dict[_Stream, None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    @property
-    def subscriptions(self) -> int:
-        """The number of subscriptions of all agents."""
-        return sum(len(stream.subscriber) for stream in self._streams)
-
     async def serve(self, read: Read, write: Write, client: str) -> None:
         """Serve an agent until its stream ends. Raises OSError, WireError."""
         stream = _Stream(self, write, client)

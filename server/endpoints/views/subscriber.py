@@ -120,9 +120,6 @@ class Subscriber:
         self._views = 0
         self._round = Round()
 
-    def __len__(self) -> int:
-        return len(self._subscriptions)
-
     def mark_due(self, view: _View) -> None:
         """Put a view into the next round."""
         if view not in self._due:
@@ -149,6 +146,7 @@ class Subscriber:
         subscription = self._subscriptions[number] = _Subscription(number, method, args, namespace, attribution)
         subscription.track(*self._store.acl.rights_topics(args.token))
         self._store.watches.add(subscription)
+        self._sources.subscriptions += 1
         if source not in self._shared:
             self._shared[source] = self._open_view(source, is_private=False)
         self._join(subscription, self._shared[source])
@@ -162,6 +160,7 @@ class Subscriber:
         """Remove a subscription, if it exists."""
         if (subscription := self._subscriptions.pop(number, None)) is not None:
             self._store.watches.discard(subscription)
+            self._sources.subscriptions -= 1
             self._leave(subscription)
 
     def sync(self, number: int) -> None:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from agent.cluster.cache import Cache, _Entry
 from agent.cluster.stale_reads import StaleReads
+from agent.cluster.views.rows import View
 from agent.dns.answer import Resolver
 from agent.http.transport.response_cache import ResponseCache
 from kv.client import _SessionLock
@@ -19,6 +20,8 @@ from kv.store import KvStore
 from rpc.long_poll import LongPoll
 from rpc.router import is_retryable
 from server.endpoints.kv import sessions
+from server.endpoints.views.streams import ViewStreams, _Stream
+from server.endpoints.views.subscriber import Subscriber
 from server.fsm import Fsm
 from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
@@ -121,6 +124,16 @@ MUTANTS = {
     "follower-stays-behind": Mutant(
         "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys"
     ),
+    "view-answers-without-a-mark": Mutant(
+        "age", _Stream.send_rounds, "(collected, mark)", "(collected, mark + 9)", "keys", "cut_client"
+    ),
+    "view-of-a-follower-stays-behind": Mutant(
+        "age", ViewStreams.confirm, "await self.context.reader.follower.pass_barrier()", "True", "keys", "lose"
+    ),
+    "view-outlives-a-restore": Mutant(
+        "no change is missed", Subscriber.collect, "raise Restored", "pass", "keys", "restore"
+    ),
+    "view-keeps-deleted-rows": Mutant("age", View.begin, "self.clear()", "pass", "discovery", "cut_client"),
     "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "lose"),
     "young-after-restart": Mutant(
         "age", _STALENESS, "else UNKNOWN_AGE", "else self.last_contact", "keys", "start_alone"

@@ -177,7 +177,8 @@ async def test_a_server_without_views_gets_blocking_queries(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize(
-    "module, limit", [(link, "MAX_BYTES"), (link, "MAX_SELECTIONS"), (sources, "MAX_ROWS"), (sources, "LIST_BUDGET")]
+    ("module", "limit"),
+    [(link, "MAX_BYTES"), (link, "MAX_SELECTIONS"), (sources, "MAX_ROWS"), (sources, "LIST_BUDGET")],
 )
 async def test_a_read_beyond_a_limit_is_a_call(pair: Pair, monkeypatch, module, limit: str) -> None:
     monkeypatch.setattr(module, limit, 0)
@@ -198,7 +199,7 @@ async def test_what_nobody_reads_is_dropped_at_both_ends(pair: Pair, monkeypatch
     await pair.watch(HEALTH, **WEB)
     await pair.read("Health.ChecksInState", state="any")
     await until_async(lambda: len(pair.streams.sources) == len(pair.client.views._link._views) == 1)
-    assert pair.client.views.subscriptions == pair.streams.subscriptions == 1
+    assert pair.client.views.subscriptions == pair.streams.sources.subscriptions == 1
     pair.tasks[0].cancel()
     await until_async(lambda: pair.client.views._link is None and not len(pair.streams.sources))
     assert pair.streams.sources.size == 0

@@ -90,7 +90,9 @@ async def outcome(reading: Any, field: str) -> Any:
     except RpcError as error:
         return type(error)
     rows = getattr(reply, field)
-    passing = rows.passing() if isinstance(rows, Instances) else list(filter(is_passing, rows or ())) if field == "nodes" else []  # fmt: skip
+    passing = list(filter(is_passing, rows or ())) if field == "nodes" else []
+    if isinstance(rows, Instances):
+        passing = rows.passing()
     return reply, encode_json(rows), encode_json(passing)
 
 

@@ -58,6 +58,12 @@ async def test_a_view_follows_a_service(tmp_path: Path) -> None:
             await asyncio.to_thread(agent.json, "PUT", "/v1/catalog/deregister", {"Node": "a"})
             assert heard(await call.read()).instances == {"web-a": False}
 
+            await register(agent, "b", Port=81)
+            assert heard(await call.read()).instances == {"web-b": True}
+            state = (await asyncio.to_thread(agent.request, "GET", "/v1/snapshot"))[1]
+            await asyncio.to_thread(agent.request, "PUT", "/v1/snapshot", state)
+            assert await call.code() is grpc.StatusCode.ABORTED
+
             again = made.unary_stream(METHOD)(request("web", since=added.index, datacenter="dc1"))
             assert [heard(await again.read()).kind for _ in range(3)] == [3, 4, 2]
             nobody = made.unary_stream(METHOD)(request("web", topic=2))
