@@ -14,7 +14,7 @@ import msgspec
 
 from agent.cluster.stale_reads import StaleReads
 from agent.cluster.views.link import Detour
-from agent.cluster.views.reads import ViewReads
+from agent.cluster.views.reads import ViewReads, finish_gradually
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
@@ -183,7 +183,7 @@ class Client:
         if isinstance(args, Query) and (outcome := await self.views.read(method, args)) is not None:
             if isinstance(outcome, Detour):
                 return await self.take_detour(outcome, method, args, finish)
-            return outcome if finish is None else await run_or_offload(lambda: finish(outcome))
+            return outcome if finish is None else await finish_gradually(finish, outcome)
         return await self._call_servers(method, args, finish)
 
     @property

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from agent.http.descriptions import Operation
 from agent.http.merged_reads import answer_merged, spans_datacenters
 from agent.http.routing import ApiRequest, ApiResponse, Handler, route
+from agent.http.row_responses import with_body
 from model.structs.base import Query
 
 
@@ -40,9 +41,13 @@ def read_route(path: str, *operations: Operation, prefix: bool = False) -> Calla
         @functools.wraps(ask)
         async def handler(request: ApiRequest) -> ApiResponse:
             query = ask(request)
+
+            def answer(reply: Any) -> ApiResponse:
+                return with_body(query.answer(reply))
+
             if spans_datacenters(request):
-                return await answer_merged(request, query.method, query.args, query.answer)
-            return await request.answer(query.method, query.args, query.answer, cached=query.cacheable)
+                return await answer_merged(request, query.method, query.args, answer)
+            return await request.answer(query.method, query.args, answer, cached=query.cacheable)
 
         READ_PLANNERS[route("GET", path, *operations, prefix=prefix)(handler)] = ask
         return ask

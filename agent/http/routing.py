@@ -81,6 +81,11 @@ class ApiResponse:
         self.headers = dict(headers) if headers else {}
         self.stream: Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[None]] | None = None
 
+    @property
+    def size(self) -> int:
+        """The length of the body."""
+        return len(self.body)
+
 
 def rpc_error(error: RpcError) -> ApiResponse:
     """Return Consul's response to a failed call."""

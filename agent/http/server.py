@@ -206,7 +206,7 @@ class HttpServer:
         if answer.content_type:
             headers["Content-Type"] = answer.content_type
         if (
-            len(answer.body) > GZIP_FROM
+            answer.size > GZIP_FROM
             and (request.target.startswith("/v1/") or answer.content_type.startswith("text/"))
             and "Content-Encoding" not in headers
         ):

@@ -31,7 +31,6 @@ from model.codec.wire import (
     unwrap,
 )
 from model.go.durations import DurationError, format_duration, parse_duration
-from model.go.encoded_rows import EncodedRows
 from model.go.json_syntax import syntax_error
 from model.go.time import GoTime
 from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION, NAMESPACES_IN_JSON, partition_problem
@@ -71,12 +70,8 @@ def encode_json(value: Any, pretty: bool = False) -> bytes:
 
     Text that is not UTF-8 becomes U+FFFD, and `<`, `>`, `&` are escaped, both as Go does.
     """
-    if value.__class__ in CONTAINERS:
+    if isinstance(value, (list, dict)):
         charge(len(value))
-    elif isinstance(value, EncodedRows):
-        if not pretty and value.has_namespaces == bool(NAMESPACES_IN_JSON.get()):
-            return value.join()
-        charge(4 * len(value))
     builtins = to_json(value)
     try:
         body = _encoder.encode(builtins)

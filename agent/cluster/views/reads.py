@@ -1,6 +1,7 @@
 """Decides which reads of a client agent use views, and keeps a link to a server while any does."""
 
 import asyncio
+import contextlib
 import functools
 import logging
 import math
@@ -25,6 +26,8 @@ log = logging.getLogger("lictor.client")
 
 MAX_FILTER = 1000
 """Characters of a filter expression; longer ones are left to the servers, which do not compile them on their loop."""
+ATTEMPTS = 32
+"""Loop iterations that may work on a large response before it is left to a child process."""
 RETRY = 1.0
 """Seconds after a lost stream, or a look at a server that has no views, until the next attempt."""
 RETRY_REFUSED = 60.0
@@ -75,6 +78,15 @@ class ViewQuery:
         raise WouldBlock
 
     encode = encode_long = wait = _refuse
+
+
+async def finish_gradually(finish: Finish, reply: Meta) -> Any:
+    """Apply `finish` to the reply of a view. Blocks keep what they have encoded, so each attempt gets further."""
+    for _ in range(ATTEMPTS):
+        with contextlib.suppress(BudgetExceeded):
+            return run_within_budget(lambda: finish(reply))
+        await asyncio.sleep(0)
+    return await run_or_offload(lambda: finish(reply))
 
 
 class ViewReads:
@@ -172,7 +184,7 @@ class ViewReads:
             try:
                 encoded = self._encoded[encoder] = run_within_budget(lambda: encoder.encode(outcome))[0]
             except (BudgetExceeded, Exception):  # A task does the slow work elsewhere, or reports the error.
-                done(None, lambda method, args, finish: run_or_offload(lambda: finish(outcome)))
+                done(None, lambda method, args, finish: finish_gradually(finish, outcome))
                 return
         done(encoded)
 

@@ -4,16 +4,15 @@ A row is decoded and turned into JSON once, when it arrives. A selection tests i
 of a reply, so a change costs the same however many rows there are. Only building a reply copies all references.
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from itertools import compress
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from agent.cluster.views.blocks import Block, EncodedRows, Instances
 from model.catalog_rows import flatten, is_passing, matches_meta, matches_tags, requested_tags
 from model.codec.wire import Wire, WireError, unpack
 from model.filter import FilterError, compile_filter
-from model.go.encoded_rows import EncodedRows
 from model.go.json import encode_json
 from model.namespaces import NAMESPACES_IN_JSON
 from model.structs.base import Meta, Query
@@ -36,7 +35,9 @@ _ROW_TYPES: dict[str, type[Wire]] = {
     CHECKS: HealthCheck,
     KEYS: DirEntry,
 }
-MEMORY_FACTOR = 4
+MAX_RUN = 64
+"""Rows in a block: a change joins and compresses that many again."""
+MEMORY_FACTOR = 5
 """The approximate memory of a row, as a multiple of its JSON."""
 _value_of, _json_of, _is_passing = attrgetter("value"), attrgetter("json"), attrgetter("is_passing")
 
@@ -48,7 +49,7 @@ class Row:
 
     def __init__(self, value: Any, has_namespaces: bool) -> None:
         self.value = value
-        self.is_passing = value.__class__ is CheckServiceNode and is_passing(value)
+        self.is_passing = value.__class__ is not CheckServiceNode or is_passing(value)
         outer = NAMESPACES_IN_JSON.set(has_namespaces)
         try:
             self.json = encode_json(value)
@@ -56,24 +57,23 @@ class Row:
             NAMESPACES_IN_JSON.reset(outer)
 
 
-class Instances(EncodedRows):
-    """Instances with their checks, as a view returns them."""
+class _Run:
+    """Rows of a selection that follow each other, and their blocks until one of them changes."""
 
-    __slots__ = ("_flags", "_passing")
+    __slots__ = ("blocks", "keys", "rows")
 
-    def __init__(self, rows: list[Row], has_namespaces: bool) -> None:
-        super().__init__(map(_value_of, rows), list(map(_json_of, rows)), has_namespaces)
-        self._flags = list(map(_is_passing, rows))
-        self._passing: EncodedRows | None = None
+    def __init__(self, keys: list[bytes], rows: list[Row]) -> None:
+        self.keys = keys
+        self.rows = rows
+        self.blocks: tuple[Block, Block] | None = None
 
-    def passing(self) -> EncodedRows:
-        """Return those whose checks all pass."""
-        if all(self._flags):
-            return self
-        if self._passing is None:
-            pieces = list(compress(self.pieces, self._flags))
-            self._passing = EncodedRows(compress(self, self._flags), pieces, self.has_namespaces)
-        return self._passing
+    def make_blocks(self) -> tuple[Block, Block]:
+        """Return the block of all rows, and that of the passing ones."""
+        whole = Block(list(map(_value_of, self.rows)), list(map(_json_of, self.rows)))
+        rows = list(filter(_is_passing, self.rows))
+        passing = whole if len(rows) == len(self.rows) else Block(list(map(_value_of, rows)), list(map(_json_of, rows)))
+        self.blocks = whole, passing
+        return self.blocks
 
 
 class Criteria(NamedTuple):
@@ -96,7 +96,7 @@ class Criteria(NamedTuple):
 class Selection:
     """The rows of a view that meet some criteria. Raises FilterError, as does `put`."""
 
-    __slots__ = ("_criteria", "_has_namespaces", "_keys", "_matches", "_node_meta", "_rows", "_shown", "used_at")
+    __slots__ = ("_criteria", "_firsts", "_has_namespaces", "_matches", "_node_meta", "_runs", "_shown", "used_at")
 
     def __init__(self, criteria: Criteria, has_namespaces: bool) -> None:
         self._criteria = criteria
@@ -105,8 +105,9 @@ class Selection:
         self._matches: Callable[[Any], bool] | None = None
         if criteria.expression:
             self._matches = compile_filter(criteria.expression, _ROW_TYPES[criteria.method])
-        self._keys: list[bytes] = []
-        self._rows: list[Row] = []
+        self._runs = [_Run([], [])]
+        self._firsts = [b""]
+        """The lowest key that belongs into each run."""
         self._shown: EncodedRows | None = None
         """The rows of the last reply, until one changes."""
         self.used_at = 0.0
@@ -114,18 +115,28 @@ class Selection:
     def put(self, key: bytes, row: Row | None) -> None:
         """Take note of a row that is new or has changed, or with None that it is gone."""
         row = row and self._select(row)
-        position = bisect_left(self._keys, key)
-        if position < len(self._keys) and self._keys[position] == key:
+        number = bisect_right(self._firsts, key) - 1
+        run = self._runs[number]
+        keys, rows = run.keys, run.rows
+        position = bisect_left(keys, key)
+        if position < len(keys) and keys[position] == key:
             if row is None:
-                del self._keys[position], self._rows[position]
+                del keys[position], rows[position]
             else:
-                self._rows[position] = row
+                rows[position] = row
         elif row is None:
             return
         else:
-            self._keys.insert(position, key)
-            self._rows.insert(position, row)
-        self._shown = None
+            keys.insert(position, key)
+            rows.insert(position, row)
+        self._shown = run.blocks = None
+        if len(keys) > MAX_RUN:
+            half = len(keys) // 2
+            self._runs.insert(number + 1, _Run(keys[half:], rows[half:]))
+            self._firsts.insert(number + 1, keys[half])
+            del keys[half:], rows[half:]
+        elif not keys and number:
+            del self._runs[number], self._firsts[number]
 
     def _select(self, row: Row) -> Row | None:
         criteria, value = self._criteria, row.value
@@ -143,10 +154,12 @@ class Selection:
         """Return the reply that the leader would."""
         method, rows = self._criteria.method, self._shown
         if rows is None:
+            pairs = [run.blocks or run.make_blocks() for run in self._runs]
+            blocks, has_namespaces = [whole for whole, _ in pairs], self._has_namespaces
             if method == INSTANCES:
-                rows = Instances(self._rows, self._has_namespaces)
+                rows = Instances(blocks, [passing for _, passing in pairs], has_namespaces)
             else:
-                rows = EncodedRows(map(_value_of, self._rows), list(map(_json_of, self._rows)), self._has_namespaces)
+                rows = EncodedRows(blocks, has_namespaces)
             self._shown = rows
         meta: dict[str, Any] = {"index": index, "known_leader": True, "results_filtered_by_acls": is_filtered}
         if method == INSTANCES:

@@ -397,18 +397,20 @@ class HttpConnection(asyncio.Protocol):
         self._enter(WAITING)
         self.work, self._is_cancellable = work, True
 
-    def finish(self, opening: bytes, rest: bytes) -> None:
+    def finish(self, opening: bytes, rest: bytes | list[bytes]) -> None:
         """Send the response to a parked request, and go on to the next one."""
         self.deliver(opening, rest)
         if self._writable is None:
             self._next_request()
 
-    def deliver(self, opening: bytes, rest: bytes) -> None:
-        """Send the response to the current request, in two pieces, without a task."""
+    def deliver(self, opening: bytes, rest: bytes | list[bytes]) -> None:
+        """Send the response to the current request, in pieces, without a task."""
         transport = self._transport
         if transport.is_closing():
             return
-        if len(rest) > MAX_JOINED_SIZE:
+        if isinstance(rest, list):
+            transport.writelines((opening, *rest))
+        elif len(rest) > MAX_JOINED_SIZE:
             transport.writelines((opening, rest))
         else:
             transport.write(opening + rest)

@@ -21,12 +21,14 @@ from weakref import WeakValueDictionary
 import msgspec
 from multidict import CIMultiDict
 
+from agent.cluster.views.blocks import EncodedRows
 from agent.http.context import AgentContext
 from agent.http.merged_reads import spans_datacenters
 from agent.http.middleware.route_metrics import MeasuredRoute
 from agent.http.reads import READ_PLANNERS, ReadPlan
 from agent.http.routing import ApiRequest, ApiResponse, Handler, HttpError
-from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
+from agent.http.row_responses import BlockResponse
+from agent.http.transport.fast_path import MAX_JOINED_SIZE, HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import header_lines, opening, plain_head
 from eventloop.cpu_time import account_for
 from model.budget import charge
@@ -61,10 +63,11 @@ _KEYED = frozenset(name.title() for name in KEYED_HEADERS)
 
 
 class Response(NamedTuple):
-    """A response; `rest` is all of it except the status line and date."""
+    """A response; `rest` is all of it except the status line and date, in parts if it is from a large view."""
 
     status: int
-    rest: bytes
+    rest: bytes | list[bytes]
+    size: int
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -111,7 +114,7 @@ class ResponseEncoder:
     def encode(self, reply: Any) -> tuple[Response, int]:
         """Return the response and its size."""
         response = encode_response(self._respond(reply))
-        return response, len(response.rest)
+        return response, response.size
 
     def _respond(self, reply: Any) -> Outgoing:
         outer = NAMESPACES_IN_JSON.set(self._responder.has_namespaces)
@@ -217,7 +220,7 @@ class ResponseCache:
         QUERIES.add()
         encoder.measured.count_success()
         encoder.measured.took(seconds := time.perf_counter() - started)
-        encoder.source.add(connection.remote, started, seconds, len(response.rest))
+        encoder.source.add(connection.remote, started, seconds, response.size)
         return True
 
     def clear(self) -> None:
@@ -331,7 +334,7 @@ class WaitingRequest:
         started = time.perf_counter()
         self._encoder.measured.count_success()
         self._deliver(response)
-        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, len(response.rest))
+        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, response.size)
 
     def wake(self) -> None:
         """Respond to the request."""
@@ -347,7 +350,7 @@ class WaitingRequest:
             self._encoder.measured.count_success()
         self._deliver(response)
         seconds = time.perf_counter() - started
-        self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
+        self._encoder.source.add(self._connection.remote, started, seconds, response.size)
 
     def encode_long(self, call: Call | None = None) -> None:
         """Respond once a large response has been encoded, or with the reply of `call`."""
@@ -361,7 +364,7 @@ class WaitingRequest:
             else:
                 encoding = encoder.call(call or self._cache.agent.delegate.call)
             usage = encoder.source.usage(self._connection.remote)
-            response = await account_for(usage, encoding, lambda response: len(response.rest))
+            response = await account_for(usage, encoding, lambda response: response.size)
             encoder.measured.count_success()
         except asyncio.CancelledError:
             return  # The client is gone.
@@ -382,6 +385,8 @@ class WaitingRequest:
 def encode_response(outgoing: Outgoing) -> Response:
     """Return the bytes of a response, compressed if the client wants that."""
     response, headers = outgoing.answer, outgoing.headers
+    if isinstance(response, BlockResponse):
+        return _encode_blocks(response.rows, headers, outgoing.gzip)
     body = response.body
     if outgoing.gzip:
         charge(len(body) * GZIP_COST)
@@ -389,7 +394,17 @@ def encode_response(outgoing: Outgoing) -> Response:
         body = gzip.compress(body, 6 if len(body) <= GZIP_THOROUGHLY else 1, mtime=0)
     if response.status not in (204, 304):
         headers["Content-Length"] = str(len(body))
-    return Response(response.status, header_lines(headers) + body)
+    rest = header_lines(headers) + body
+    return Response(response.status, rest, len(rest))
+
+
+def _encode_blocks(rows: EncodedRows, headers: dict[str, str], compresses: bool) -> Response:
+    parts = rows.gzip_parts() if compresses else rows.json_parts()
+    if compresses:
+        headers["Content-Encoding"] = "gzip"
+    headers["Content-Length"] = str(size := sum(map(len, parts)))
+    parts.insert(0, header_lines(headers))
+    return Response(200, parts if size > MAX_JOINED_SIZE else b"".join(parts), len(parts[0]) + size)
 
 
 async def _no_body(limit: int, into: IO[bytes] | None = None) -> bytes:

@@ -7,6 +7,7 @@ never the same request again and again: so a stall counts if it recurs in each o
 from __future__ import annotations
 
 import asyncio
+import gzip
 import json
 import sys
 from collections.abc import Callable, Iterator
@@ -14,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
+from urllib.request import Request, urlopen
 
 from agent.http.api import load_routes
 from agent.http.routing import ROUTES
@@ -61,6 +63,12 @@ _REFUSALS = {
     "/v1/internal/ui/exported-services": b"must provide PeerName",
 }
 """The only reads that may answer 500, and why."""
+_VIEWS = (
+    "/v1/health/service/web?passing",
+    f"/v1/catalog/service/web?filter={quote('ServiceID matches `7$`')}&pretty",
+    "/v1/health/state/any?stale",
+    "/v1/kv/app/?recurse",
+)
 _ENDLESS = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/snapshot")
 
 
@@ -80,15 +88,18 @@ def observed_agent(folder: Path, state: bytes) -> Iterator[Agent]:
         agent.stop()
 
 
-def find_stalls(folder: Path, state: bytes, *workloads: Callable[[Agent], None]) -> dict[str, str]:
-    """Return what stalls the loop in every attempt: the time and the stack, by workload and culprit."""
+def find_stalls(folder: Path, state: bytes, *workloads: Callable[[Agent], Any]) -> dict[str, str]:
+    """Return what stalls the loop in every attempt: the time and the stack, by workload and culprit.
+
+    A workload that starts another agent returns that one's reports.
+    """
     stalls: dict[str, str] | None = None
     for attempt in range(ATTEMPTS):
         found = {}
         with observed_agent(folder / str(attempt), state) as agent:
             for workload in workloads:
-                workload(agent)
-                for milliseconds, culprit, stack in agent.json("DELETE", REPORTS):
+                others = workload(agent) or []
+                for milliseconds, culprit, stack in (*agent.json("DELETE", REPORTS), *others):
                     found[f"{workload.__name__}: {culprit}"] = f"{milliseconds:.0f} ms in {stack}"
         stalls = found if stalls is None else {key: text for key, text in stalls.items() if key in found}
         if not stalls:
@@ -172,6 +183,31 @@ def read_every_rpc_method(agent: Agent) -> None:
     asyncio.run(read())
 
 
+def follow_views(server: Agent) -> list[Any]:
+    """Read large views through a client agent, before and after a change."""
+    join = f"-retry-join=127.0.0.1:{server.ports['serf_lan']}"
+    client = Agent(server.folder / "client", [join], {"node_name": "client", "data_dir": str(server.folder / "data")})
+    client.program = server.program
+    client.start()
+    try:
+        client.until(lambda: client.request("GET", "/v1/health/node/client")[1].count(b"passing"))
+        client.json("DELETE", REPORTS)
+        for status in ("critical", "passing"):
+            check = {"CheckID": "c7", "ServiceID": "web-7", "Status": status}
+            server.json("PUT", "/v1/catalog/register", {"Node": "node-7", "Address": "192.0.2.1", "Check": check})
+            server.json("PUT", "/v1/kv/app/7/k7", status)
+            for path in _VIEWS:
+                url, expected = f"http://127.0.0.1:{client.ports['http']}{path}&index=1", server.request("GET", path)[1]
+                for coding, decode in (("identity", bytes), ("gzip", gzip.decompress)):
+                    with urlopen(Request(url, headers={"Accept-Encoding": coding}), timeout=300) as response:
+                        assert bool(decode(response.read()) == expected), path
+        gauges = server.json("GET", "/v1/agent/metrics")["Gauges"]
+        assert any(gauge["Name"].endswith("queries_blocking") and gauge["Value"] >= 3 for gauge in gauges)
+        return [[time, f"client: {culprit}", stack] for time, culprit, stack in client.json("DELETE", REPORTS)]
+    finally:
+        client.stop()
+
+
 def delete_all_keys(agent: Agent) -> None:
     assert send(agent, "DELETE", "/v1/kv/app/?recurse")[0] == 200
 
@@ -187,7 +223,7 @@ def test_a_deliberate_stall_is_found_and_logged(tmp_path: Path) -> None:
 
 def test_no_request_stalls_an_agent_with_a_large_state(tmp_path: Path) -> None:
     reads = (read_every_route, filter_all_rows, read_trees_in_transactions, read_every_rpc_method)
-    assert find_stalls(tmp_path, archive(), *reads, send_large_bodies, delete_all_keys) == {}
+    assert find_stalls(tmp_path, archive(), *reads, follow_views, send_large_bodies, delete_all_keys) == {}
 
 
 def test_documents_do_not_stall_a_small_agent(tmp_path: Path) -> None:

@@ -4,11 +4,12 @@ from typing import Any
 
 import msgspec
 
-from agent.cluster.views.rows import Instances
+from agent.cluster.views.blocks import Instances
 from agent.http.descriptions import ASK, CACHED, MERGE, NEAR, NODE_META, PEER, ROWS, Operation, Param
 from agent.http.merged_reads import PARTIAL
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from agent.http.row_responses import respond_with_rows
 from model.catalog_rows import is_passing
 from model.errors import PermissionDenied
 from model.go.booleans import FALSE, TRUE
@@ -124,7 +125,10 @@ def _service_nodes(request: ApiRequest, connect: bool) -> ReadPlan:
         raise HttpError(400, "Missing service name")
     args = _service_request(request, connect)
     return ReadPlan(
-        "Catalog.ServiceNodes", args, lambda reply: request.json(reply.service_nodes or [], reply), cacheable=True
+        "Catalog.ServiceNodes",
+        args,
+        lambda reply: respond_with_rows(request, reply.service_nodes, reply),
+        cacheable=True,
     )
 
 
@@ -216,7 +220,7 @@ def health_state(request: ApiRequest) -> ReadPlan:
         source=source(request),
         **_query_options(request),
     )
-    return ReadPlan("Health.ChecksInState", args, lambda reply: request.json(reply.health_checks or [], reply))
+    return ReadPlan("Health.ChecksInState", args, lambda reply: respond_with_rows(request, reply.health_checks, reply))
 
 
 def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -> ReadPlan:
@@ -252,7 +256,7 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
     headers = meta_headers(reply, request, backend="streaming" if streaming else "")
     if streaming:
         headers["X-Consul-KnownLeader"] = "false"  # As in responses of Consul's streaming backend.
-    return ApiResponse(encode_json(instances, request.pretty), 200, JSON, headers)
+    return respond_with_rows(request, instances, reply, headers)
 
 
 @read_route(

@@ -9,6 +9,7 @@ from agent.http.descriptions import ASK, CAS, DC, READ, NoBody, Operation, Param
 from agent.http.numbers import parse_unsigned
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from agent.http.row_responses import respond_with_rows
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Wire
 from model.go.durations import SECOND, DurationError, parse_duration
@@ -94,7 +95,7 @@ def compose_entries(request: ApiRequest, reply: IndexedDirEntries) -> ApiRespons
         headers["X-Content-Type-Options"] = "nosniff"
         headers["Content-Security-Policy"] = "sandbox"
         return ApiResponse(reply.entries[0].value or b"", 200, "text/plain", headers)
-    return ApiResponse(encode_json(reply.entries, request.pretty), 200, JSON, headers)
+    return respond_with_rows(request, reply.entries, reply, headers)
 
 
 def _compose_keys(request: ApiRequest, reply: IndexedKeyList) -> ApiResponse:

@@ -1,6 +1,7 @@
 """A view gives the reply that its endpoint gives, down to the bytes of its JSON, whatever has changed."""
 
 import contextlib
+import gzip
 import os
 import random
 from typing import Any
@@ -8,7 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from agent.cluster.views.rows import Instances
+from agent.cluster.views import rows as view_rows
+from agent.cluster.views.blocks import EncodedRows, Instances
 from eventloop import fairness
 from mesh.services.unproxied_pods import UNPROXIED
 from model.catalog_rows import is_passing
@@ -84,6 +86,14 @@ async def change(pair: Pair, dice: random.Random, policies: list[Any]) -> None:
         await dice.choice(changes)()
 
 
+def as_json(rows: Any) -> bytes:
+    if not isinstance(rows, EncodedRows):
+        return encode_json(rows)
+    body = b"".join(rows.json_parts())
+    assert (gzip.decompress(b"".join(rows.gzip_parts())), rows.json_size) == (body, len(body))
+    return body
+
+
 async def outcome(reading: Any, field: str) -> Any:
     try:
         reply = await reading
@@ -93,7 +103,7 @@ async def outcome(reading: Any, field: str) -> Any:
     passing = list(filter(is_passing, rows or ())) if field == "nodes" else []
     if isinstance(rows, Instances):
         passing = rows.passing()
-    return reply, encode_json(rows), encode_json(passing)
+    return reply, as_json(rows), as_json(passing)
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("LICTOR_VIEW_SEEDS", "2"))))
@@ -102,6 +112,7 @@ async def test_views_agree_with_their_endpoints(seed: int, monkeypatch: pytest.M
     if seed % 2:  # As if the views were large.
         monkeypatch.setattr(fairness, "LONG_JOB_SLICE", -1.0)
         monkeypatch.setattr(streams, "MESSAGE_BYTES", 0)
+        monkeypatch.setattr(view_rows, "MAX_RUN", 2)
         monkeypatch.setattr(sources, "MIN_BACKLOG", 2)
     async with connected() as pair:
         policies = [await pair.server.policy(f"p{number}", RULES[number]) for number in range(3)]
