@@ -86,7 +86,7 @@ class HttpServer:
         early: Ports | None = None,
         slow_addresses: Container[str] = frozenset(),
     ) -> None:
-        """`reads` is None on a client agent, which caches no responses.
+        """Without `reads`, every request gets a task.
 
         `slow_addresses` are clients whose requests must be counted, and therefore never take the fast path.
         """
@@ -206,7 +206,7 @@ class HttpServer:
         if answer.content_type:
             headers["Content-Type"] = answer.content_type
         if (
-            len(answer.body) > GZIP_FROM
+            answer.size > GZIP_FROM
             and (request.target.startswith("/v1/") or answer.content_type.startswith("text/"))
             and "Content-Encoding" not in headers
         ):

@@ -71,7 +71,7 @@ def encode_json(value: Any, pretty: bool = False) -> bytes:
 
     Text that is not UTF-8 becomes U+FFFD, and `<`, `>`, `&` are escaped, both as Go does.
     """
-    if value.__class__ in CONTAINERS:
+    if isinstance(value, (list, dict)):
         charge(len(value))
     builtins = to_json(value)
     try:

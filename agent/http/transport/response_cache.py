@@ -1,4 +1,4 @@
-"""The fast path for frequent reads: it uses a server's reply cache like all other code, only earlier.
+"""The fast path for frequent reads: it uses a server's reply cache, or a client agent's views, like all other code.
 
 Each request head is cached in parsed form: a query (`rpc.replies`), and how to turn its reply into a response. The
 response is attached to the reply and freed with it. The server alone decides whether a reply is valid and where a read
@@ -15,19 +15,20 @@ import gzip
 import logging
 import re
 import time
-from collections.abc import Callable
 from typing import IO, Any, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
 from multidict import CIMultiDict
 
+from agent.cluster.views.blocks import EncodedRows
 from agent.http.context import AgentContext
 from agent.http.merged_reads import spans_datacenters
 from agent.http.middleware.route_metrics import MeasuredRoute
 from agent.http.reads import READ_PLANNERS, ReadPlan
 from agent.http.routing import ApiRequest, ApiResponse, Handler, HttpError
-from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
+from agent.http.row_responses import BlockResponse
+from agent.http.transport.fast_path import MAX_JOINED_SIZE, HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import header_lines, opening, plain_head
 from eventloop.cpu_time import account_for
 from model.budget import charge
@@ -37,7 +38,7 @@ from model.namespaces import NAMESPACES_IN_JSON
 from model.store.clock_cache import Admission
 from model.structs.base import Query
 from model.targets import describe_namespace, describe_target
-from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, DirectReads, WouldBlock
+from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, Call, DirectReads, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
 
@@ -62,10 +63,11 @@ _KEYED = frozenset(name.title() for name in KEYED_HEADERS)
 
 
 class Response(NamedTuple):
-    """A response; `rest` is all of it except the status line and date."""
+    """A response; `rest` is all of it except the status line and date, in parts if it is from a large view."""
 
     status: int
-    rest: bytes
+    rest: bytes | list[bytes]
+    size: int
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -112,7 +114,7 @@ class ResponseEncoder:
     def encode(self, reply: Any) -> tuple[Response, int]:
         """Return the response and its size."""
         response = encode_response(self._respond(reply))
-        return response, len(response.rest)
+        return response, response.size
 
     def _respond(self, reply: Any) -> Outgoing:
         outer = NAMESPACES_IN_JSON.set(self._responder.has_namespaces)
@@ -127,7 +129,7 @@ class ResponseEncoder:
             self._responder.with_common_headers(self._incoming, self._responder.error_response(self._incoming, error))
         )
 
-    async def call(self, call: Callable[..., Any]) -> Response:
+    async def call(self, call: Call) -> Response:
         """Run the query, and encode its reply without blocking the event loop."""
         args = msgspec.structs.replace(self._read.args, min_query_index=0)
         response: Response = await call(self._read.method, args, lambda reply: encode_response(self._respond(reply)))
@@ -139,7 +141,7 @@ class ParsedRequest(msgspec.Struct, frozen=True):
 
     encoder: ResponseEncoder
     options: Query
-    """The consistency mode, whether there is an index, and the wait."""
+    """The consistency mode, the wait, and whether there are an index and a maximum age."""
 
 
 _UNCACHEABLE = object()
@@ -147,11 +149,12 @@ _UNCACHEABLE = object()
 
 
 class ResponseCache:
-    """Responds to requests whose heads were seen before, from a server's cache of replies."""
+    """Responds to requests whose heads were seen before, from a server's replies or a client agent's views."""
 
     def __init__(self, agent: AgentContext, reads: DirectReads, responder: Responder) -> None:
         self.agent = agent
         self._config = agent.config
+        self._has_namespaces = False
         self.reads = reads
         self._responder = responder
         self._heads: dict[bytes, Any] = {}
@@ -174,7 +177,7 @@ class ResponseCache:
 
     def _respond(self, connection: HttpConnection, head: bytes) -> bool:
         started = time.perf_counter()
-        if self.agent.config is not self._config:
+        if self.agent.config is not self._config or self._responder.has_namespaces != self._has_namespaces:
             self.clear()
         parsed = self._heads.get(head)
         index = 0
@@ -217,12 +220,12 @@ class ResponseCache:
         QUERIES.add()
         encoder.measured.count_success()
         encoder.measured.took(seconds := time.perf_counter() - started)
-        encoder.source.add(connection.remote, started, seconds, len(response.rest))
+        encoder.source.add(connection.remote, started, seconds, response.size)
         return True
 
     def clear(self) -> None:
         """Drop all parsed heads, after a change of the configuration, the agent's tokens, or `has_namespaces`."""
-        self._config = self.agent.config
+        self._config, self._has_namespaces = self.agent.config, self._responder.has_namespaces
         self._heads.clear()
         self._head_bytes = 0
         self._admission.clear()
@@ -284,6 +287,7 @@ class ResponseCache:
             max_query_time=args.max_query_time,
             allow_stale=args.allow_stale,
             require_consistent=args.require_consistent,
+            max_stale_duration=int(request.limits_age),
         )
         return ParsedRequest(encoder, options)
 
@@ -319,17 +323,18 @@ class WaitingRequest:
             QUERIES.add()
             self.wake()
         else:
-            self.encode_long(may_use_cache=False)
+            self.encode_long(self._cache.agent.delegate.call)
 
-    def finish(self, response: Response | None) -> None:
-        """Respond to a read that waited at a follower; if `response` is None, use the leader's reply."""
-        if response is None:
-            self.encode_long(may_use_cache=False)
+    def finish(self, encoded: Response | None, call: Call | None = None) -> None:
+        """Respond to a read that waited at a follower or a view; see `rpc.replies.Done`."""
+        if encoded is None:
+            self.encode_long(call or self._cache.agent.delegate.call)
             return
+        response = encoded
         started = time.perf_counter()
         self._encoder.measured.count_success()
         self._deliver(response)
-        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, len(response.rest))
+        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, response.size)
 
     def wake(self) -> None:
         """Respond to the request."""
@@ -345,21 +350,21 @@ class WaitingRequest:
             self._encoder.measured.count_success()
         self._deliver(response)
         seconds = time.perf_counter() - started
-        self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
+        self._encoder.source.add(self._connection.remote, started, seconds, response.size)
 
-    def encode_long(self, may_use_cache: bool = True) -> None:
-        """Respond once a large response has been encoded."""
-        self._connection.wait_for(asyncio.get_running_loop().create_task(self._encode_long(may_use_cache)))
+    def encode_long(self, call: Call | None = None) -> None:
+        """Respond once a large response has been encoded, or with the reply of `call`."""
+        self._connection.wait_for(asyncio.get_running_loop().create_task(self._encode_long(call)))
 
-    async def _encode_long(self, may_use_cache: bool) -> None:
+    async def _encode_long(self, call: Call | None) -> None:
         encoder = self._encoder
         try:
-            if may_use_cache and self._is_answered_here():
+            if call is None and self._is_answered_here():
                 encoding = encoder.query.encode_long(encoder)
             else:
-                encoding = encoder.call(self._cache.agent.delegate.call)
+                encoding = encoder.call(call or self._cache.agent.delegate.call)
             usage = encoder.source.usage(self._connection.remote)
-            response = await account_for(usage, encoding, lambda response: len(response.rest))
+            response = await account_for(usage, encoding, lambda response: response.size)
             encoder.measured.count_success()
         except asyncio.CancelledError:
             return  # The client is gone.
@@ -380,6 +385,8 @@ class WaitingRequest:
 def encode_response(outgoing: Outgoing) -> Response:
     """Return the bytes of a response, compressed if the client wants that."""
     response, headers = outgoing.answer, outgoing.headers
+    if isinstance(response, BlockResponse):
+        return _encode_blocks(response.rows, headers, outgoing.gzip)
     body = response.body
     if outgoing.gzip:
         charge(len(body) * GZIP_COST)
@@ -387,7 +394,17 @@ def encode_response(outgoing: Outgoing) -> Response:
         body = gzip.compress(body, 6 if len(body) <= GZIP_THOROUGHLY else 1, mtime=0)
     if response.status not in (204, 304):
         headers["Content-Length"] = str(len(body))
-    return Response(response.status, header_lines(headers) + body)
+    rest = header_lines(headers) + body
+    return Response(response.status, rest, len(rest))
+
+
+def _encode_blocks(rows: EncodedRows, headers: dict[str, str], compresses: bool) -> Response:
+    parts = rows.gzip_parts() if compresses else rows.json_parts()
+    if compresses:
+        headers["Content-Encoding"] = "gzip"
+    headers["Content-Length"] = str(size := sum(map(len, parts)))
+    parts.insert(0, header_lines(headers))
+    return Response(200, parts if size > MAX_JOINED_SIZE else b"".join(parts), len(parts[0]) + size)
 
 
 async def _no_body(limit: int, into: IO[bytes] | None = None) -> bytes:
