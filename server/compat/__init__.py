@@ -43,5 +43,5 @@ For moving to and from Consul:
     `server.state.stash`            carries the rest through a snapshot of Consul
     `server.endpoints.namespaces.default_archive`   reduces a snapshot to `default`; also for releases before 0.7
 
-Elsewhere, `except UnknownMethod` marks a call that older servers lack.
+Elsewhere, `except UnknownMethod` marks a call that older servers lack. They also lack `rpc.pipeline`.
 """

@@ -5,6 +5,7 @@
     engine, snapshot_exchange, transport  runs the protocol with its disk and its peers
     link, engine_host, process, peer_port the engine's process, and its messages with the server
     driver, applier, pending_proposals    `RaftNode`: a server's side, with the state machine
+    proposal_batcher                      sends proposals to the engine in rounds under load
     hashicorp/                            following a Consul leader, which speaks another protocol
 
 Only `server/` (and tests and benchmarks) may call it, and nearly always through `server.raft.driver.RaftNode`.
