@@ -226,7 +226,7 @@ def test_a_restore_replaces_the_state_and_indexes_continue_above_it() -> None:
 
 def test_what_a_thread_has_decoded_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch) -> None:
     machine, decoded = Machine(), list[object]()
-    monkeypatch.setattr(module, "unpack", lambda kind, data: decoded.append(kind) or unpack(kind, data))
+    monkeypatch.setattr(module, "unpack_typed", lambda kind, data: decoded.append(kind) or unpack(kind, data))
     large, other = (
         encode_command(CommandType.KVS, KVSRequest(op="set", dir_ent=DirEntry(key=key))) for key in ("a", "b")
     )
