@@ -5,6 +5,9 @@ loop runs them all before anything else. Each job therefore begins with `await c
 while the current iteration has time left. Jobs that have to wait resume in order, at least one per iteration. Urgent
 jobs go first: a write must not wait for the thousands of readers that the previous write woke.
 
+A job that takes many iterations, or does the work of many readers at once, must not go to the end of that queue each
+time. Such jobs have their own, from which one runs in each iteration: see `take_turn` and `Slices`.
+
 Code that runs outside a task, as when a thousand connections have data, checks `is_time_left` before it begins, and
 uses `defer` to schedule a later call.
 """
@@ -14,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from weakref import WeakKeyDictionary
 
 TIME_SLICE = 0.001
@@ -39,6 +42,7 @@ class _Scheduler:
         self._urgent_end = 0.0
         self._waiting: deque[asyncio.Future[bool]] = deque()
         self._urgent: deque[asyncio.Future[bool]] = deque()
+        self._long: deque[asyncio.Future[bool]] = deque()
         self._retries: list[asyncio.Future[bool]] = []
         """Waiters that were woken but found no time left."""
         self._deferred: deque[Callable[[], object]] = deque()
@@ -68,6 +72,11 @@ class _Scheduler:
         if is_first:  # Start the urgent allowance now: sockets may have used up the iteration's.
             self._urgent_end = time.thread_time() + URGENT_TIME_SLICE
 
+    def queue_long_job(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
+        """Return a future for a later iteration, in which no other long job runs."""
+        self._long.append(future := self._future_turn(loop))
+        return future
+
     def _future_turn(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         """Return a future for a later iteration; its result is whether to continue even if no time is left."""
         self._schedule(loop)
@@ -84,7 +93,7 @@ class _Scheduler:
         self._at_once = min(BATCH_SIZE, max(0, self._at_once - len(self._retries)) + 2)
         self._waiting.extendleft(reversed(self._retries))
         self._retries.clear()
-        for queue, at_once in ((self._urgent, BATCH_SIZE), (self._waiting, self._at_once)):
+        for queue, at_once in ((self._urgent, BATCH_SIZE), (self._waiting, self._at_once), (self._long, 1)):
             woken = 0
             while queue and woken < at_once:
                 future = queue.popleft()
@@ -92,7 +101,7 @@ class _Scheduler:
                     future.set_result(woken == 0)
                     woken += 1
         self._is_scheduled = False
-        if self._waiting or self._urgent:
+        if self._waiting or self._urgent or self._long:
             self._schedule(loop)
         self._run_deferred(loop)
 
@@ -139,6 +148,12 @@ def defer(work: Callable[[], object]) -> None:
     _scheduler_of(loop).defer(loop, work)
 
 
+def take_turn() -> Awaitable[object]:
+    """Wait for a later iteration, behind the other long jobs but not behind the short ones."""
+    loop = asyncio.get_running_loop()
+    return _scheduler_of(loop).queue_long_job(loop)
+
+
 class Slices:
     """Divides one long job: `if slices.is_over: await slices.pause()` between its steps."""
 
@@ -154,6 +169,5 @@ class Slices:
 
     async def pause(self) -> None:
         """Let others run."""
-        loop = asyncio.get_running_loop()
-        await _scheduler_of(loop).wait(loop)
+        await take_turn()
         self._end = time.perf_counter() + LONG_JOB_SLICE

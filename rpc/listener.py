@@ -241,7 +241,15 @@ class Listener:
             inner_writer.close()
 
     async def _serve_stream(self, stream: Stream, client: str) -> None:
-        await self._serve_calls(partial(stream.read, is_urgent), stream.write, client, None, stream.cancel_on_reset)
+        read = partial(stream.read, is_urgent)
+        if await self._serve_calls(
+            read, stream.write, client, None, stream.cancel_on_reset, self.serve_views is not None
+        ):
+            assert self.serve_views is not None
+            try:
+                await self.serve_views(stream.read_urgently, stream.write, client)
+            except WireError as error:
+                log.warning("closed a stream of views: address=%s error=%s", client, error)
 
     async def _serve_calls(
         self,
@@ -250,11 +258,13 @@ class Listener:
         client: str,
         allowed: frozenset[str] | None = None,
         cancel_scope: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
-    ) -> None:
+        has_views: bool = False,
+    ) -> bool:
         """Serve the calls of a client's stream, one after another, until it ends or sends invalid data.
 
         With `allowed`, no other methods exist, and calls are small. Reads run within `cancel_scope()`: they may block
         for ten minutes, and end when the client disconnects. A write that has begun is carried out.
+        With `has_views`, returns True once the client has asked for the stream to carry views.
         """
         values = (
             ValueReader(self.max_request, MAX_DECODED_BYTES) if allowed is None else ValueReader(MAX_INSECURE_MESSAGE)
@@ -282,15 +292,14 @@ class Listener:
             while True:
                 header = await next_value()
                 if not isinstance(header, dict):
-                    return
+                    return False
                 sequence, method = header.get("Seq"), header.get("ServiceMethod")
                 if not isinstance(sequence, int) or not isinstance(method, str):
-                    return
-                if method == views.METHOD and self.serve_views is not None and allowed is None:
+                    return False
+                if method == views.METHOD and has_views:
                     await next_value()
                     await write(encode_reply(sequence, method, "", {}))
-                    await self.serve_views(read, write, client)
-                    return
+                    return True
                 with self._track_write(method) as is_late:
                     body = await next_value()
                     self._buffered -= counted
@@ -307,11 +316,12 @@ class Listener:
                     await write(reply)
                 del reply, body  # The next call may be minutes away, on each of thousands of streams.
                 if not is_open:
-                    return
+                    return False
         except EOFError:
-            return
+            return False
         except WireError as error:
             log.warning("closed a stream of calls: error=%s", error)
+            return False
         finally:
             self._buffered -= counted
 

@@ -60,6 +60,10 @@ class Stream:
         self.session.acknowledge(self.number, len(data))
         return data
 
+    def read_urgently(self) -> Awaitable[bytes]:
+        """Like `read`, for a stream that stands for many calls."""
+        return self.read(lambda data: True)
+
     async def write(self, data: bytes) -> None:
         """Send everything, waiting for the window. Raises ConnectionError."""
         view = memoryview(data)

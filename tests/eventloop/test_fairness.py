@@ -149,3 +149,19 @@ async def test_spurious_wakeups_are_rare(monkeypatch: pytest.MonkeyPatch) -> Non
     await asyncio.gather(*map(worker.work, range(1000)))
     assert worker.done == list(range(1000))
     assert next(readings) < 4 * 1000  # Each woken task reads the clock.
+
+
+async def test_a_long_job_does_not_wait_for_all_short_ones_at_each_step() -> None:
+    order = []
+
+    async def short() -> None:
+        await fairness.checkpoint()
+        order.append("short")
+
+    async def long() -> None:
+        for _ in range(2):
+            await fairness.Slices().pause()
+        order.append("long")
+
+    await asyncio.gather(*(short() for _ in range(10 * fairness.BATCH_SIZE)), long())
+    assert "long" in order[: 5 * fairness.BATCH_SIZE]

@@ -125,6 +125,8 @@ class Link:
         self._subscriptions: dict[Subject, _Subscription] = {}
         self._by_number: dict[int, _Subscription] = {}
         self._numbers = itertools.count(1)
+        self._unattached: set[int] = set()
+        """The subscriptions that the server has yet to begin."""
         self._refused: dict[Subject, float] = {}
         """When subscriptions were ended."""
         self._views: dict[int, View] = {}
@@ -146,13 +148,13 @@ class Link:
 
     # Reads
 
-    def accepts(self, subject: Subject, index: int) -> bool:
-        """Return whether a read may wait here. One that does not block only uses a view that exists."""
+    def accepts(self, subject: Subject, is_watcher: bool) -> bool:
+        """Return whether a read may wait here. All but those of watchers only use a view that exists."""
         if self.is_suspended:
             return False
         if subject in self._subscriptions:
             return True
-        return index > 0 and subject not in self._refused and len(self._subscriptions) < MAX_SUBSCRIPTIONS
+        return is_watcher and subject not in self._refused and len(self._subscriptions) < MAX_SUBSCRIPTIONS
 
     def wait(
         self,
@@ -180,17 +182,26 @@ class Link:
     def _subscribe(self, subject: Subject) -> _Subscription:
         subscription = _Subscription(next(self._numbers), subject)
         self._subscriptions[subject] = self._by_number[subscription.number] = subscription
+        self._expect_round()
+        self._unattached.add(subscription.number)
         self._request.subscribe.append(Subscribe(subscription.number, *subject))
         return subscription
 
     def _sync(self, waiter: Waiter) -> None:
         """Ask for a round with a read's view."""
-        if not self._syncing:
-            self._heard_at = self._loop.time()
+        self._expect_round()
         waiter.mark, waiter.is_syncing = self._request.mark, True
         self._syncing.append(waiter)
         self._request.sync.append(waiter.subscription.number)
         self._must_send.set()
+
+    def _expect_round(self) -> None:
+        if not self._is_owed_round:
+            self._heard_at = self._loop.time()
+
+    @property
+    def _is_owed_round(self) -> bool:
+        return bool(self._syncing or self._unattached) and not self.is_suspended
 
     def _seconds_to_wait(self, waiter: Waiter) -> float:
         settings = self._settings
@@ -238,6 +249,9 @@ class Link:
             was_lost = False
         except WireError as error:
             raise ConnectionResetError(f"invalid changes: {error}") from None
+        except GeneratorExit:  # A coroutine that is being discarded may neither wait nor start anything.
+            self._subscriptions.clear()
+            raise
         finally:
             self.is_suspended = True
             if stream is not None:
@@ -270,9 +284,9 @@ class Link:
         while True:
             await asyncio.sleep(LIVENESS_DELAY / 2)
             now = self._loop.time()
-            if self._syncing and now - self._heard_at > PATIENCE:
+            if self._is_owed_round and now - self._heard_at > PATIENCE:
                 raise ConnectionResetError("the server sends no changes")
-            if self._syncing and now - self._heard_at > LIVENESS_DELAY:
+            if self._is_owed_round and now - self._heard_at > LIVENESS_DELAY:
                 stream.session.check_liveness()
             if now >= sweep_at:
                 sweep_at = now + KEEP / 2
@@ -301,6 +315,7 @@ class Link:
         if subscription.view is not None:
             del subscription.view.subscriptions[subscription.number]
         subscription.view = view
+        self._unattached.discard(subscription.number)
         if view is not None:
             view.subscriptions[subscription.number] = subscription
 
@@ -318,7 +333,7 @@ class Link:
     async def _receive(self, stream: Stream) -> None:
         """Apply the server's messages, until one calls for a new stream. Raises OSError, WireError."""
         frames = FrameReader(Message, MAX_MESSAGE)
-        while data := await stream.read():
+        while data := await stream.read_urgently():
             frames.feed(data)
             while (message := frames.next_value()) is not None:
                 if message.settings is not None:
@@ -397,7 +412,9 @@ class Link:
     def _decide(self, waiter: Waiter, mark: int) -> None:
         """Answer a read whose view was in the round with this mark, or let it wait."""
         view = waiter.subscription.view
-        if view is None or (selection := view.selections.get(waiter.criteria)) is None:
+        if view is None:
+            return  # A later round begins its subscription, or ends it.
+        if (selection := view.selections.get(waiter.criteria)) is None:
             self._divert(waiter)
             return
         selection.used_at = self._loop.time()

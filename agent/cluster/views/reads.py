@@ -80,6 +80,11 @@ class ViewQuery:
     encode = encode_long = wait = _refuse
 
 
+def _is_watcher(args: Query) -> bool:
+    """Return whether a read blocks, or is the first of a client whose next ones will."""
+    return bool(args.min_query_index or args.max_query_time)
+
+
 async def finish_gradually(finish: Finish, reply: Meta) -> Any:
     """Apply `finish` to the reply of a view. Blocks keep what they have encoded, so each attempt gets further."""
     for _ in range(ATTEMPTS):
@@ -129,12 +134,10 @@ class ViewReads:
     def route(self, method: str, args: Query) -> ReadRoute:
         """Return AT_FOLLOWER for a read that may use a view without a task.
 
-        A stale read that does not block never does: it must not wait for a leader. Nor does one with `?max_stale`,
+        A stale read that is not a watcher's never does: it must not wait for a leader. Nor does one with `?max_stale`,
         whose handler has to check the age of what a detour returns.
         """
-        is_for_call = (
-            args.require_consistent or args.max_stale_duration or (args.allow_stale and not args.min_query_index)
-        )
+        is_for_call = args.require_consistent or args.max_stale_duration or (args.allow_stale and not _is_watcher(args))
         return FORWARD if is_for_call else AT_FOLLOWER
 
     def wait_for_barrier(self, wake: Callable[[bool], None]) -> NoReturn:
@@ -143,11 +146,11 @@ class ViewReads:
 
     async def read(self, method: str, args: Query) -> Meta | Detour | None:
         """Return the reply to a call, or how it goes on; None at once if it cannot use a view."""
-        index = args.min_query_index
-        if method not in VIEW_METHODS or (not index and (args.allow_stale or self._link is None)):
+        is_watcher = _is_watcher(args)
+        if method not in VIEW_METHODS or (not is_watcher and (args.allow_stale or self._link is None)):
             return None
         query = self.query(method, args)
-        if query is None or (link := self._find_link(query, index)) is None:
+        if query is None or (link := self._find_link(query, is_watcher)) is None:
             return None
         result: asyncio.Future[Meta | Detour] = asyncio.get_running_loop().create_future()
 
@@ -155,7 +158,7 @@ class ViewReads:
             if not result.done():  # Otherwise the task was cancelled.
                 result.set_result(outcome)
 
-        waiter = link.wait(query.subject, query.criteria, index, args.max_query_time, done)
+        waiter = link.wait(query.subject, query.criteria, args.min_query_index, args.max_query_time, done)
         try:
             outcome = await result
         finally:
@@ -169,7 +172,7 @@ class ViewReads:
     ) -> Waiter:
         """Start a read without a task. Raises WouldBlock if it cannot use a view."""
         own = cast(ViewQuery, query)
-        if (link := self._find_link(own, index)) is None:
+        if (link := self._find_link(own, bool(index or max_query_time))) is None:
             raise WouldBlock
         respond = functools.partial(self._respond, own, encoder, done)
         return link.wait(own.subject, own.criteria, index, max_query_time, respond)
@@ -190,16 +193,16 @@ class ViewReads:
 
     # The link
 
-    def _find_link(self, query: ViewQuery, index: int) -> Link | None:
-        """Return the link at which a read can wait; a blocking one opens it."""
-        if self._link is None and index:
+    def _find_link(self, query: ViewQuery, is_watcher: bool) -> Link | None:
+        """Return the link at which a read can wait; that of a watcher opens it."""
+        if self._link is None and is_watcher:
             now = asyncio.get_running_loop().time()
             if now >= self._retry_at and (address := self._calls.router.pick(now)) is not None:
                 self._retry_at = now + RETRY
                 if self._calls.has_views(address):
                     self._link = Link(self._encoded.clear)
                     self._tasks.run("following views", self._run_link(self._link, address))
-        return self._link if self._link is not None and self._link.accepts(query.subject, index) else None
+        return self._link if self._link is not None and self._link.accepts(query.subject, is_watcher) else None
 
     async def _run_link(self, link: Link, address: str) -> None:
         calls, clock = self._calls, asyncio.get_running_loop().time

@@ -7,10 +7,10 @@ after it collects one, as for blocking queries (`server.query.follower_reads`), 
 import asyncio
 import contextlib
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable
+from itertools import islice
 
-from eventloop.fairness import Slices, checkpoint
+from eventloop.fairness import Slices, take_turn
 from eventloop.tasks import race
 from model.codec.wire import WireError, pack, unpack
 from model.methods import METHODS
@@ -30,6 +30,8 @@ RECHECK = 0.5
 """Seconds between checks of whether the state is as good as the leader's."""
 MESSAGE_BYTES = 64 << 10
 """The size of rows from which they are sent before their round ends."""
+NEW_PER_ROUND = 64
+"""Subscriptions that begin in one round: while an agent starts thousands, the first ones already get their changes."""
 MAX_QUEUED = 4 * views.MAX_SUBSCRIPTIONS
 """Subscriptions that the requests of an agent may name while they wait for a round."""
 
@@ -88,8 +90,10 @@ class _Stream:
         self.is_due = asyncio.Event()
         self.is_suspended = False
         self.subscriber = Subscriber(streams.context, streams.sources, self.is_due.set)
-        self._requests: deque[Request] = deque()
-        self._queued = 0
+        self._subscribe: dict[int, Subscribe] = {}
+        self._unsubscribe: list[int] = []
+        self._sync: list[int] = []
+        """What the agent has requested, and no round has begun to do."""
         self._mark = 0
         self._settings: Settings | None = None
 
@@ -99,30 +103,38 @@ class _Stream:
         while data := await read():
             frames.feed(data)
             while (request := frames.next_value()) is not None:
-                self._mark = request.mark
-                if size := len(request.subscribe) + len(request.unsubscribe) + len(request.sync):
-                    self._queued += size
-                    if self._queued > MAX_QUEUED or any(map(_is_too_long, request.subscribe)):
-                        raise WireError("too many or too long subscriptions")
-                    self._requests.append(request)
-                    self.is_due.set()
+                self._queue(request)
+
+    def _queue(self, request: Request) -> None:
+        self._mark = request.mark
+        self._subscribe.update((item.number, item) for item in request.subscribe)
+        self._unsubscribe += (number for number in request.unsubscribe if self._subscribe.pop(number, None) is None)
+        self._sync += request.sync
+        queued = len(self._subscribe) + len(self._unsubscribe) + len(self._sync)
+        if queued > MAX_QUEUED or any(map(_is_too_long, request.subscribe)):
+            raise WireError("too many or too long subscriptions")
+        if queued:
+            self.is_due.set()
 
     async def send_rounds(self) -> None:
         """Send a round whenever one is due. Raises OSError, Restored."""
         follower = self._streams.context.reader.follower
         while True:
             await self.is_due.wait()
-            await checkpoint()  # One change may wake thousands.
-            mark, requests = self._mark, len(self._requests)
+            await take_turn()  # One change may wake thousands.
+            # What is requested from now on has a later mark, and belongs into the next round.
+            mark, gone, synced = self._mark, self._unsubscribe, self._sync
+            numbers, self._unsubscribe, self._sync = list(islice(self._subscribe, NEW_PER_ROUND)), [], []
+            new = [self._subscribe.pop(number) for number in numbers]
             await self._confirm()
             self.is_due.clear()
-            await self._apply_requests(requests)
+            await self._apply_requests(new, gone, synced)
             collected = await self.subscriber.collect()
             if not self._streams.is_leading and follower.is_ahead:
                 await self._confirm()
             await self._send(collected, mark)
             self.is_suspended = False
-            if self._requests:
+            if self._subscribe or self._unsubscribe or self._sync:
                 self.is_due.set()
 
     async def _confirm(self) -> None:
@@ -133,22 +145,19 @@ class _Stream:
                 await self._write(encode_frame(Message(is_suspended=True)))
             await asyncio.sleep(RECHECK)
 
-    async def _apply_requests(self, count: int) -> None:
+    async def _apply_requests(self, new: list[Subscribe], gone: list[int], synced: list[int]) -> None:
         subscriber, slices = self.subscriber, Slices()
-        for _ in range(count):
-            request = self._requests.popleft()
-            self._queued -= len(request.subscribe) + len(request.unsubscribe) + len(request.sync)
-            for item in request.subscribe:
-                if (args := self._parse_arguments(item)) is None:
-                    subscriber.refuse(item.number)
-                else:
-                    await subscriber.subscribe(item.number, item.method, args)
-                if slices.is_over:
-                    await slices.pause()
-            for number in request.unsubscribe:
-                subscriber.unsubscribe(number)
-            for number in request.sync:
-                subscriber.sync(number)
+        for item in new:
+            if (args := self._parse_arguments(item)) is None:
+                subscriber.refuse(item.number)
+            else:
+                await subscriber.subscribe(item.number, item.method, args)
+        for number in gone:
+            subscriber.unsubscribe(number)
+            if slices.is_over:
+                await slices.pause()
+        for number in synced:
+            subscriber.sync(number)
 
     def _parse_arguments(self, item: Subscribe) -> Query | None:
         """Return the arguments of a subscription; None unless this version has a view for exactly these."""

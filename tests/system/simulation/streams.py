@@ -67,7 +67,7 @@ class SimulatedStream:
     def __init__(self, network: Network, link: Link, serve: Callable[[Any, Any], Awaitable[None]]) -> None:
         self._network, self._link = network, link
         self._up, self._down = _Pipe(network, link), _Pipe(network, link[::-1])
-        self.read, self.write, self.session = self._down.read, self._up.write, self
+        self.read_urgently, self.write, self.session = self._down.read, self._up.write, self
         self._call = asyncio.create_task(self._run(serve))
 
     async def _run(self, serve: Callable[[Any, Any], Any]) -> None:
@@ -91,7 +91,7 @@ def small_views(dice: random.Random) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         if dice.random() < 0.5:
             stack.enter_context(patch.object(fairness, "LONG_JOB_SLICE", -1.0))
-            stack.enter_context(patch.object(streams, "MESSAGE_BYTES", 0))
+            stack.enter_context(patch.multiple(streams, MESSAGE_BYTES=0, NEW_PER_ROUND=1))
             stack.enter_context(patch.object(sources, "MIN_BACKLOG", 1))
             stack.enter_context(patch.multiple(link, KEEP=2.0, MARK_DELAY=0.02))
         yield

@@ -130,6 +130,19 @@ async def test_an_invalid_filter_is_refused_without_waiting(pair: Pair) -> None:
         await pair.read(HEALTH, **WEB, filter="NoSuchField == 1", min_query_index=index)
 
 
+async def test_many_new_subscriptions_take_several_rounds(pair: Pair) -> None:
+    replies = await asyncio.gather(*(pair.read(HEALTH, service_name=f"s{number}") for number in range(150)))
+    assert [reply.nodes for reply in replies] == [None] * 150
+    assert (max(len(message.attached) for message in pair.messages), pair.calls) == (streams.NEW_PER_ROUND, [])
+
+
+async def test_the_first_read_of_a_watcher_begins_its_view(pair: Pair) -> None:
+    await pair.read(HEALTH, **WEB, min_query_index=0)
+    assert (pair.rows_sent, pair.calls) == (0, [HEALTH])
+    await pair.read(HEALTH, **WEB, min_query_index=0, max_query_time=60 * SECOND)
+    assert (pair.rows_sent, pair.calls) == (10, [HEALTH])
+
+
 async def test_a_wait_ends_with_the_same_index_and_no_rows(pair: Pair) -> None:
     index = (await pair.read(HEALTH, **WEB)).index
     reply = await pair.read(HEALTH, **WEB, min_query_index=index, max_query_time=SECOND // 100)
