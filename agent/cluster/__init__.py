@@ -1,1 +1,1 @@
-"""The connection to the servers: discovery, calls and cached replies."""
+"""The connection to the servers: discovery, calls, views and cached replies."""

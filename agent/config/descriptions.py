@@ -462,7 +462,7 @@ KEYS: dict[str, tuple[object, str]] = {
         "attempts within the first interval.",
     ),
     "retry_max_wan": (0, "Like `retry_max`, for the WAN pool."),
-    "rpc.enable_streaming": (None, "Consul's client agents always get streams."),
+    "rpc.enable_streaming": (None, "`use_streaming_backend` decides, at each client agent."),
     "segment": _ENTERPRISE,
     "serf_lan": (_BIND_ADDR, "Address for gossip in the datacenter."),
     "serf_lan_allowed_cidrs": ([], "Networks from which agents of the datacenter may join."),
@@ -536,7 +536,8 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "use_streaming_backend": (
         True,
-        "Only changes the header `X-Consul-Query-Backend`: lictor always watches individual rows.",
+        "Lets a client agent answer blocking queries from [views](load.md#many-blocking-queries), which the servers "
+        "feed with changes.",
     ),
     "verify_incoming": (
         None,

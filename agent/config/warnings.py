@@ -39,7 +39,7 @@ IGNORED_KEYS: dict[str, str] = {
     "performance.grpc_keepalive_timeout": _NO_GRPC,
     "ports.proxy_max_port": "Consul no longer manages proxies",
     "ports.proxy_min_port": "Consul no longer manages proxies",
-    "rpc.enable_streaming": "lictor's servers always watch individual rows",
+    "rpc.enable_streaming": "lictor's servers always offer streams",
     "ui_config.metrics_provider_files": "lictor's UI loads no third-party scripts",
 }
 """Known keys inside stanzas that have no effect, and why; the keys in `KNOWN - SUPPORTED` have none either."""
