@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any, NoReturn, Protocol, cast
 
-from agent.cluster.views.link import Detour, Link, Subject, Waiter
+from agent.cluster.views.link import KEEP, Detour, Link, Subject, Waiter
 from agent.cluster.views.rows import VIEW_METHODS, Criteria
 from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
 from eventloop.tasks import Tasks
@@ -206,10 +206,13 @@ class ViewReads:
 
     async def _run_link(self, link: Link, address: str) -> None:
         calls, clock = self._calls, asyncio.get_running_loop().time
-        move_at, pause = clock() + MOVE_AFTER * (1 + random.random()), 0.0
+        started, servers, pause = clock(), len(calls.router.servers), 0.0
+        stay = MOVE_AFTER * (1 + random.random())
 
         def should_move() -> bool:
-            return clock() >= move_at and calls.router.pick(clock()) != address
+            age = clock() - started
+            chose_too_early = age < KEEP and len(calls.router.servers) > servers  # Gossip reports them one by one.
+            return (age >= stay or chose_too_early) and calls.router.pick(clock()) != address
 
         try:
             await link.run(functools.partial(calls.pool.open_stream, address, views.METHOD), should_move)

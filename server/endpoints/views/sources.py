@@ -56,15 +56,8 @@ class Source(Watch):
     """The rows of a subject in one store."""
 
     __slots__ = (
-        "_must_list",
-        "_sources",
-        "_touched",
-        "_unread",
-        "followers",
-        "is_too_large",
-        "rows",
-        "store",
-        "subject",
+        *("_must_list", "_sources", "_touched", "_unread"),
+        *("followers", "is_too_large", "rows", "store", "subject", "watches"),
     )
 
     def __init__(self, sources: "Sources", subject: Subject, store: Store) -> None:
@@ -72,6 +65,7 @@ class Source(Watch):
         self._sources = sources
         self.subject = subject
         self.store = store
+        self.watches = store.watches
         self.rows: dict[Key, Row] = {}
         self.followers: dict[Follower, None] = {}
         self.is_too_large = False
@@ -91,7 +85,7 @@ class Source(Watch):
             if self._unread is None and not self._touched:
                 for follower in self.followers:
                     follower.wake()
-            keys = self.subject.changed_keys(self.store, self.store.watches.cause)
+            keys = self.subject.changed_keys(self.store, self.watches.cause)
             if keys is None or len(self._touched) > self.max_backlog:
                 self._must_list = True
             else:
@@ -120,7 +114,7 @@ class Source(Watch):
     def _list(self) -> None:
         self._must_list = False
         self._touched.clear()
-        self.store.watches.discard(self)
+        self.watches.discard(self)
         self.topics.clear()
         try:
             keys = run_within_budget(lambda: self.subject.list_keys(self.store, self), LIST_BUDGET)
@@ -128,7 +122,7 @@ class Source(Watch):
             self.is_too_large = True
         else:
             self._unread = chain(list(self.rows), keys)
-            self.store.watches.add(self)
+            self.watches.add(self)
 
     def _read(self, key: Key) -> None:
         value, old = self.subject.row(self.store, key), self.rows.get(key)
@@ -170,7 +164,7 @@ class Sources:
         del source.followers[follower]
         if not source.followers:
             del self._sources[source.store, source.subject.identity]
-            source.store.watches.discard(source)
+            source.watches.discard(source)
             self.size -= len(source.rows)
             if len(source.rows) > MIN_BACKLOG:
                 release_gradually(list(source.rows.values()))

@@ -138,8 +138,9 @@ class _Stream:
                 self.is_due.set()
 
     async def _confirm(self) -> None:
-        """Wait until the state is as good as the leader's; meanwhile the agent makes calls."""
+        """Wait until the state is as good as the leader's; meanwhile the agent makes calls. Raises Restored."""
         while not await self._streams.confirm():
+            self.subscriber.require_same_state()
             if not self.is_suspended:
                 self.is_suspended = True
                 await self._write(encode_frame(Message(is_suspended=True)))

@@ -112,6 +112,7 @@ class Subscriber:
         self._sources = sources
         self._wake = wake
         self._store = context.fsm.store
+        self._watches = self._store.watches
         self._subscriptions: dict[int, _Subscription] = {}
         self._shared: dict[Source, _View] = {}
         self._due: dict[_View, None] = {}
@@ -119,6 +120,11 @@ class Subscriber:
         """The views that the current collection has yet to visit."""
         self._views = 0
         self._round = Round()
+
+    def require_same_state(self) -> None:
+        """Raise Restored if the state was replaced. The old one is then taken apart, and must not be read."""
+        if self._store is not self._context.fsm.store:
+            raise Restored
 
     def mark_due(self, view: _View) -> None:
         """Put a view into the next round."""
@@ -129,11 +135,12 @@ class Subscriber:
     # The agent's requests; none may be made during `collect`
 
     async def subscribe(self, number: int, method: str, args: Query) -> None:
-        """Add a subscription; the next round attaches or ends it. Only the subject of `args` counts, no criteria."""
+        """Add a subscription; the next round attaches or ends it. Raises Restored."""
         context = self._context
         self.unsubscribe(number)
         if context.acl.has_long_rules:
             await context.acl.parse_long_rules(args.token)
+        self.require_same_state()
         source = None
         if len(self._subscriptions) < MAX_SUBSCRIPTIONS and (found := self._find_scope(method, args)) is not None:
             namespace, authz = found
@@ -145,7 +152,7 @@ class Subscriber:
         attribution = load.Source(args.token, method, describe_target(args), namespace)
         subscription = self._subscriptions[number] = _Subscription(number, method, args, namespace, attribution)
         subscription.track(*self._store.acl.rights_topics(args.token))
-        self._store.watches.add(subscription)
+        self._watches.add(subscription)
         self._sources.subscriptions += 1
         if source not in self._shared:
             self._shared[source] = self._open_view(source, is_private=False)
@@ -159,7 +166,7 @@ class Subscriber:
     def unsubscribe(self, number: int) -> None:
         """Remove a subscription, if it exists."""
         if (subscription := self._subscriptions.pop(number, None)) is not None:
-            self._store.watches.discard(subscription)
+            self._watches.discard(subscription)
             self._sources.subscriptions -= 1
             self._leave(subscription)
 
@@ -226,17 +233,16 @@ class Subscriber:
             if self._context.acl.has_long_rules:
                 for subscription in view.subscriptions:
                     await self._context.acl.parse_long_rules(subscription.args.token)
-            while not view.source.refresh(slices):
+            self.require_same_state()
+            if not view.source.refresh(slices):
                 await slices.pause()
-            if self._store is not self._context.fsm.store:
-                break
+                continue
             del self._collected[view]
             self._due.pop(view, None)
             await self._collect_view(view, slices)
             if slices.is_over:
                 await slices.pause()
-        if self._store is not self._context.fsm.store:
-            raise Restored
+        self.require_same_state()
         collected, self._round = self._round, Round()
         return collected
 

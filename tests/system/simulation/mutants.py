@@ -131,7 +131,7 @@ MUTANTS = {
         "age", ViewStreams.confirm, "await self.context.reader.follower.pass_barrier()", "True", "keys", "lose"
     ),
     "view-outlives-a-restore": Mutant(
-        "no change is missed", Subscriber.collect, "raise Restored", "pass", "keys", "restore"
+        "no change is missed", Subscriber.require_same_state, "raise Restored", "pass", "keys", "restore"
     ),
     "view-keeps-deleted-rows": Mutant("age", View.begin, "self.clear()", "pass", "discovery", "cut_client"),
     "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "lose"),
