@@ -6,6 +6,7 @@
     listener   the server's port: the first byte of a connection selects the protocol
     pool       connections to servers, and calls over them
     pipeline   frequent writes, many at once on one stream
+    views      the stream on which a server sends a client agent the changes of its views
     router     the choice of a server for a client, and retries
 
 `server/` and `agent/` use it; it depends on the model and on no higher layer.

@@ -101,6 +101,10 @@ class Stream:
         async with asyncio.timeout(WRITE_TIMEOUT):
             await self._writable.wait()
 
+    def read_urgently(self) -> Awaitable[bytes]:
+        """Like `read`, for a stream that stands for many calls."""
+        return self.read(lambda data: True)
+
     async def write(self, data: bytes) -> None:
         """Send everything, waiting for the window. Raises ConnectionError."""
         view = memoryview(data)
