@@ -122,7 +122,7 @@ class Subscriber:
         self._round = Round()
 
     def require_same_state(self) -> None:
-        """Raise Restored if the state was replaced. The old one is then taken apart, and must not be read."""
+        """Raise Restored if the state was replaced."""
         if self._store is not self._context.fsm.store:
             raise Restored
 
