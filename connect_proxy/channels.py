@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
+Data = bytes | bytearray | memoryview
 KEEP_ALIVE = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 """TCP keep-alive: a peer that vanished is noticed after two minutes of silence."""
 
@@ -19,12 +20,15 @@ class Channel(Protocol):
     """Whether reading after EOF is useful: it may still report that the other end is gone."""
 
     @property
-    def recv(self) -> Callable[[int], bytes]:
-        """Return received bytes, up to the given count; b"" at EOF."""
+    def recv(self) -> Callable[[int], Data]:
+        """Return received bytes; b"" at EOF. Only what has just arrived in memory may exceed the given count."""
 
     @property
-    def send(self) -> Callable[[bytes | bytearray], int]:
+    def send(self) -> Callable[[Data], int]:
         """Send bytes; returns how many were accepted."""
+
+    def send_room(self) -> int:
+        """Return how many bytes `send` is sure to accept now."""
 
     def shutdown_write(self) -> None:
         """Signal that nothing more will be sent."""
@@ -52,12 +56,16 @@ class SocketChannel:
             for option, value in KEEP_ALIVE:
                 connected.setsockopt(socket.IPPROTO_TCP, option, value)
         self.recv: Callable[[int], bytes] = connected.recv
-        self.send: Callable[[bytes | bytearray], int] = connected.send
+        self.send: Callable[[Data], int] = connected.send
         self._socket, self._descriptor = connected, connected.fileno()
         self._loop = asyncio.get_running_loop()
         self._reader: weakref.ref[Callable[[], object]] | None = None
         """The event loop's read callback. Only the loop holds a strong reference: see `_reader_dropped`."""
         self._on_readable: Callable[[], object] | None = None
+
+    def send_room(self) -> int:
+        """See `Channel`. The kernel promises nothing."""
+        return 0
 
     def shutdown_write(self) -> None:
         """See `Channel`."""

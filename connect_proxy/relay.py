@@ -9,11 +9,11 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
-from connect_proxy.channels import Channel
+from connect_proxy.channels import Channel, Data
 from rpc.tls import Tls
 
 READ_SIZE = 65536
-"""Bytes that are read at once, and that are buffered while the other side is not connected yet."""
+"""Bytes that are read at once, unless the other side is sure to take more, and that are buffered until it connects."""
 _WOULD_BLOCK = (BlockingIOError, InterruptedError)
 
 
@@ -157,12 +157,14 @@ class Side:
         """Create the function that reads this side from now on. It is a hot path, so it only uses local names."""
         recv, tls = self._channel.recv, self.tls
         decrypt = tls.receive if tls is not None else None
-        send, other_tls = other._channel.send, other.tls
+        send, send_room, other_tls = other._channel.send, other._channel.send_room, other.tls
         encrypt = other_tls.object.write if other_tls is not None else None
+        size = 0
 
         def relay() -> None:
+            nonlocal size
             try:
-                chunk = payload = recv(READ_SIZE)
+                chunk = payload = recv(READ_SIZE if size < READ_SIZE else max(READ_SIZE, send_room()))
                 if decrypt is not None:
                     payload = decrypt(chunk)
             except OSError as error:

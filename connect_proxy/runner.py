@@ -38,6 +38,7 @@ async def run_proxy(
     `drain` is in seconds, `metrics` the address and port for Prometheus.
     """
     sys.unraisablehook = log_unraisable
+    _keep_freed_buffers()
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
@@ -51,6 +52,14 @@ async def run_proxy(
         return 1
     finally:
         await runner.close(drain)
+
+
+def _keep_freed_buffers() -> None:
+    """Make glibc keep up to 2 MB of free memory; otherwise each large chunk is relayed in pages fresh from the kernel.
+
+    It raises its thresholds to fit the largest block that was freed: see M_MMAP_THRESHOLD in mallopt(3).
+    """
+    bytes(1 << 20)
 
 
 def log_unraisable(error: "UnraisableHookArgs") -> None:

@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from connect_proxy.channels import Channel
+from connect_proxy.channels import Channel, Data
 from connect_proxy.identity import peer_uris
 from connect_proxy.relay import READ_SIZE
 from rpc import yamux
 from rpc.tls import Tls
-from rpc.yamux import Yamux, YamuxError
+from rpc.yamux import LARGE, Yamux, YamuxError
 
 _ALPN_PREFIX = "lictor-yamux"
 _SEND_BUFFER = 4 * READ_SIZE
@@ -66,9 +66,10 @@ class MuxStream:
         self.accepted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolved when the other proxy has accepted the stream, or with the OSError that ended it."""
         self._session, self._number = session, number
-        self._last_chunk = b""
-        """The data received last; `_inbox` has what came before that, if it was not read at once."""
+        self._arrived: Data = b""
+        """Data that is being handed to the reader, without a copy."""
         self._inbox = bytearray()
+        """Data that was not read at once."""
         self._consumed = 0
         """Bytes read since the last window update."""
         self._eof_received = self._eof_delivered = self._reset = False
@@ -79,15 +80,13 @@ class MuxStream:
         """Acknowledge the stream. The other proxy sends nothing until then, so it can still try another endpoint."""
         self._session.accept_stream(self._number)
 
-    def recv(self, limit: int) -> bytes:
+    def recv(self, limit: int) -> Data:
         """See `Channel`."""
-        data = self._last_chunk
-        if data or self._inbox:
-            if self._inbox or len(data) > limit:
-                self._inbox += data
-                data = bytes(self._inbox[:limit])
-                del self._inbox[:limit]
-            self._last_chunk = b""
+        data, self._arrived = self._arrived, b""
+        if self._inbox:
+            data = self._inbox[:limit]
+            del self._inbox[:limit]
+        if data:
             self._consumed += len(data)
             if self._consumed >= _WINDOW_UPDATE_THRESHOLD:
                 self._session.update_window(self._number, self._consumed)
@@ -100,11 +99,15 @@ class MuxStream:
             return b""
         raise BlockingIOError
 
-    def send(self, data: bytes | bytearray) -> int:
+    def send(self, data: Data) -> int:
         """See `Channel`."""
         if self._reset:
             raise ConnectionResetError("the other proxy has aborted the call")
         return self._session.send(self._number, data)
+
+    def send_room(self) -> int:
+        """See `Channel`."""
+        return self._session.send_room(self._number)
 
     def shutdown_write(self) -> None:
         """See `Channel`."""
@@ -127,7 +130,7 @@ class MuxStream:
 
     @property
     def _is_readable(self) -> bool:
-        return bool(self._last_chunk or self._inbox or self._reset or (self._eof_received and not self._eof_delivered))
+        return bool(self._inbox or self._reset or (self._eof_received and not self._eof_delivered))
 
     def _notify_reader(self) -> None:
         while self._on_readable is not None and self._is_readable:
@@ -140,15 +143,16 @@ class MuxStream:
         if not self.accepted.done():
             self.accepted.set_result(None)
 
-    def handle_data(self, data: bytes) -> None:
+    def handle_data(self, data: Data) -> None:
         """Handle data from the other side."""
-        if self._last_chunk:
-            self._inbox += self._last_chunk
-        self._last_chunk = data
-        if self._on_readable is not None:
-            self._on_readable()  # This usually reads everything.
-            if self._last_chunk or self._inbox:
-                self._notify_reader()
+        if self._on_readable is not None and not self._inbox:
+            self._arrived = data
+            self._on_readable()
+            if not self._arrived:
+                return
+            self._arrived = b""
+        self._inbox += data
+        self._notify_reader()
 
     def handle_eof(self) -> None:
         """Handle EOF from the other side."""
@@ -189,7 +193,7 @@ class Session:
         self._on_close: list[Callable[[], object]] = []
         self._channel, self._on_stream = channel, on_stream
         self._yamux = Yamux(
-            is_client=on_stream is None, max_window=_MAX_WINDOW, max_streams=_MAX_STREAMS, accepts_at_once=False
+            is_client=on_stream is None, max_window=_MAX_WINDOW, max_streams=_MAX_STREAMS, accepts_at_once=False, in_pieces=True
         )
         self._streams: dict[int, MuxStream] = {}
         self._unsent = bytearray()
@@ -269,7 +273,7 @@ class Session:
 
     # Called by streams
 
-    def send(self, number: int, data: bytes | bytearray) -> int:
+    def send(self, number: int, data: Data) -> int:
         """Queue as much data as fits, and return the number of bytes queued. Raises OSError."""
         if len(self._unsent) + len(self._yamux.out) > _SEND_BUFFER or (
             self._blocked_writers and number != self._next_writer
@@ -277,12 +281,27 @@ class Session:
             self._blocked_writers[number] = None
             raise BlockingIOError
         try:
+            if len(data) >= LARGE:
+                return self._send_large(number, data)
             count = self._yamux.send(number, data)
         except YamuxError as error:
             raise BrokenPipeError(str(error)) from None
         if not self._flushing:
             self._schedule_flush()
         return count
+
+    def _send_large(self, number: int, data: Data) -> int:
+        """Encrypt and send data at once: it gains nothing from a batch, for which it would have to be copied."""
+        count = self._yamux.send_header(number, len(data))
+        if count and not self._write(memoryview(data)[:count]):
+            self._loop.call_soon(self.close)  # Not now: it would call the stream in the middle of its `send`.
+        return count
+
+    def send_room(self, number: int) -> int:
+        """Return how much a stream may send in one piece; nothing is promised while streams wait for their turns."""
+        if self._unsent or self._blocked_writers:
+            return 0
+        return min(self._yamux.send_window(number), _SEND_BUFFER - len(self._yamux.out))
 
     def accept_stream(self, number: int) -> None:
         """Accept a stream that the other side has opened."""
@@ -311,7 +330,7 @@ class Session:
 
     def _receive(self) -> None:
         try:
-            chunk = self._channel.recv(READ_SIZE)
+            chunk = self._channel.recv(READ_SIZE + self._yamux.awaited)  # The rest of a frame is only one event.
             data = self.tls.receive(chunk)
         except (BlockingIOError, InterruptedError):
             return
@@ -397,25 +416,30 @@ class Session:
         self._flushing = False
         if self.closed:
             return
+        if not self._write() or len(self._unsent) > _MAX_SEND_BUFFER:
+            self.close()
+        elif self._blocked_writers:
+            self._wake_writers()
+
+    def _write(self, body: Data = b"") -> bool:
+        """Encrypt and send the queued frames and then `body`; False if the connection has failed. Calls no stream."""
         try:
             if self._yamux.out:
                 self.tls.send(self._yamux.out)
                 self._yamux.out.clear()
+            if body:
+                self.tls.send(body)
             data = self.tls.take_output()
             sent = self._channel.send(data) if data and not self._unsent else 0
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
-            self.close()
-            return
+            return False
         if sent != len(data):
             if not self._unsent:
                 self._channel.when_writable(self._resume_writing)
             self._unsent += memoryview(data)[sent:]
-            if len(self._unsent) > _MAX_SEND_BUFFER:
-                self.close()
-        elif self._blocked_writers:
-            self._wake_writers()
+        return True
 
     def _resume_writing(self) -> None:
         try:

@@ -228,7 +228,7 @@ class Session:
         if target is None:
             return
         if isinstance(event, yamux.Received):
-            target.on_data(event.data)
+            target.on_data(bytes(event.data))
         elif isinstance(event, yamux.HalfClosed):
             target.on_eof()
         elif isinstance(event, yamux.Writable):

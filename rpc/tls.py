@@ -54,7 +54,7 @@ class Tls:
             self.do_handshake(data)
             if not self.is_open:
                 return b""
-        plaintext, incoming = b"", self._incoming
+        records, incoming = [], self._incoming
         while incoming.pending:
             # Usually there is one record. Reading another one is expensive, as it raises an exception.
             try:
@@ -66,8 +66,8 @@ class Tls:
             if not record:
                 self.has_ended = True
                 break
-            plaintext = plaintext + record if plaintext else record
-        return plaintext
+            records.append(record)
+        return b"".join(records)
 
     def do_handshake(self, data: bytes) -> None:
         """Continue the handshake with `data`. Raises ssl.SSLError."""

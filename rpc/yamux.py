@@ -21,6 +21,8 @@ _HEADER = struct.Struct(">BBHII")
 _WORDS = struct.Struct(">III")
 """The header as three words; the first is 0 in a plain data frame."""
 MAX_STREAMS = 4096
+LARGE = 16 * 1024
+"""Bytes from which it pays to avoid a copy."""
 _LAST_STREAM = 0xFFFF_FFFF
 
 
@@ -44,7 +46,8 @@ class Received(Struct, frozen=True):
     """Data arrived on a stream; call `acknowledge` when it has been read."""
 
     stream: int
-    data: bytes
+    data: bytes | memoryview
+    """A view only with `Yamux.in_pieces`. It keeps all that `receive` was given in memory, so copy it to store it."""
 
 
 class HalfClosed(Struct, frozen=True):
@@ -103,11 +106,16 @@ class Yamux:
     """Maximum open streams; beyond it, the other side's new streams are reset."""
     accepts_at_once: bool = True
     """False if the other side's new streams wait for `accept`."""
+    in_pieces: bool = False
+    """True to report the data of a large frame as it arrives and without a copy, rather than when it is complete."""
 
     def __post_init__(self) -> None:
         self._next = 1 if self.is_client else 2
         self._streams: dict[int, _Stream] = {}
         self._buffer = bytearray()
+        self.awaited = 0
+        """Bytes that are still to come of a frame that is reported in pieces."""
+        self._awaited_stream = 0
         self.closed = False
         self.has_gone_away = False
         self.refuses_streams = False
@@ -148,6 +156,24 @@ class Yamux:
             self.out += _WORDS.pack(0, stream, count)
             self.out += data
         return count
+
+    def send_header(self, stream: int, size: int) -> int:
+        """Begin a frame of up to `size` bytes and return how many the window allows. Raises YamuxError.
+
+        The caller must send `out` and then that many bytes, before any other call. That saves the copy of `send`.
+        """
+        state = self._streams.get(stream)
+        if state is None or state.local_closed or self.closed:
+            raise YamuxError("stream closed")
+        if count := min(size, state.send_window, WINDOW):
+            state.send_window -= count
+            self.out += _WORDS.pack(0, stream, count)
+        return count
+
+    def send_window(self, stream: int) -> int:
+        """Return how many bytes a stream may send now."""
+        state = self._streams.get(stream)
+        return state.send_window if state is not None else 0
 
     def acknowledge(self, stream: int, count: int) -> None:
         """Record that the reader consumed `count` bytes; sends a window update once half of the window is due."""
@@ -196,6 +222,8 @@ class Yamux:
             buffer = self._buffer
         events: list[Event] = []
         position, end, streams = 0, len(buffer), self._streams
+        if self.awaited:
+            position = self._take_piece(buffer, 0, events)
         while end - position >= _HEADER.size:
             # Nearly all frames are data on a known stream, so these have a fast path.
             first, stream, length = _WORDS.unpack_from(buffer, position)
@@ -206,6 +234,11 @@ class Yamux:
                 and length <= state.receive_window
             ):
                 begin = position + _HEADER.size
+                if length >= LARGE and self.in_pieces:
+                    state.receive_window -= length
+                    self._awaited_stream, self.awaited = stream, length
+                    position = self._take_piece(buffer, begin, events)
+                    continue
                 if end - begin < length:
                     break
                 position = begin + length
@@ -231,6 +264,15 @@ class Yamux:
         else:
             self._buffer += data[position:]
         return events
+
+    def _take_piece(self, buffer: bytes | bytearray, begin: int, events: list[Event]) -> int:
+        """Report what `buffer` has of the awaited data, from `begin` on; returns where that ends."""
+        end = min(len(buffer), begin + self.awaited)
+        self.awaited -= end - begin
+        if end > begin and self._awaited_stream in self._streams:
+            piece = memoryview(buffer)[begin:end]
+            events.append(Received(self._awaited_stream, bytes(piece) if buffer is self._buffer else piece))
+        return end
 
     def _fail(self, reason: str) -> None:
         self.go_away(PROTOCOL_ERROR)
