@@ -30,6 +30,8 @@ HOSTED = 10
 """Services per host."""
 ADDED = 50
 """Upstreams added to a running sidecar, each a new cluster for Envoy."""
+LARGE = 1_000_000
+"""Bytes of a large response."""
 _GET = b"GET /100 HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
 
 
@@ -151,8 +153,13 @@ async def _dial(port: int, count: int) -> None:
         await asyncio.gather(*(some() for _ in range(DIALLERS)))
 
 
-async def costs(ways: Sequence[ProxyPath], turns: int, seconds: float, connections: int = 0) -> list[float]:
-    """Return both proxies' CPU microseconds per request, or per connection with `connections`; median of all rounds."""
+async def costs(
+    ways: Sequence[ProxyPath], turns: int, seconds: float, connections: int = 0, size: int = 100
+) -> list[float]:
+    """Return both proxies' CPU microseconds per response of `size` bytes, as the median of all rounds.
+
+    With `connections` they are per connection.
+    """
     found: list[list[float]] = [[] for _ in ways]
     for turn in range(turns + 1):
         for way, measured in zip(ways, found, strict=True):
@@ -161,7 +168,7 @@ async def costs(ways: Sequence[ProxyPath], turns: int, seconds: float, connectio
                 await _dial(way.port, connections)
                 done = connections // DIALLERS * DIALLERS
             else:
-                done = await drive(way.port, Workload(path="/100"), CLIENTS, seconds)
+                done = await drive(way.port, Workload(path=f"/{size}"), CLIENTS, seconds)
             if turn:  # The first round is a warm-up.
                 measured.append((sum(map(precise_cpu_seconds, way.pids)) - before) / done * 1e6)
     return [statistics.median(one) for one in found]
@@ -270,8 +277,12 @@ async def table(turns: int, seconds: float, connections: int, rounds: int, servi
             figures.append(
                 figure(f"{name} request through two Envoys", values, "as Consul has them" if theirs else "", same)
             )
-        for name, count, goal in (("request", 0, "below both"), ("new connection", connections, "near theirs")):
-            values = await costs([light, ours.tcp, *others], turns, seconds, count)
+        for name, count, size, goal in (
+            ("request", 0, 100, "below both"),
+            ("response of 1 MB", 0, LARGE, "at most haproxy's"),
+            ("new connection", connections, 100, "near theirs"),
+        ):
+            values = await costs([light, ours.tcp, *others], turns, seconds, count, size)
             for label, value in zip(("Envoy", "haproxy"), values[1:], strict=False):
                 figures.append(Figure(f"TCP {name} through two built-in proxies", values[0], "us", value, label, goal))
         for name, way in (("built-in proxy", light), ("Envoy", ours.http)):

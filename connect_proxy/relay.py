@@ -138,7 +138,7 @@ class Side:
         if not chunk or (self.tls is not None and self.tls.has_ended):
             self._handle_eof(chunk)
 
-    def _process_received(self, chunk: bytes) -> None:
+    def _process_received(self, chunk: Data) -> None:
         if self.tls is not None:
             try:
                 chunk = self.tls.receive(chunk)
@@ -234,7 +234,7 @@ class Side:
         if sent != len(data):
             self._queue_unsent(data, sent)
 
-    def _queue_unsent(self, data: bytes, sent: int) -> None:
+    def _queue_unsent(self, data: Data, sent: int) -> None:
         """Queue the unsent part until the kernel accepts more."""
         if not self._unsent:
             self._channel.when_writable(self._on_writable)
@@ -242,7 +242,7 @@ class Side:
                 self._other._pause_reading()
         self._unsent += memoryview(data)[sent:]
 
-    def _handle_eof(self, chunk: bytes) -> None:
+    def _handle_eof(self, chunk: Data) -> None:
         """Handle EOF from this side: forward it to the other side, which may still respond."""
         if not self._reads_to_close and not self._write_closed:
             self._pause_reading()

@@ -17,7 +17,7 @@ from connect_proxy.channels import Channel, Data
 from connect_proxy.identity import peer_uris
 from connect_proxy.relay import READ_SIZE
 from rpc import yamux
-from rpc.tls import Tls
+from rpc.tls import MAX_RECORD, Tls
 from rpc.yamux import LARGE, Yamux, YamuxError
 
 _ALPN_PREFIX = "lictor-yamux"
@@ -33,6 +33,8 @@ _WINDOW_UPDATE_THRESHOLD = 32 << 10
 """Bytes consumed before the window is updated. The other side may have sent eight times that much meanwhile."""
 _MAX_WINDOW = 2 << 20
 """Bytes that a stream may send before its other end has consumed them."""
+_PLAINTEXT = memoryview(bytearray(READ_SIZE + yamux.WINDOW + MAX_RECORD))
+"""Where all sessions decrypt large chunks. No part of it may be kept beyond the callback that has filled it."""
 
 
 def alpn_offers(protocols: Sequence[str]) -> tuple[str, ...]:
@@ -55,6 +57,11 @@ def negotiated_alpn(tls: Tls) -> NegotiatedAlpn:
     if protocol is None or not protocol.startswith(_ALPN_PREFIX):
         return NegotiatedAlpn(False, protocol)
     return NegotiatedAlpn(True, protocol.removeprefix(_ALPN_PREFIX).removeprefix("/") or None)
+
+
+def _own_data(event: yamux.Event) -> yamux.Event:
+    """Return an event that can be handled later: its data is no view of `_PLAINTEXT`."""
+    return yamux.Received(event.stream, bytes(event.data)) if isinstance(event, yamux.Received) else event
 
 
 class MuxStream:
@@ -193,7 +200,11 @@ class Session:
         self._on_close: list[Callable[[], object]] = []
         self._channel, self._on_stream = channel, on_stream
         self._yamux = Yamux(
-            is_client=on_stream is None, max_window=_MAX_WINDOW, max_streams=_MAX_STREAMS, accepts_at_once=False, in_pieces=True
+            is_client=on_stream is None,
+            max_window=_MAX_WINDOW,
+            max_streams=_MAX_STREAMS,
+            accepts_at_once=False,
+            in_pieces=True,
         )
         self._streams: dict[int, MuxStream] = {}
         self._unsent = bytearray()
@@ -331,7 +342,7 @@ class Session:
     def _receive(self) -> None:
         try:
             chunk = self._channel.recv(READ_SIZE + self._yamux.awaited)  # The rest of a frame is only one event.
-            data = self.tls.receive(chunk)
+            data = self.tls.receive(chunk) if len(chunk) < LARGE else self.tls.receive_into(chunk, _PLAINTEXT)
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
@@ -342,7 +353,7 @@ class Session:
         if not chunk or (self.tls.has_ended and not self._has_backlog):
             self.close()
 
-    def _process(self, data: bytes) -> None:
+    def _process(self, data: bytes | memoryview) -> None:
         try:
             events = self._yamux.receive(data)
         except YamuxError:
@@ -358,6 +369,7 @@ class Session:
             if not self._has_backlog:
                 self._has_backlog = True
                 self._channel.when_readable(None)
+                events = [_own_data(event) for event in events]
             self._loop.call_soon(self._handle, events[_EVENTS_PER_TURN:])
             events = events[:_EVENTS_PER_TURN]
         elif self._has_backlog:
@@ -375,7 +387,8 @@ class Session:
                 self._dispatch(streams[event.stream], event)
         if self._yamux.out:
             self._schedule_flush()
-        self._close_if_done()
+        if not streams:
+            self._close_if_done()
 
     def _add_stream(self, number: int) -> None:
         if self._on_stream is None or self.closed:

@@ -19,7 +19,7 @@ from model.go.errors import accept_text, format_address
 
 log = logging.getLogger("lictor.tls")
 
-_MAX_RECORD = 16 << 10
+MAX_RECORD = 16 << 10
 """Maximum size of a record, and thus of one read; a larger buffer would be wasted."""
 
 
@@ -45,20 +45,20 @@ class Tls:
         """True once the other side has sent close_notify."""
         self._closed = False
 
-    def receive(self, data: bytes) -> bytes:
+    def receive(self, data: bytes | bytearray | memoryview) -> bytes:
         """Process bytes from the connection; return their plaintext. Raises ssl.SSLError for invalid TLS."""
         if self.has_ended:
             return b""  # Data after close_notify is ignored.
         self._incoming.write(data)
         if not self.is_open:
-            self.do_handshake(data)
+            self.do_handshake(bytes(data))
             if not self.is_open:
                 return b""
         records, incoming = [], self._incoming
         while incoming.pending:
             # Usually there is one record. Reading another one is expensive, as it raises an exception.
             try:
-                record = self._read(_MAX_RECORD)
+                record = self._read(MAX_RECORD)
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLZeroReturnError:
@@ -68,6 +68,26 @@ class Tls:
                 break
             records.append(record)
         return b"".join(records)
+
+    def receive_into(self, data: bytes | bytearray | memoryview, buffer: memoryview) -> memoryview:
+        """Like `receive` after the handshake, but without joining the records: returns the filled part of `buffer`.
+
+        `buffer` must be longer than `data` by `MAX_RECORD`, since `data` may complete a record that began earlier.
+        """
+        size, incoming = 0, self._incoming
+        read: Callable[[int, Any], Any] = self._read  # With a buffer it returns a count, which its stub does not say.
+        if not self.has_ended:
+            incoming.write(data)
+        try:
+            while incoming.pending and not self.has_ended:
+                count = read(MAX_RECORD, buffer[size:])
+                size += count
+                self.has_ended = not count
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLZeroReturnError:
+            self.has_ended = True
+        return buffer[:size]
 
     def do_handshake(self, data: bytes) -> None:
         """Continue the handshake with `data`. Raises ssl.SSLError."""

@@ -47,7 +47,7 @@ class Received(Struct, frozen=True):
 
     stream: int
     data: bytes | memoryview
-    """A view only with `Yamux.in_pieces`. It keeps all that `receive` was given in memory, so copy it to store it."""
+    """A view only with `Yamux.in_pieces`. It is part of what `receive` was given, so copy it to keep it."""
 
 
 class HalfClosed(Struct, frozen=True):
@@ -214,9 +214,9 @@ class Yamux:
         if state.local_closed and state.remote_closed:
             self._streams.pop(number, None)
 
-    def receive(self, data: bytes) -> list[Event]:
+    def receive(self, data: bytes | memoryview) -> list[Event]:
         """Process bytes. Raises YamuxError when they break the protocol; `out` then holds a last go-away."""
-        buffer: bytes | bytearray = data
+        buffer: bytes | bytearray | memoryview = data
         if self._buffer:
             self._buffer += data
             buffer = self._buffer
@@ -261,11 +261,11 @@ class Yamux:
             self._on_frame(kind, flags, stream, length, body, events)
         if buffer is self._buffer:
             del self._buffer[:position]
-        else:
+        elif position < end:
             self._buffer += data[position:]
         return events
 
-    def _take_piece(self, buffer: bytes | bytearray, begin: int, events: list[Event]) -> int:
+    def _take_piece(self, buffer: bytes | bytearray | memoryview, begin: int, events: list[Event]) -> int:
         """Report what `buffer` has of the awaited data, from `begin` on; returns where that ends."""
         end = min(len(buffer), begin + self.awaited)
         self.awaited -= end - begin

@@ -16,7 +16,7 @@ from connect_proxy import identity
 from connect_proxy.channels import SocketChannel
 from connect_proxy.relay import READ_SIZE, Side
 from connect_proxy.session import MuxStream, Session
-from rpc.tls import Tls
+from rpc.tls import MAX_RECORD, Tls
 from tests.connect_proxy.mesh import Authority
 
 Ends = tuple[socket.socket, socket.socket]
@@ -102,6 +102,24 @@ def test_both_directions_arrive_intact_and_close_independently(run: Run, version
         assert heard == there and answered == back
 
     run(exchange())
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.parametrize("size", [1, MAX_RECORD, 100_000])
+def test_records_are_decrypted_into_a_buffer_until_the_other_side_closes(version: ssl.TLSVersion, size: int) -> None:
+    authority = Authority()
+    leaf, roots = authority.leaf("web"), [authority.pem]
+    context = identity.client_context(leaf, roots)
+    context.maximum_version = version
+    near, far = Tls(context, False), Tls(identity.server_context(leaf, roots), True)
+    while not (near.is_open and far.is_open):
+        near.receive(far.take_output())
+        far.receive(near.take_output())
+    near.send(data := random.Random(1).randbytes(MAX_RECORD + 1000))
+    near.send_close_notify()
+    wire, buffer = near.take_output() + b"ignored", memoryview(bytearray(size + MAX_RECORD))
+    pieces = [bytes(far.receive_into(wire[at : at + size], buffer)) for at in range(0, len(wire), size)]
+    assert b"".join(pieces) == data and far.has_ended
 
 
 @on_both_loops

@@ -16,13 +16,13 @@ import pytest
 import uvloop
 
 from connect_proxy import session_pool
-from connect_proxy.channels import SocketChannel
+from connect_proxy.channels import Data, SocketChannel
 from connect_proxy.listeners import ProxyListener
-from connect_proxy.relay import READ_SIZE
-from connect_proxy.session import MuxStream, Session, alpn_offers
+from connect_proxy.relay import READ_SIZE, Side
+from connect_proxy.session import _PLAINTEXT, MuxStream, Session, alpn_offers
 from mesh.snapshot.parts import Cluster, Endpoint
 from rpc.tls import Tls
-from rpc.yamux import Yamux
+from rpc.yamux import WINDOW, Yamux
 from tests.connect_proxy.mesh import Mesh
 
 
@@ -243,12 +243,19 @@ class _Clear:
 
     def __init__(self) -> None:
         self._out = bytearray()
+        self.last_sent: object = None
+        """The object in whose memory the last data was."""
 
     def receive(self, data: bytes) -> bytes:
         return data
 
-    def send(self, data: bytes) -> None:
+    def receive_into(self, data: bytes, buffer: memoryview) -> memoryview:
+        buffer[: len(data)] = data
+        return buffer[: len(data)]
+
+    def send(self, data: Data) -> None:
         self._out += data
+        self.last_sent = memoryview(data).obj
 
     def take_output(self) -> bytes:
         said = bytes(self._out)
@@ -265,17 +272,22 @@ class _Narrow:
         self.room = 0
         self.closed = False
         self.said = b""
+        self.taken = bytearray()
         self.readable: Callable[[], object] | None = None
         self.writable: Callable[[], object] | None = None
 
-    def recv(self, _: int) -> bytes:
-        return self.said
+    def recv(self, limit: int) -> bytes:
+        return self.said[:limit]
 
-    def send(self, data: bytes | bytearray) -> int:
+    def send_room(self) -> int:
+        return 0
+
+    def send(self, data: Data) -> int:
         if not self.room:
             raise BlockingIOError
         count = min(len(data), self.room)
         self.room -= count
+        self.taken += data[:count]
         return count
 
     def shutdown_write(self) -> None:
@@ -317,6 +329,121 @@ async def test_all_calls_get_their_share_of_a_slow_connection() -> None:
             channel.writable()
     assert max(sent.values()) <= 2 * min(sent.values())
     session.close()
+
+
+def _opened_by(peer: Yamux, channel: _Narrow, session: Session, count: int, window: int = 0) -> list[MuxStream]:
+    """Return streams of a new session that `peer` knows of; it lets each send `window` bytes more than at first."""
+    streams = [session.open_stream() for _ in range(count)]
+    channel.room = 1 << 40
+    session._flush()
+    peer.receive(bytes(channel.taken))
+    channel.taken.clear()
+    for stream in streams * bool(window):
+        peer.acknowledge(stream._number, window)
+    _deliver(peer, channel, session)
+    return streams
+
+
+def _deliver(peer: Yamux, channel: _Narrow, session: Session) -> None:
+    """Let a session read what `peer` has sent, in one chunk."""
+    channel.said = bytes(peer.out)
+    peer.out.clear()
+    session._receive()
+
+
+@pytest.mark.parametrize(
+    ("room", "limit"), [(1 << 40, 4 * WINDOW), (48 << 10, WINDOW + 6 * READ_SIZE)], ids=["fast", "slow"]
+)
+async def test_a_small_call_waits_for_one_turn_of_each_large_one(room: int, limit: int) -> None:
+    """A turn is a frame on a connection that takes everything, and one read behind the send buffer on a slow one."""
+    channel, peer = _Narrow(), Yamux(is_client=False)
+    session = Session(channel, cast(Tls, _Clear()))
+    streams = _opened_by(peer, channel, session, 5, window=1 << 30)
+    *large, small = sources = [_Narrow() for _ in streams]
+    for source, stream in zip(sources, streams, strict=True):
+        source.said = b"small" if source is small else bytes(4 * WINDOW)
+        Side(source).join(Side(stream))
+
+    async def run_once(*ready: _Narrow) -> None:
+        channel.room = room
+        for callback in (channel.writable, *(source.readable for source in ready)):
+            if callback is not None:
+                callback()
+        await asyncio.sleep(0)
+
+    for _ in range(3):
+        await run_once(*large)
+    for _ in range(4):
+        channel.taken.clear()
+        await run_once(*large, small)
+        while (ahead := channel.taken.find(b"small")) < 0 and len(channel.taken) <= 2 * limit:
+            await run_once(*large)
+        assert limit // 4 < ahead <= limit + 1000  # And some headers.
+    session.close()
+
+
+async def test_a_call_is_read_in_large_chunks_only_as_far_as_its_window_goes() -> None:
+    """Otherwise each call that is not read would hold more memory."""
+    channel, source = _Narrow(), _Narrow()
+    session = Session(channel, cast(Tls, _Clear()))
+    (stream,) = _opened_by(Yamux(is_client=False), channel, session, 1)
+    source.said = bytes(4 * WINDOW)
+    side, reads = Side(source), []
+    side.join(Side(stream))
+    while source.readable is not None:
+        source.readable()
+        reads.append(side.received - sum(reads))
+    assert reads == [READ_SIZE, WINDOW - READ_SIZE, READ_SIZE]
+    session.close()
+
+
+async def test_large_data_is_not_copied_between_tls_and_a_call() -> None:
+    channel, peer, tls = _Narrow(), Yamux(is_client=False), _Clear()
+    session = Session(channel, cast(Tls, tls))
+    (stream,) = _opened_by(peer, channel, session, 1)
+    data = bytes(READ_SIZE)
+    assert stream.send(data) == len(data) and tls.last_sent is data
+    owners = []
+    stream.when_readable(lambda: owners.append(memoryview(stream.recv(READ_SIZE)).obj))
+    peer.send(stream._number, bytes(WINDOW))
+    _deliver(peer, channel, session)
+    assert len(owners) == 1 and owners[0] is _PLAINTEXT.obj
+    stream.close()
+    session.close()
+
+
+@pytest.mark.parametrize("frames", [0, 300], ids=["unread", "behind a backlog"])
+async def test_data_that_waits_is_not_overwritten_by_another_session(frames: int) -> None:
+    calls = {}
+    for letter in b"a", b"b":
+        channel, peer = _Narrow(), Yamux(is_client=False)
+        session = Session(channel, cast(Tls, _Clear()))
+        (stream,) = _opened_by(peer, channel, session, 1)
+        for size in (*[1] * frames, 50_000):
+            peer.send(stream._number, letter * size)
+        calls[letter] = channel, peer, session, stream
+    for channel, peer, session, _ in calls.values():
+        _deliver(peer, channel, session)
+        channel.said = b""
+    for _ in range(5):
+        await asyncio.sleep(0)
+    for letter, (_, _, session, stream) in calls.items():
+        assert stream.recv(READ_SIZE) == letter * (frames + 50_000)
+        session.close()
+
+
+async def test_a_connection_that_fails_during_a_large_write_resets_its_calls() -> None:
+    ours, theirs = socket.socketpair()
+    session = Session(SocketChannel(ours), cast(Tls, _Clear()))
+    stream = session.open_stream()
+    await asyncio.sleep(0)
+    theirs.shutdown(socket.SHUT_RD)
+    stream.send(bytes(READ_SIZE))
+    assert not session.closed, "not while the caller is in the middle of its write"
+    await asyncio.sleep(0)
+    with pytest.raises(ConnectionResetError):
+        stream.send(b"more")
+    theirs.close()
 
 
 async def test_a_peer_that_never_reads_its_replies_is_disconnected() -> None:

@@ -83,6 +83,47 @@ def test_no_byte_is_lost_and_no_window_is_overrun(sizes: list[int], reads: int) 
     assert bytes(got) == wanted
 
 
+@settings(deadline=None, max_examples=50)
+@given(
+    st.lists(st.tuples(st.sampled_from((1, 3, 5)), st.sampled_from((1, yamux.LARGE, 20_000))), max_size=10),
+    st.lists(st.sampled_from((1, 5, 12, 13, yamux.LARGE, yamux.LARGE + 12, 50_000)), max_size=20),
+)
+def test_frames_in_pieces_carry_the_same_data(frames: list[tuple[int, int]], reads: list[int]) -> None:
+    """Stream 5 is reset as soon as it has some data, perhaps in the middle of a frame."""
+    client, server = Yamux(True), Yamux(False, in_pieces=True)
+    sent, got = {client.open(): b"" for _ in range(3)}, dict.fromkeys((1, 3, 5), b"")
+    for index, (stream, size) in enumerate(frames):
+        sent[stream] += (data := bytes([index]) * size)
+        client.send(stream, data)
+    for size in (*reads, len(client.out)):
+        was_reset = bool(got[5])
+        for event in server.receive(memoryview(client.out[:size])):
+            if isinstance(event, yamux.Received):
+                assert event.data and not (event.stream == 5 and was_reset)
+                got[event.stream] += event.data
+        del client.out[:size]
+        if got[5]:
+            server.reset(5)
+    assert (got[1], got[3], server.awaited) == (sent[1], sent[3], 0) and sent[5].startswith(got[5])
+
+
+def test_a_frame_in_pieces_must_fit_the_window() -> None:
+    client, server = Yamux(True), Yamux(False, in_pieces=True)
+    client.send(client.open(), bytes(yamux.WINDOW))
+    with pytest.raises(YamuxError, match="more data than the window allows"):
+        server.receive(bytes(client.out + client.out[12:]))
+
+
+def test_no_frame_is_larger_than_the_first_window() -> None:
+    """The other side would end the session, however much its window has grown."""
+    client, server = Yamux(True), Yamux(False)
+    stream = client.open()
+    server.receive(bytes(client.out))
+    server.acknowledge(stream, yamux.WINDOW + 5)
+    client.receive(bytes(server.out))
+    assert [client.send_header(stream, 1 << 20) for _ in range(4)] == [yamux.WINDOW, yamux.WINDOW, 5, 0]
+
+
 @pytest.mark.parametrize(
     "frame",
     [

@@ -17,4 +17,4 @@ async def test_sidecars_are_measured() -> None:
     if not find_envoy():
         lacking("needs lictor[envoy]")
     figures = await sidecars.table(1, 1, 4, 1, 2)
-    assert len(figures) >= 9 and all(figure.value > 0 for figure in figures)
+    assert len(figures) >= 10 and all(figure.value > 0 for figure in figures)

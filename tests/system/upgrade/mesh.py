@@ -1,5 +1,7 @@
 """Two services with built-in proxies at one agent: `caller` calls `echo`, and keeps doing so while agents change."""
 
+import random
+import socket
 import socketserver
 import ssl
 import subprocess
@@ -53,6 +55,17 @@ class Mesh:
     def call(self) -> None:
         """Make a call. Raises AssertionError when it is refused."""
         call(self.port)
+
+    def call_with_large_data(self) -> None:
+        """Make a call whose frames and windows reach their largest sizes. Raises AssertionError when data is lost."""
+        data = random.Random(1).randbytes(5_000_000)
+        with socket.create_connection(("127.0.0.1", self.port), timeout=60) as connection:
+            sender = threading.Thread(target=connection.sendall, args=(data,))
+            sender.start()
+            with connection.makefile("rb") as received:
+                is_intact = received.read(len(data)) == data
+            sender.join()
+        assert is_intact
 
     def is_open(self) -> bool:
         """Whether calls get through."""

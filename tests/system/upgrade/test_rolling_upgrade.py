@@ -103,6 +103,7 @@ def mix_proxies(services: Mesh, old: tuple[str, ...], new: tuple[str, ...]) -> N
     for name, version in (("caller", new), ("echo", new), ("caller", old)):
         services.run_proxy(name, version)
         services.intend("allow")
+        services.call_with_large_data()
         services.intend("deny")
     services.intend("allow")
 
