@@ -11,7 +11,7 @@ import uvloop
 from benchmarks.support.measure import LOST, print_table
 
 NAMES = (
-    *("consensus", "datacenter", "dns", "envoys", "failover", "gossip", "growth", "http", "namespaces"),
+    *("busy", "consensus", "datacenter", "dns", "envoys", "failover", "gossip", "growth", "http", "namespaces"),
     *("overhead", "pages", "pods", "quick", "rest", "sidecars", "storage", "trouble", "watchers"),
 )
 """Modules of this package with a coroutine `run(full: bool) -> list[Figure]`."""

@@ -29,6 +29,8 @@ from benchmarks.support.measure import Figure, alternate, free_ports, precise_cp
 SOCKETS = 16
 SERVICES = {"api": 10, "web": 100}
 """The number of instances of each service."""
+ROUND_SECONDS = 0.3
+"""The CPU time to which a round is shortened: some counterparts take milliseconds for a response."""
 _NUMBER = b"########"
 """A placeholder in a query, replaced with a unique number."""
 _numbers = itertools.count()
@@ -165,7 +167,7 @@ async def run(full: bool) -> list[Figure]:
 
 
 async def table(turns: int, total: int) -> list[Figure]:
-    """Return the medians over `turns` rounds of `total` queries each: one line per row and counterpart."""
+    """Return the medians over `turns` rounds of up to `total` queries: one line per row and counterpart."""
     with contextlib.ExitStack() as stack:
         folder, (port,) = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lictor-bench-"))), free_ports(1)
         server, client = _agents(stack.enter_context(running(LictorCluster(1, 1))))
@@ -181,11 +183,15 @@ async def table(turns: int, total: int) -> list[Figure]:
             pairs.append((client, echo))
         everybody, figures = list(dict.fromkeys(itertools.chain(*pairs))), []
         for row in ROWS:
+            measures = []
             for each in everybody:
                 if each is not echo and bool(count_answers(each.port, row.packet)) != row.has_answers:
                     raise RuntimeError(f"{each.label} gives a wrong response: {row.name}")
-                await cost(each, row.packet, total // 4)
-            results = await alternate([partial(cost, each, row.packet, total) for each in everybody], turns)
+                affordable = int(ROUND_SECONDS * 1e6 / max(1, await cost(each, row.packet, 4 * SOCKETS)))
+                count = min(total, max(4 * SOCKETS, affordable))
+                await cost(each, row.packet, count // 4)
+                measures.append(partial(cost, each, row.packet, count))
+            results = await alternate(measures, turns)
             costs = dict(zip(everybody, map(statistics.median, results), strict=True))
             for ours, theirs in pairs:
                 name = f"{'server' if ours is server else 'client'}: {row.name}"

@@ -18,6 +18,7 @@ from dnslib import DNSRecord
 from benchmarks import http, rest, watchers
 from benchmarks.consensus import MANY, Writer
 from benchmarks.support.clusters import LictorCluster, eventually, running
+from benchmarks.support.fleet import Fleet, Size, every, fleet_in, secured
 from benchmarks.support.http_load import load
 from benchmarks.support.measure import LOST, Figure, alternate, precise_cpu_seconds
 from benchmarks.support.workload import Workload
@@ -59,6 +60,12 @@ async def _wake(server: LictorCluster, count: int) -> float:
         return (await watchers.wake_once(server, connections)).waking / count * 1e6
 
 
+async def _change(fleet: Fleet, total: int) -> float:
+    before = sum(fleet.cpu_seconds())
+    await every(50, fleet.flap, total)
+    return (sum(fleet.cpu_seconds()) - before) / total * 1e6
+
+
 def _list_measures(one: LictorCluster, three: LictorCluster) -> dict[str, Measure]:
     """Return the rows for a single server and for three. Registrations are last: their sync goes on afterwards."""
     http.fill(one.http[0], keys=100)
@@ -98,9 +105,25 @@ async def compare(name: str, measures: Sequence[Measure], turns: int, release: s
     return compare_figures(name, theirs * ratio, theirs, "us", release)
 
 
+async def compare_busy(
+    programs: Sequence[Sequence[str]], turns: int, release: str, prepare: Callable[[LictorCluster], None]
+) -> Figure:
+    """Return the first row of `busy` at a fifth of its size, as the CPU time of both agents for each change."""
+    async with contextlib.AsyncExitStack() as stack:
+        clusters = [stack.enter_context(secured(LictorCluster(1, 1, command))) for command in programs]
+        prepare(clusters[0])
+        measures = []
+        for cluster in clusters:
+            fleet = await stack.enter_async_context(fleet_in(cluster, Size(services=20)))
+            await stack.enter_async_context(fleet.playing([*fleet.listeners("scrape"), *fleet.listeners("templates")]))
+            measures.append(partial(_change, fleet, 20))
+        return await compare("an instance changes among 80 watchers, both agents", measures, turns, release)
+
+
 async def run(full: bool, prepare: Callable[[LictorCluster], None] = lambda cluster: None) -> list[Figure]:
     """Return the results; `full` runs three times as many rounds. `prepare` fills each cluster of this tree."""
     commit, release = list(RELEASES.items())[-1]
+    turns = 30 if full else 10
     programs = (LictorCluster.program, program(checkout(commit)))
     with contextlib.ExitStack() as stack:
 
@@ -117,6 +140,7 @@ async def run(full: bool, prepare: Callable[[LictorCluster], None] = lambda clus
             eventually(cluster.is_healthy, "passing checks")
         for cluster in resting:
             cluster.begin()
-        figures = [await compare(name, (ours[name], theirs[name]), 30 if full else 10, release) for name in ours]
+        figures = [await compare(name, (ours[name], theirs[name]), turns, release) for name in ours]
         rows = zip(rest.ROWS, *(cluster.end() for cluster in resting), strict=True)
-        return figures + [compare_figures(name, new, old, unit, release) for (name, unit, _), new, old in rows]
+        figures += [compare_figures(name, new, old, unit, release) for (name, unit, _), new, old in rows]
+    return [*figures, await compare_busy(programs, turns, release, prepare)]

@@ -177,6 +177,11 @@ class LictorCluster(Cluster):
         """Return the command line of the agent, with its configuration file."""
         return [*self.program, "agent", f"-config-file={self.folder / f'{member}.json'}"]
 
+    def configure(self, member: int, **settings: Any) -> None:
+        """Replace keys in the configuration of one member, before it starts."""
+        path = self.folder / f"{member}.json"
+        path.write_text(json.dumps(json.loads(path.read_text()) | settings))
+
     def data(self, member: int) -> Path:
         """A member's data directory."""
         return self.folder / f"data{member}"

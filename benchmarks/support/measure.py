@@ -1,5 +1,6 @@
 """Shared by all benchmarks: figures with a counterpart and a goal, and the resource usage of processes."""
 
+import contextlib
 import os
 import random
 import socket
@@ -57,6 +58,20 @@ def precise_cpu_seconds(pid: int) -> float:
         for path in Path(f"/proc/{member}/task").glob("*/schedstat"):
             total += int(path.read_text().split()[0])
     return total / 1e9
+
+
+def cpu_with_ended_children(pid: int) -> float:
+    """Return `precise_cpu_seconds` and the time of the children that have ended, such as those of long reads."""
+
+    def ended() -> int:
+        return sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]))
+
+    while True:
+        ticks = ended()
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # A child or a thread has ended meanwhile.
+            seconds = precise_cpu_seconds(pid)
+            if ended() == ticks:
+                return seconds + ticks / TICKS
 
 
 def resident_bytes(pid: int) -> int:
