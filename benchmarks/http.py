@@ -13,7 +13,15 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from benchmarks.support.clusters import Cluster, ConsulCluster, LictorCluster, eventually, request, running
+from benchmarks.support.clusters import (
+    MAX_CONNECTIONS,
+    Cluster,
+    ConsulCluster,
+    LictorCluster,
+    eventually,
+    request,
+    running,
+)
 from benchmarks.support.measure import Figure, alternate, free_ports, precise_cpu_seconds, resident_bytes
 from benchmarks.support.workload import Workload, drive, has_wrk
 
@@ -21,7 +29,7 @@ HALF = "half of Consul's"
 TENTH = "a tenth of Consul's"
 BELOW = "below Consul's"
 INSTANCES = 5000
-LIMITS = {"limits": {"http_max_conns_per_client": 1_000_000}}
+LIMITS = {"limits": {"http_max_conns_per_client": MAX_CONNECTIONS}}
 
 
 class Row(NamedTuple):

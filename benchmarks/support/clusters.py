@@ -11,6 +11,7 @@ import http.client
 import json
 import os
 import re
+import resource
 import shutil
 import signal
 import subprocess
@@ -24,6 +25,8 @@ from typing import Any, TypeVar
 from benchmarks.support.measure import free_ports
 
 START_SECONDS = 60.0
+MAX_CONNECTIONS = min(1_000_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] - 100)
+"""For `http_max_conns_per_client`. Consul does not start if that comes too near to its limit on open files."""
 C = TypeVar("C", bound="Cluster")
 
 
@@ -207,7 +210,7 @@ class LictorCluster(Cluster):
             return ports[0] + 1 if len(named) == 1 and ports and ports[0] in living else None
 
         try:
-            found: int = eventually(agreed, "a leader of lictor")
+            found: int = eventually(agreed, f"a leader of {self.name}")
         except RuntimeError as error:
             raise RuntimeError(f"{error}\n{self._views()}\n{self.log_tail()}") from None
         return found - 1

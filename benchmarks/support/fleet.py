@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import aiohttp
 
-from benchmarks.support.clusters import LictorCluster, eventually, request, running
+from benchmarks.support.clusters import MAX_CONNECTIONS, LictorCluster, eventually, request, running
 from benchmarks.support.measure import cpu_with_ended_children
 
 SERVER, CLIENT = 0, 1
@@ -65,7 +65,7 @@ def secured(cluster: LictorCluster) -> Iterator[LictorCluster]:
                 member,
                 encrypt=key,
                 retry_interval="1s",
-                limits={"http_max_conns_per_client": 1_000_000},
+                limits={"http_max_conns_per_client": MAX_CONNECTIONS},
                 acl={"enabled": True, "default_policy": "deny", "tokens": tokens},
                 tls={"internal_rpc": files | checks},
             )
