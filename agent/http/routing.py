@@ -81,6 +81,11 @@ class ApiResponse:
         self.headers = dict(headers) if headers else {}
         self.stream: Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[None]] | None = None
 
+    @property
+    def size(self) -> int:
+        """The length of the body."""
+        return len(self.body)
+
 
 def rpc_error(error: RpcError) -> ApiResponse:
     """Return Consul's response to a failed call."""
@@ -284,6 +289,11 @@ class ApiRequest:
     def wants_cached(self) -> bool:
         """Whether `?cached` is present, with any value, and the agent may answer from its cache."""
         return self.has("cached") and self.agent.config.http.use_cache
+
+    @property
+    def limits_age(self) -> bool:
+        """Whether `consistency` has found a maximum age for a stale read."""
+        return self._max_stale is not None
 
     @property
     def consistency_mode(self) -> str:
