@@ -31,8 +31,8 @@ _EVENTS_PER_TURN = 100
 """Events handled before yielding to the event loop: a hostile chunk may hold thousands of them."""
 _WINDOW_UPDATE_THRESHOLD = 32 << 10
 """Bytes consumed before the window is updated. The other side may have sent eight times that much meanwhile."""
-_MAX_WINDOW = 2 << 20
-"""Bytes that a stream may send before its other end has consumed them."""
+_MAX_WINDOW = (2 << 20) - yamux.WINDOW
+"""Bytes that a stream may send before its other end has consumed them. With a frame that waits for a socket, 2 MB."""
 _PLAINTEXT = memoryview(bytearray(READ_SIZE + yamux.WINDOW + MAX_RECORD))
 """Where all sessions decrypt large chunks. No part of it may be kept beyond the callback that has filled it."""
 
