@@ -9,11 +9,11 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
-from connect_proxy.channels import Channel
+from connect_proxy.channels import Channel, Data
 from rpc.tls import Tls
 
 READ_SIZE = 65536
-"""Bytes that are read at once, and that are buffered while the other side is not connected yet."""
+"""Bytes that are read at once, unless the other side is sure to take more, and that are buffered until it connects."""
 _WOULD_BLOCK = (BlockingIOError, InterruptedError)
 
 
@@ -138,7 +138,7 @@ class Side:
         if not chunk or (self.tls is not None and self.tls.has_ended):
             self._handle_eof(chunk)
 
-    def _process_received(self, chunk: bytes) -> None:
+    def _process_received(self, chunk: Data) -> None:
         if self.tls is not None:
             try:
                 chunk = self.tls.receive(chunk)
@@ -157,12 +157,14 @@ class Side:
         """Create the function that reads this side from now on. It is a hot path, so it only uses local names."""
         recv, tls = self._channel.recv, self.tls
         decrypt = tls.receive if tls is not None else None
-        send, other_tls = other._channel.send, other.tls
+        send, send_room, other_tls = other._channel.send, other._channel.send_room, other.tls
         encrypt = other_tls.object.write if other_tls is not None else None
+        size = 0
 
         def relay() -> None:
+            nonlocal size
             try:
-                chunk = payload = recv(READ_SIZE)
+                chunk = payload = recv(READ_SIZE if size < READ_SIZE else max(READ_SIZE, send_room()))
                 if decrypt is not None:
                     payload = decrypt(chunk)
             except OSError as error:
@@ -232,7 +234,7 @@ class Side:
         if sent != len(data):
             self._queue_unsent(data, sent)
 
-    def _queue_unsent(self, data: bytes, sent: int) -> None:
+    def _queue_unsent(self, data: Data, sent: int) -> None:
         """Queue the unsent part until the kernel accepts more."""
         if not self._unsent:
             self._channel.when_writable(self._on_writable)
@@ -240,7 +242,7 @@ class Side:
                 self._other._pause_reading()
         self._unsent += memoryview(data)[sent:]
 
-    def _handle_eof(self, chunk: bytes) -> None:
+    def _handle_eof(self, chunk: Data) -> None:
         """Handle EOF from this side: forward it to the other side, which may still respond."""
         if not self._reads_to_close and not self._write_closed:
             self._pause_reading()
