@@ -95,12 +95,18 @@ def may_hide_services(catalog: CatalogTables, authz: Authorizer) -> bool:
     return is_foreign(catalog.namespace, authz) and not authz.allowed_every("service", "read")
 
 
-def instance_read_check(authz: Authorizer) -> Callable[[Instance], bool]:
+def node_name(catalog: CatalogTables, row: Instance) -> str:
+    """Return the name of an instance's node as replies show it; the registration may have had another case."""
+    node = catalog.node(row.node)
+    return node.node if node is not None else row.node
+
+
+def instance_read_check(catalog: CatalogTables, authz: Authorizer) -> Callable[[Instance], bool]:
     """Return a function that checks whether a token may read an instance: both its node and its service."""
 
     def can_read(row: Instance) -> bool:
         own = authz.within(row.service.namespace)
-        return own.node_read(row.node) and own.service_read(row.service.service)
+        return own.node_read(node_name(catalog, row)) and own.service_read(row.service.service)
 
     return can_read
 

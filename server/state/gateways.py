@@ -59,6 +59,11 @@ class Gateways:
             watch.track(topics.within(namespace, topics.GATEWAY_LINKS))
         return self._by_service.find(name_in_namespace(ServiceRef(name, namespace)))
 
+    def terminating_gateways(self, name: str, watch: Watch | None, namespace: str) -> list[ServiceRef]:
+        """Return the terminating gateways of a service, each once: a wildcard links each spelling of its name."""
+        links = self.list_gateways(name, watch, namespace)
+        return list(dict.fromkeys(row.gateway for row in links if row.gateway_kind == EntryKind.TERMINATING_GATEWAY))
+
     def index_in(self, namespace: str, watch: Watch | None = None) -> int:
         """Return when a link from or to a namespace last changed; for "*", any link."""
         if watch is not None:

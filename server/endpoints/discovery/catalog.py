@@ -58,6 +58,7 @@ from server.query.selection import (
     instance_read_check,
     may_hide_services,
     node_matches_meta,
+    node_name,
     open_catalog,
     rows_with_central_defaults,
     with_central_defaults,
@@ -179,11 +180,13 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
 
     def may_see(row: Instance) -> bool:
         # Node filters apply only to nodes that the token may read.
-        return authz.service_read(row.service.service) and (not args.node_meta_filters or authz.node_read(row.node))
+        return authz.service_read(row.service.service) and (
+            not args.node_meta_filters or authz.node_read(node_name(catalog, row))
+        )
 
     def to_service_nodes(selected: list[Instance]) -> list[ServiceNode]:
         # Hide nodes that the token may not read from filter expressions.
-        nodes = [catalog.node(row.node) if authz.node_read(row.node) else None for row in selected]
+        nodes = [catalog.node(row.node) if authz.node_read(node_name(catalog, row)) else None for row in selected]
         return [flatten(node or Node(), row.service) for node, row in zip(nodes, selected, strict=True)]
 
     return Selection(
@@ -249,7 +252,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     return Selection(
         authz,
         rows,
-        instance_read_check(authz),
+        instance_read_check(catalog, authz),
         lambda selected, hidden: IndexedServiceNodes(
             service_nodes=selected, index=index, results_filtered_by_acls=hidden
         ),

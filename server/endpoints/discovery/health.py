@@ -147,7 +147,7 @@ def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Wat
     return Selection(
         authz,
         rows,
-        instance_read_check(authz),
+        instance_read_check(catalog, authz),
         lambda selected, hidden: IndexedCheckServiceNodes(
             nodes=selected or ([] if hidden else None),
             has_default_group=group_index > 0,

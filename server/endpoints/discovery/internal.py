@@ -121,7 +121,7 @@ def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None
     return Selection(
         authz,
         rows,
-        instance_read_check(authz),
+        instance_read_check(catalog, authz),
         reply,
         convert=to_rows,
         kind=CheckServiceNode,

@@ -43,17 +43,11 @@ def connect_instances(
     if peer:
         return store.catalog.for_peer(peer).within(namespace).connect_instances(service, watch)
     instances, index = store.catalog.within(namespace).connect_instances(service, watch)
-    links = [
-        row
-        for row in store.gateways.list_gateways(service, watch, namespace)
-        if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY
-    ]
-    for link in links:
-        rows, gateway_index = store.catalog.within(link.gateway.namespace).service_instances(link.gateway.name, watch)
-        gateways = [row for row in rows if row.service.kind == link.gateway_kind]
-        instances = instances + gateways
-        index = max(index, link.modify_index, gateway_index if gateways else 0)
-    return instances, index
+    for gateway in store.gateways.terminating_gateways(service, watch, namespace):
+        rows, gateway_index = store.catalog.within(gateway.namespace).service_instances(gateway.name, watch)
+        instances = instances + [row for row in rows if row.service.kind == ServiceKind.TERMINATING_GATEWAY]
+        index = max(index, gateway_index)
+    return instances, max(index, store.gateways.index_in(namespace))  # A link that is gone has no index of its own.
 
 
 def ingress_instances(
@@ -61,12 +55,12 @@ def ingress_instances(
 ) -> tuple[list[Instance], int]:
     """Return the instances of a service's ingress gateways, each once, and the index to wait from."""
     links = ingress_gateways(store, service, watch, namespace)
-    index = max((row.modify_index for row in links), default=0)
+    index = store.gateways.index_in(namespace)
     instances: list[Instance] = []
     for gateway in dict.fromkeys(row.gateway for row in links):
         rows, gateway_index = store.catalog.within(gateway.namespace).service_instances(gateway.name, watch)
         instances.extend(row for row in rows if row.service.kind == ServiceKind.INGRESS_GATEWAY)
-        index = max(index, gateway_index) if rows else index
+        index = max(index, gateway_index)
     return instances, index
 
 

@@ -74,8 +74,7 @@ class _Part(msgspec.Struct, frozen=True):
     name: ServiceName
     namespace: str
     connect: bool = False
-    link_index: int = 0
-    """For the instances of a terminating gateway: the index of its link to the service."""
+    only_gateways: bool = False
     only_unproxied: bool = False
 
     @property
@@ -89,10 +88,8 @@ class _Part(msgspec.Struct, frozen=True):
     def index(self, store: Store) -> int:
         catalog = store.catalog.within(self.namespace)
         if self.connect:
-            return catalog.connect_index(self.name)
-        if self.link_index and not catalog.has_instances(ServiceKind.TERMINATING_GATEWAY, self.name):
-            return self.link_index
-        return max(self.link_index, catalog.service_index(self.name))
+            return max(catalog.connect_index(self.name), store.gateways.index_in(self.namespace))
+        return catalog.service_index(self.name)
 
 
 class Instances:
@@ -121,9 +118,8 @@ class Instances:
         parts = [_Part(name, self._namespace, self._connect)]
         if self._connect:
             parts += (
-                _Part(ServiceName(link.gateway.name), link.gateway.namespace, link_index=max(1, link.modify_index))
-                for link in store.gateways.list_gateways(self._name, watch, self._namespace)
-                if link.gateway_kind == ServiceKind.TERMINATING_GATEWAY
+                _Part(ServiceName(gateway.name), gateway.namespace, only_gateways=True)
+                for gateway in store.gateways.terminating_gateways(self._name, watch, self._namespace)
             )
         else:
             self._group_index = default_group_index(store, watch)
@@ -151,7 +147,7 @@ class Instances:
         catalog = store.catalog.within(part.namespace)
         instance = catalog.instance(node, service_id)
         assert instance is not None
-        if part.link_index and instance.service.kind != ServiceKind.TERMINATING_GATEWAY:
+        if part.only_gateways and instance.service.kind != ServiceKind.TERMINATING_GATEWAY:
             return None
         if part.only_unproxied and not is_unproxied(instance.service):
             return None

@@ -11,10 +11,12 @@ from agent.cluster.views import link
 from model.errors import AccessDenied, RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
+from model.structs.catalog import ServiceConnect
 from rpc import views
 from server.endpoints.views import sources, streams
 from tests.agent.cluster.views.pair import Pair, connected
 from tests.server.endpoints.acl_server import ROOT
+from tests.server.endpoints.mesh.entries import entry
 from tests.support.waiting import until_async
 
 HEALTH, WEB = "Health.ServiceNodes", {"service_name": "web"}
@@ -245,3 +247,24 @@ async def test_a_subscription_with_unknown_criteria_is_refused(pair: Pair) -> No
     await stream.write(views.encode_frame(views.Request(1, asked)))
     await stream.read()
     assert (pair.messages[0].ended, pair.rows_sent) == ([1, 2, 3], 0)
+
+
+@pytest.mark.parametrize("kind", ["terminating-gateway", "ingress-gateway"])
+@pytest.mark.parametrize("gone", ["link", "gateway"])
+async def test_a_watcher_is_told_that_a_gateway_no_longer_serves_a_service(pair: Pair, kind: str, gone: str) -> None:
+    asked = {**WEB, "connect" if kind == "terminating-gateway" else "ingress": True}
+    services = {"Services": [{"Name": "web"}]}
+    linked = entry(
+        Kind=kind, Name="gate", **services if "connect" in asked else {"Listeners": [{"Port": 1, **services}]}
+    )
+    await pair.register("n0", "native", connect=ServiceConnect(native=True))
+    await pair.register("edge", "gate", "gate", kind=kind)
+    await pair.server.call("ConfigEntry.Apply", op="upsert", entry=linked, token=ROOT)
+    before, watcher = await pair.read(HEALTH, **asked), await pair.watch(HEALTH, **asked)
+    if gone == "link":
+        await pair.server.call("ConfigEntry.Delete", op="delete", entry=linked, token=ROOT)
+    else:
+        await pair.server.call("Catalog.Deregister", node="edge", token=ROOT)
+    after = await watcher
+    assert (len(after.nodes or ()), after.index > before.index) == (len(before.nodes) - 1, True)
+    assert after == await pair.server.call(HEALTH, **asked, token=ROOT)

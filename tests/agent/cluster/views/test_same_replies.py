@@ -24,7 +24,7 @@ from tests.server.endpoints.acl_server import ROOT
 from tests.server.endpoints.mesh.entries import entry
 
 ROUNDS = 40
-NODES, IDS = ("a", "a\0", "B", "c\u00e9"), ("1", "2", "\0")
+NODES, IDS = ("a", "a\0", "B", "b", "c\u00e9"), ("1", "2", "\0")
 RULES = (
     'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\nkey_prefix "" { policy = "read" }',
     'service "web" { policy = "read" }\nnode_prefix "" { policy = "read" }\nkey_prefix "app/" { policy = "read" }',
@@ -65,6 +65,7 @@ async def change(pair: Pair, dice: random.Random, policies: list[Any]) -> None:
     node, key = dice.choice(NODES), dice.choice(("app/1", "app/2", "app/2/x", "other"))
     status, service = dice.choice(("passing", "critical")), instance(dice)
     host = {"node": node, "address": "192.0.2.1", "node_meta": {"rack": dice.choice("1112")}}
+    host["skip_node_update"] = dice.random() < 0.3
     check = HealthCheck(node=node, check_id=service.id, service_id=dice.choice(("", service.id)), status=status)
     steps = [TxnOp(service=TxnServiceOp(verb="set", node=node, service=instance(dice))) for _ in range(2)]
     gateway = entry(Kind="terminating-gateway", Name="gate", Services=[{"Name": dice.choice(("web", "db", "*"))}])
