@@ -134,7 +134,7 @@ MUTANTS = {
         "no change is missed", Subscriber.require_same_state, "raise Restored", "pass", "keys", "restore"
     ),
     "view-keeps-deleted-rows": Mutant("age", View.begin, "self.clear()", "pass", "discovery", "cut_client"),
-    "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "lose"),
+    "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"),
     "young-after-restart": Mutant(
         "age", _STALENESS, "else UNKNOWN_AGE", "else self.last_contact", "keys", "start_alone"
     ),
