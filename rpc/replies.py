@@ -134,6 +134,9 @@ class ReplyCache(Protocol):
     def is_current(self, max_stale: float) -> bool:
         """Return whether cached replies may be used now by a client that accepts replies of this age in seconds."""
 
+    def find(self, method: str, args: Query) -> CachedReply | None:
+        """Return the valid reply to a frequent call, if that needs no waiting."""
+
     async def read(self, method: str, args: Query) -> CachedReply | None:
         """Return the reply to a call, cached if frequent; None if the caller has to make the call. Raises RpcError."""
 

@@ -3,7 +3,7 @@
 There are two kinds of entries. A *plain* entry holds a reply as it was received; callers specify its maximum age. A
 *followed* entry is kept fresh by a background blocking query for as long as it is in use (`rpc.long_poll`). Both serve
 `?cached`. On a client agent, followed entries also serve DNS. Each long poll costs the servers a blocking query, so a
-name is followed only if it exists and has been read several times within a minute. Nonexistent names are read from the
+name is followed only if it exists and has been read twice within a minute. Nonexistent names are read from the
 servers every time, and cannot evict followed entries.
 
 The token is one of the arguments, so replies are not shared between tokens. Permission changes do not change a reply's
@@ -46,14 +46,16 @@ WAIT = 60.0
 
 FOLLOWED_METHODS = ("Health.ServiceNodes", "Catalog.NodeServices")
 """Methods that are followed automatically when read frequently; the others are read too rarely."""
-MIN_READS = 5
+MIN_READS = 2
 WINDOW = 60.0
 """A query is followed once it has been read `MIN_READS` times within `WINDOW` seconds."""
-MAX_FOLLOWED = 512
-MAX_FOLLOWED_BYTES = 32 << 20
+MAX_FOLLOWED = 2048
+MAX_FOLLOWED_BYTES = 64 << 20
 """Number of entries, and their approximate size in bytes, beyond which frequent reads are no longer followed."""
 WRITE_SETTLE_TIME = 1.0
 """Seconds after a write through this agent during which reads go to the servers, so that clients see their writes."""
+LASTING = "lasting"
+"""The key in `encoded` of a dictionary that a followed reply hands on to its successor, for work on unchanged rows."""
 
 Call = Callable[[str, Any], Awaitable[Any]]
 
@@ -81,7 +83,7 @@ class CacheResult(NamedTuple):
 
 
 class FollowedReply:
-    """A reply that is valid until the servers send another one, or cannot be reached."""
+    """A reply that is valid until the servers send another one, or cannot be reached; then it is emptied."""
 
     __slots__ = ("encoded", "is_valid", "used", "value")
 
@@ -100,6 +102,7 @@ class _Entry:
         self.args = args
         self.reply: Any = None
         self.followed = FollowedReply(None)
+        self.lasting: dict[Any, Any] = {}
         self.size = 0
         self.heard = now
         self.used = now
@@ -118,6 +121,7 @@ class _Entry:
         if not self.followed.is_valid or _catalog_rows(reply) != _catalog_rows(self.followed.value):
             self.invalidate()
             self.followed = FollowedReply(reply, self.long_poll is not None)
+            self.followed.encoded[LASTING] = self.lasting
         self.reply, self.heard, self.lost = reply, now, None
         self.changes.advance()
 
@@ -126,7 +130,8 @@ class _Entry:
         self.changes.advance()
 
     def invalidate(self) -> None:
-        self.followed.is_valid = False
+        followed = self.followed  # Cached responses may refer to it for long.
+        followed.is_valid, followed.value, followed.encoded = False, None, {}
 
     def close(self) -> None:
         self.invalidate()
@@ -227,13 +232,18 @@ class Cache:
         elif args.min_query_index:
             hit = False
         age = self._clock() - entry.lost if entry.lost is not None else 0.0
-        return CacheResult(entry.reply, hit, age, entry.followed)
+        return CacheResult(entry.reply, hit, age, entry.followed if entry.followed.is_valid else None)
 
     # For frequent reads: see `rpc.replies.ReplyCache`
 
     def is_current(self, max_stale: float) -> bool:
         """Return whether a reply from the last blocking query is fresh enough, and local writes have arrived."""
         return max_stale > 2 * WAIT and self._clock() - self._last_write() > WRITE_SETTLE_TIME
+
+    def find(self, method: str, args: Query) -> FollowedReply | None:
+        """Return the reply to a call if it is followed and valid."""
+        entry = self._entries.get(key_of(method, bare_query(args)))
+        return entry.followed if entry is not None and entry.followed.is_valid else None
 
     async def read(self, method: str, args: Query) -> FollowedReply | None:
         """Return the reply to a frequent call; None if the caller must make the call. Raises RpcError."""

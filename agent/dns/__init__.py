@@ -2,9 +2,12 @@
 
 server        UDP and TCP
 packet_cache  caches responses while the replies they were built from are valid
+known_names   answers for names that were resolved before, whatever the query's cookie and case, without a task
 answer        resolves one query, from its bytes to its response
 names         a query's name -> what to look up, pure
-records       instances -> their order and their resource records
+rotation      a reply -> its healthy instances and their order
+records       instances and nodes -> their resource records, pure
+joining       instances -> the bytes of their records, each encoded once, pure
 wire          bytes -> question, response -> bytes truncated to fit, pure
 recursors     forwards other names to other servers, and asks them for the addresses of hosts
 lookups       the queries for those addresses and their responses, with dnslib, pure

@@ -7,16 +7,16 @@ import logging
 import random
 import time
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from agent.cluster.cache import Cache, CacheControl, FollowedReply
-from agent.cluster.wan_addresses import translate_addresses
 from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
-from agent.dns.records import Rotation, valid_ttl
-from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Record, Reply, labels_of, text_of
+from agent.dns.records import valid_ttl
+from agent.dns.rotation import Endpoint, Rotation, find_healthy, find_rotation, value_of
+from agent.dns.wire import AAAA, ANY, CNAME, SRV, A, Labels, Question, Record, Reply, labels_of, text_of
 from model.errors import (
     InvalidNamespace,
     NoPathToDatacenter,
@@ -53,6 +53,17 @@ _UNWATCHED = FollowedReply(None)
 """Stands for a source that reports no changes, such as a recursor or a failed read; it is never valid."""
 
 
+class NameRead(NamedTuple):
+    """The read that a name of a service or node stands for, the cache that may have its reply, and the name's TTL."""
+
+    source: ReplyCache
+    method: str
+    args: Query
+    parsed: names.ParsedName
+    zone: Labels
+    ttl: int
+
+
 class Cacheability(msgspec.Struct, frozen=True):
     """The conditions under which a response may be sent again, as long as the configuration is the same."""
 
@@ -63,6 +74,8 @@ class Cacheability(msgspec.Struct, frozen=True):
     turn: int
     turns: int
     """Its position in the rotation of instances, and the number of positions after which the responses repeat."""
+    read: NameRead | None = None
+    """The first read for the name in the question, if that is a service's or a node's."""
 
 
 class Resolution(msgspec.Struct, frozen=True):
@@ -119,6 +132,7 @@ class Resolver:
         self._turn = random.getrandbits(30) if turn is None else turn
         self._turns = 1
         self._sources: set[CachedReply] = set()
+        self._name_read: NameRead | None = None
 
     async def resolve(self, packet: bytes, udp: bool, client: str) -> Resolution:
         """Resolve the query in a packet."""
@@ -159,7 +173,8 @@ class Resolver:
             if not source.is_valid:
                 return None
         second = records.find_soa_serial(reply.answers[:1] + reply.authority)
-        return Cacheability(frozenset(self._sources), second, self._turn, self._turns) if self._sources else None
+        sources = frozenset(self._sources)
+        return Cacheability(sources, second, self._turn, self._turns, self._name_read) if sources else None
 
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Fill in `reply`, or return the whole response if it came from a recursor."""
@@ -198,10 +213,7 @@ class Resolver:
         return ()
 
     def _soa_record(self, zone: Labels) -> Record:
-        soa = self.config.dns.soa
-        return records.soa_record(
-            zone or self._domain, int(time.time()), soa.refresh, soa.retry, soa.expire, soa.min_ttl
-        )
+        return records.soa_record(zone or self._domain, int(time.time()), self.config.dns.soa)
 
     def _add_negative_answer(self, reply: Reply, zone: Labels, exists: bool = False) -> None:
         if not exists:
@@ -213,7 +225,7 @@ class Resolver:
         namespace = DEFAULT_NAMESPACE if self._namespace else ""
         parsed = names.ParsedName("service", "consul", "", self.config.datacenter, namespace=namespace)
         servers = await self._read_service(parsed)
-        for instance in self._select_instances(servers)[:3]:
+        for instance in (endpoint.instance for endpoint in find_healthy(servers, self.config)[:3]):
             assert instance.node is not None
             target = records.node_name(instance.node, zone)
             if not target:
@@ -243,10 +255,12 @@ class Resolver:
             if not parsed.name:
                 reply.rcode = wire.SERVFAIL
                 return
+            ttl = self._service_ttl(parsed.name)
+            self._note_read(ask, parsed, "Health.ServiceNodes", self._service_args(parsed), ttl, self._cache)
             rotation = await self._find_instances(parsed, ask.kind)
             if rotation.exists:
                 self._turns = max(self._turns, rotation.turns)
-                await self._add_instances(reply, ask, rotation.order(self._turn), self._service_ttl(parsed.name))
+                await self._add_instances(reply, ask, rotation.order(self._turn, ask.size), ttl)
             else:
                 self._add_negative_answer(reply, ask.zone)
         elif parsed.kind == "query":
@@ -259,6 +273,14 @@ class Resolver:
             self._add_negative_answer(reply, self._domain)
         elif parsed.kind != "empty":
             self._add_negative_answer(reply, ask.zone)
+
+    def _note_read(
+        self, ask: _Lookup, parsed: names.ParsedName, method: str, args: Query, ttl: int, cache: Cache | None
+    ) -> None:
+        source = self._replies if cache is None else cache
+        if source is not None and ask.aliases == MAX_ALIASES:
+            args = msgspec.structs.replace(args, token=self._token) if cache is None else args
+            self._name_read = NameRead(source, method, args, parsed, tuple(map(bytes.lower, ask.zone)), ttl)
 
     async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
         """Return the records of a host name that is registered in place of an address."""
@@ -277,28 +299,17 @@ class Resolver:
         return reply.answers
 
     async def _resolve_node(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
-        dns, kind = self.config.dns, ask.kind
+        dns = self.config.dns
         args = NodeSpecificRequest(
             node=parsed.name.lower(), datacenter=parsed.datacenter, allow_stale=dns.allow_stale, peer_name=parsed.peer
         )
-        rpc_reply = self._value_of(await self._read("Catalog.NodeServices", args))
+        self._note_read(ask, parsed, "Catalog.NodeServices", args, valid_ttl(dns.node_ttl), None)
+        rpc_reply = value_of(await self._read("Catalog.NodeServices", args), self.config)
         if rpc_reply.node_services is None or rpc_reply.node_services.node is None:
             self._add_negative_answer(reply, ask.zone)
             return
-        node = rpc_reply.node_services.node
-        ttl = valid_ttl(dns.node_ttl)
-        record = records.address_record(ask.name, records.node_address(node, kind), ttl)
-        if record is not None and kind in (A, AAAA, ANY):
-            alias = record.kind == CNAME
-            if alias or kind in (ANY, record.kind):
-                reply.answers.append(record)
-            if alias:
-                reply.answers.extend(await self._follow(record.targets[0], ask))
-        meta = records.meta_records(ask.name, node, ttl)
-        if kind in (ANY, TXT):
-            reply.answers.extend(meta)
-        elif kind in (A, AAAA) and dns.enable_additional_node_meta_txt:
-            reply.additional.extend(meta)
+        if alias := records.add_node_records(reply, ask.name, ask.kind, rpc_reply.node_services.node, dns):
+            reply.answers[1:1] = await self._follow(alias, ask)
 
     def _resolve_hex_address(self, reply: Reply, ask: _Lookup, text: str) -> None:
         if len(text) // 2 not in (4, 16):
@@ -365,31 +376,31 @@ class Resolver:
         self._sources.add(reply)
         return reply
 
-    def _value_of(self, reply: CachedReply) -> Any:
-        """Return the value of a reply, with WAN addresses if they are to be translated."""
-        config = self.config
-        return (
-            translate_addresses(reply.value, config.datacenter, for_dns=True)
-            if config.translate_wan_addrs
-            else reply.value
-        )
-
     # Services
 
     async def _find_instances(self, parsed: names.ParsedName, kind: int) -> Rotation:
         """Return the healthy instances that a name stands for, for a query type."""
         service = await self._read_service(parsed)
-        rotation = self._find_rotation(service, kind, parsed.port)
+        rotation = find_rotation(service, self.config, kind, parsed.port)
+        has_default_group = service.value.has_default_group
         if not rotation.exists and parsed.fallback_tag:
-            rotation = self._find_rotation(await self._read_service(parsed._replace(tag=parsed.fallback_tag)), kind)
-        if not rotation.exists and service.value.has_default_group and not parsed.sameness_group:
+            service = await self._read_service(parsed._replace(tag=parsed.fallback_tag))
+            rotation = find_rotation(service, self.config, kind)
+        if not rotation.exists and has_default_group and not parsed.sameness_group:
             return await self._find_instances(parsed._replace(sameness_group=DEFAULT_GROUP), kind)
         return rotation
 
     async def _read_service(self, parsed: names.ParsedName) -> CachedReply:
-        """Read the instances of a service, or of its "connect" proxies, "ingress" or "api-gateway"s."""
+        """Read the instances of a service, or of its proxies or gateways. Raises RpcError."""
+        read = self._read if self._cache is None else self._read_cache
+        service = await read("Health.ServiceNodes", self._service_args(parsed))
+        if self._cache is None and service.value.refused:
+            raise PermissionDenied()
+        return service
+
+    def _service_args(self, parsed: names.ParsedName) -> ServiceSpecificRequest:
         served_by, name = parsed.kind, parsed.name
-        args = ServiceSpecificRequest(
+        return ServiceSpecificRequest(
             # The catalog ignores case, so all spellings of a name share one read. ACL rules for mesh services are
             # case-sensitive.
             service_name=name.lower() if served_by == "service" else name,
@@ -406,25 +417,6 @@ class Resolver:
             sameness_group=parsed.sameness_group,
             only_passing=self.config.dns.only_passing and bool(parsed.sameness_group),
         )
-        return await (self._read if self._cache is None else self._read_cache)("Health.ServiceNodes", args)
-
-    def _select_instances(self, service: CachedReply) -> list[CheckServiceNode]:
-        """Return the healthy instances in a reply. Raises RpcError if the token may not read them."""
-        if self._cache is None and service.value.refused:
-            raise PermissionDenied()
-        return records.healthy(self._value_of(service).nodes or (), self.config.dns.only_passing)
-
-    def _find_rotation(self, service: CachedReply, kind: int, port: str = "") -> Rotation:
-        """Return the instances for a query type. They are selected once per reply."""
-        kind = kind if kind in (A, AAAA, SRV, ANY, TXT) else 0
-        key = kind, port, self.config.dns.only_passing, self.config.translate_wan_addrs
-        rotation: Rotation | None = service.encoded.get(key)
-        if rotation is None:
-            instances = self._select_instances(service)
-            rotation = Rotation(records.at_port(instances, port) if port else instances, kind)
-            if rotation.exists or not port:  # Clients can make up port names.
-                service.encoded[key] = rotation
-        return rotation
 
     def _service_ttl(self, name: str) -> int:
         ttls = {key.lower(): ttl for key, ttl in self.config.dns.service_ttl.items()}
@@ -446,7 +438,7 @@ class Resolver:
         )
         try:
             read = self._read if self._cache is None else self._read_cache
-            rpc_reply = self._value_of(await read("PreparedQuery.Execute", args))
+            rpc_reply = value_of(await read("PreparedQuery.Execute", args), config)
         except (QueryNotFound, InvalidNamespace):  # A template may take the namespace from the name.
             self._add_negative_answer(reply, ask.zone)
             return
@@ -457,18 +449,20 @@ class Resolver:
             except DurationError:
                 log.warning("ignored the invalid TTL of a prepared query: query=%s", parsed.name)
         if rpc_reply.nodes:
-            await self._add_instances(reply, ask, Rotation(rpc_reply.nodes, ask.kind).instances, ttl)
+            rotation = Rotation(list(map(Endpoint, rpc_reply.nodes)), ask.kind)
+            await self._add_instances(reply, ask, rotation.endpoints, ttl)
         else:
             self._add_negative_answer(reply, ask.zone)
 
-    async def _add_instances(self, reply: Reply, ask: _Lookup, instances: Iterable[CheckServiceNode], ttl: int) -> None:
+    async def _add_instances(self, reply: Reply, ask: _Lookup, endpoints: Iterable[Endpoint], ttl: int) -> None:
         """Add instances in the given order, up to one more than fits, so that truncation can be detected."""
         dns, answers = self.config.dns, reply.answers
         limit = wire.max_answers(ask.size, dns.udp_answer_limit) + 1
         if ask.kind != SRV:
             limit = min(limit, dns.a_record_limit or limit)
         room = ask.size
-        for instance in instances:
+        for endpoint in endpoints:
+            instance = endpoint.instance
             if ask.kind == SRV:
                 room -= await self._add_srv(reply, ask, instance, ttl)
             elif record := records.address_record(ask.name, records.instance_address(instance, ask.kind), ttl):

@@ -4,8 +4,10 @@ The key is the query packet without its ID, so everything that a response echoes
 subnet) is automatically correct. A response is served while the replies it was built from are valid (`rpc.replies`) and
 the configuration is unchanged. One with an SOA record contains the time, so it expires at the end of the second.
 
-Each response lists instances in a different order (`records.Rotation`). A query with several instances therefore has
+Each response lists instances in a different order (`rotation.Rotation`). A query with several instances therefore has
 one response per position in the rotation, and these are served round-robin.
+
+Queries that differ each time, by a cookie or their letter case, are answered by `known_names`.
 """
 
 import time
@@ -14,6 +16,7 @@ from collections.abc import Callable
 from agent.cluster.cache import Cache
 from agent.config.settings import Config
 from agent.dns.answer import Cacheability, Resolver
+from agent.dns.known_names import KnownNames
 from model.namespaces import DEFAULT_NAMESPACE
 from model.store.clock_cache import ClockCache
 from rpc.caller import Caller
@@ -91,7 +94,7 @@ class PacketCache:
         self._cache = cache
         self.packets: ClockCache[_CachedResponses] = ClockCache(MAX_BYTES)
         self.made = 0
-        """The number of responses that were built rather than served from the cache."""
+        """The number of responses that were resolved rather than served from memory."""
         self.reload(config)
 
     def reload(self, config: Config) -> None:
@@ -99,26 +102,47 @@ class PacketCache:
         self._config = config
         self._token = self._get_token()
         self._max_stale = config.dns.max_stale if config.dns.allow_stale else -1.0
+        self._clear()
+
+    def _clear(self) -> None:
         self.packets.clear()
+        self._known = KnownNames(self._config)
 
     def find(self, packet: bytes) -> bytes | None:
-        """Return the cached response to a UDP query, if there is one."""
-        entry = self.packets.entries.get(packet[2:])
-        if entry is None or not entry.is_valid or not self._replies.is_current(self._max_stale):
+        """Return the response to a UDP query, if it can be made from memory."""
+        if not self._replies.is_current(self._max_stale):
             return None
+        key = packet[2:]
+        entry = self.packets.entries.get(key)
+        if entry is None or not entry.is_valid:
+            return self._join(packet, key, None)
         response = entry.responses.get(entry.turn)
         if response is None:
-            return None
+            return self._join(packet, key, entry)
         entry.turn = (entry.turn + 1) % entry.turns
         entry.used = True
         return packet[:2] + response
+
+    def _join(self, packet: bytes, key: bytes, entry: _CachedResponses | None) -> bytes | None:
+        """Return the response for a known name, at the position in the rotation of the query's entry if it has one."""
+        if bool(self._namespace) != self._has_namespaces():
+            return None
+        answer = self._known.answer(packet, entry.turn if entry is not None else None)
+        if answer is None:
+            return None
+        if entry is not None:
+            entry.take_turn()
+        response, reply, second, turn, turns = answer
+        if len(packet) <= MAX_QUESTION and self.packets.should_cache(key):
+            self._store_response(key, response[2:], Cacheability(frozenset((reply,)), second, turn, turns))
+        return response
 
     async def respond(self, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Return the response to a packet, and cache it if that is worthwhile; None to drop the packet."""
         namespace = DEFAULT_NAMESPACE if self._has_namespaces() else ""
         if namespace != self._namespace:
             self._namespace = namespace
-            self.packets.clear()
+            self._clear()
         config, token, key = self._config, self._token, packet[2:]
         entry = self.packets.entries.get(key) if udp else None
         replies = self._replies if self._replies.is_current(self._max_stale) else None
@@ -129,8 +153,11 @@ class PacketCache:
         self.made += 1
         is_current = config is self._config and token == self._token and namespace == self._namespace
         is_wanted = udp and len(packet) <= MAX_QUESTION and is_current
-        if is_wanted and response is not None and cacheability is not None and self.packets.should_cache(key):
-            self._store_response(key, response[2:], cacheability)
+        if is_wanted and response is not None and cacheability is not None:
+            if cacheability.read is not None:
+                self._known.learn(packet, cacheability.read)
+            if self.packets.should_cache(key):
+                self._store_response(key, response[2:], cacheability)
         return response
 
     def _store_response(self, key: bytes, response: bytes, cacheability: Cacheability) -> None:

@@ -1,22 +1,20 @@
-"""Selects instances, and builds the resource records of instances and nodes. Pure, except for the shuffling."""
+"""Builds the resource records of instances and nodes. Pure."""
 
-import random
 import socket
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable
 from typing import NamedTuple
 
 import msgspec
 
-from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, fits, labels_of
+from agent.config.settings import DnsConfig, Soa
+from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, Reply, fits, labels_of
 from mesh.services.ports import find_port_number
 from model.go.ip import parse_ip
-from model.kinds import CRITICAL, PASSING, WARNING
+from model.kinds import CRITICAL, WARNING
 from model.structs.catalog import CheckServiceNode, Node
 
 MAX_TTL = (1 << 31) - 1
-MIN_TURNS = 32
-"""Minimum number of responses before the order of a small set of instances repeats."""
 _MAX_TXT = 60_000
 """Maximum bytes of a TXT record that fit into a TCP response."""
 _SRV_DATA = struct.Struct("!HHH")
@@ -28,7 +26,7 @@ def valid_ttl(seconds: float) -> int:
     return max(0, min(int(seconds), MAX_TTL))
 
 
-def _pack_ip(address: str) -> bytes:
+def pack_ip(address: str) -> bytes:
     """Return the 4 or 16 bytes of an IP address; empty for a host name."""
     try:
         return socket.inet_pton(socket.AF_INET, address)  # Ten times as fast as `ipaddress`.
@@ -39,7 +37,7 @@ def _pack_ip(address: str) -> bytes:
 
 def address_record(name: Labels, address: str, ttl: int) -> Record | None:
     """Return an A or AAAA record for an address, a CNAME for a host name; None when that is not a valid name."""
-    if ip := _pack_ip(address):
+    if ip := pack_ip(address):
         return ip_record(name, ip, ttl)
     host = labels_of(address)
     return Record(name, CNAME, ttl, targets=(host,)) if host and fits(host) else None
@@ -50,10 +48,11 @@ def ip_record(name: Labels, ip: bytes, ttl: int) -> Record:
     return Record(name, A if len(ip) == 4 else AAAA, ttl, ip)
 
 
-def soa_record(zone: Labels, serial: int, refresh: int, retry: int, expire: int, minimum: int) -> Record:
+def soa_record(zone: Labels, serial: int, soa: Soa) -> Record:
     """Return the SOA record of a zone."""
     names = (b"ns", *zone), (b"hostmaster", *zone)
-    return Record(zone, SOA, valid_ttl(minimum), b"", names, _SOA_TIMES.pack(serial, refresh, retry, expire, minimum))
+    times = _SOA_TIMES.pack(serial, soa.refresh, soa.retry, soa.expire, soa.min_ttl)
+    return Record(zone, SOA, valid_ttl(soa.min_ttl), b"", names, times)
 
 
 def find_soa_serial(section: Iterable[Record]) -> int:
@@ -82,6 +81,22 @@ def meta_records(name: Labels, node: Node, ttl: int) -> list[Record]:
         for key, value in sorted(node.meta.items())
     )
     return [Record(name, TXT, ttl, text) for text in texts if len(text) <= _MAX_TXT]
+
+
+def add_node_records(reply: Reply, name: Labels, kind: int, node: Node, dns: DnsConfig) -> Labels:
+    """Add the records of a node for a query type. If the first is an alias, return its target."""
+    ttl, alias = valid_ttl(dns.node_ttl), Labels()
+    record = address_record(name, node_address(node, kind), ttl)
+    if record is not None and kind in (A, AAAA, ANY):
+        if record.kind == CNAME:
+            alias = record.targets[0]
+        if alias or kind in (ANY, record.kind):
+            reply.answers.append(record)
+    if kind in (ANY, TXT):
+        reply.answers.extend(meta_records(name, node, ttl))
+    elif kind in (A, AAAA) and dns.enable_additional_node_meta_txt:
+        reply.additional.extend(meta_records(name, node, ttl))
+    return alias
 
 
 def _quote_attribute(name: str) -> str:
@@ -145,18 +160,6 @@ def weight_of(instance: CheckServiceNode) -> int:
     return weight if minimum <= weight <= 65535 else 1
 
 
-def healthy(instances: Iterable[CheckServiceNode], only_passing: bool) -> list[CheckServiceNode]:
-    """Return the instances without a critical check; with `only_passing`, those whose checks all pass."""
-    selected = []
-    for instance in instances:
-        for check in instance.checks or ():
-            if check.status == CRITICAL or (only_passing and check.status != PASSING):
-                break
-        else:
-            selected.append(instance)
-    return selected
-
-
 def at_port(found: Iterable[CheckServiceNode], name: str) -> list[CheckServiceNode]:
     """Return the instances that have a port with this name, each with that port as its main port."""
     return [
@@ -164,60 +167,6 @@ def at_port(found: Iterable[CheckServiceNode], name: str) -> list[CheckServiceNo
         for instance in found
         if instance.service is not None and (port := find_port_number(instance.service.ports, name))
     ]
-
-
-class Rotation:
-    """The instances for a query type, in a different order for each response.
-
-    They form a shuffled ring, and each response starts one position further. So over `turns` responses each instance
-    appears at each position equally often, and the cost of a response does not depend on the number of instances. Small
-    sets have several rings.
-    """
-
-    __slots__ = ("_rings", "exists", "instances", "turns")
-
-    def __init__(self, instances: Sequence[CheckServiceNode], kind: int) -> None:
-        self.exists = bool(instances)
-        """Whether there are any instances, even if only for other query types."""
-        self.instances = _distinct_endpoints(instances) if kind == SRV else _distinct_addresses(instances, kind)
-        """The instances to answer with, in the given order."""
-        count = len(self.instances)
-        self.turns = count * -(-MIN_TURNS // count) if count > 1 else 1
-        self._rings: dict[int, list[CheckServiceNode]] = {}
-
-    def order(self, turn: int) -> Iterator[CheckServiceNode]:
-        """Return the instances in the order for a position in the rotation."""
-        count = len(self.instances)
-        lap, start = divmod(turn % self.turns, count or 1)
-        ring = self._rings.get(lap)
-        if ring is None:
-            ring = self._rings[lap] = self.instances.copy()
-            random.shuffle(ring)
-        return map(ring.__getitem__, range(start - count, start))
-
-
-def _distinct_endpoints(instances: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
-    """Return one instance for each node, address and port."""
-    by_endpoint: dict[tuple[str, str, int], CheckServiceNode] = {}
-    for instance in instances:
-        assert instance.service is not None
-        assert instance.node is not None
-        by_endpoint.setdefault((instance.node.node, instance.service.address, instance.service.port), instance)
-    return list(by_endpoint.values())
-
-
-def _distinct_addresses(instances: Iterable[CheckServiceNode], kind: int) -> list[CheckServiceNode]:
-    """Return one instance for each address of a type; those with host names only if none has an IP address."""
-    lengths = (4, 16) if kind in (ANY, TXT) else (4,) if kind == A else (16,) if kind == AAAA else ()
-    by_ip: dict[bytes, CheckServiceNode] = {}
-    by_host: dict[str, CheckServiceNode] = {}
-    for instance in instances:
-        address = instance_address(instance, kind)
-        if ip := _pack_ip(address):
-            by_ip.setdefault(ip, instance)
-        else:
-            by_host.setdefault(address, instance)
-    return [instance for ip, instance in by_ip.items() if len(ip) in lengths] if by_ip else list(by_host.values())
 
 
 class Srv(NamedTuple):
@@ -233,7 +182,7 @@ def srv_record(name: Labels, instance: CheckServiceNode, ttl: int, zone: Labels)
     assert instance.node is not None
     own_address = _service_address(instance, SRV)
     address = own_address or node_address(instance.node, SRV)
-    ip = _pack_ip(address)
+    ip = pack_ip(address)
     if not ip:
         target = labels_of(address)
     elif own_address:

@@ -20,12 +20,15 @@ MAX_UDP_ANSWERS = 8
 MAX_UDP = 65507
 """The maximum payload of an IPv4 datagram, whatever size the client advertises."""
 MAX_TCP = 65535
+MAX_POINTER = 0x3FFF
+"""The last offset to which a compressed name can point."""
 _INTERNET = 1
-_MAX_POINTER = 0x3FFF
 _HEADER = struct.Struct("!HHHHHH")
 _PAIR = struct.Struct("!HH")
 _RECORD = struct.Struct("!HHIH")
 """Type, class, TTL and length of the data."""
+_ONE_QUESTION = struct.pack("!4H", 1, 0, 0, 0)
+_ONE_QUESTION_AND_RECORD = struct.pack("!4H", 1, 0, 0, 1)
 
 
 class Malformed(ValueError):
@@ -142,6 +145,31 @@ def parse(packet: bytes) -> Question:
     )
 
 
+def parse_usual(packet: bytes, name_length: int) -> tuple[int, int, bytes] | None:
+    """Return the type of a UDP query, the maximum size of its response, and the OPT record for that, if any.
+
+    Returns None unless it is a standard query for the records of one name, with nothing else but EDNS.
+    """
+    at = 16 + name_length
+    if len(packet) < at or packet[2] & 0xF8:
+        return None
+    kind, counts = packet[at - 4] << 8 | packet[at - 3], packet[4:12]
+    if kind in (SOA, NS, AXFR):
+        return None
+    if counts == _ONE_QUESTION:
+        return kind, PLAIN_UDP, b""
+    if counts != _ONE_QUESTION_AND_RECORD or len(packet) < at + 11 or packet[at]:
+        return None
+    record_kind, size, _, length = _RECORD.unpack_from(packet, at + 1)
+    if record_kind != OPT or len(packet) != at + 11 + length:
+        return None
+    try:
+        subnet = _find_subnet(packet[at + 11 :])
+    except Malformed:
+        return None
+    return kind, min(max(PLAIN_UDP, size), MAX_UDP), _pack_opt(size or 1, subnet, False)
+
+
 def parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
     """Return the name at an offset, and the offset after it. Raises Malformed, or IndexError if the packet ends."""
     labels: list[bytes] = []
@@ -225,7 +253,7 @@ class _Packer:
                     self.saved += known[1]
                     return
                 size = size or name_size(name)
-                if known is None and len(data) <= _MAX_POINTER:
+                if known is None and len(data) <= MAX_POINTER:
                     offsets[name] = (0xC000 | len(data)).to_bytes(2), size - 2
             label, name = name[0], name[1:]
             size -= len(label) + 1
@@ -260,13 +288,29 @@ def _pack(question: Question, reply: Reply, compress: bool) -> _Packer:
     for record in (*reply.answers, *reply.authority, *reply.additional):
         packer.add_record(record)
     if has_edns:
-        options = b""
-        if question.subnet is not None:
-            family, bits, address = question.subnet
-            scope = bits if reply.subnet_scope else 0
-            options = struct.pack("!HHHBB", CLIENT_SUBNET, 4 + len(address), family, bits, scope) + address
-        packer.data += b"\0" + _RECORD.pack(OPT, question.size, 0, len(options)) + options
+        packer.data += _pack_opt(question.size, question.subnet, reply.subnet_scope)
     return packer
+
+
+def _pack_opt(size: int, subnet: ClientSubnet | None, has_scope: bool) -> bytes:
+    options = b""
+    if subnet is not None:
+        family, bits, address = subnet
+        scope = bits if has_scope else 0
+        options = struct.pack("!HHHBB", CLIENT_SUBNET, 4 + len(address), family, bits, scope) + address
+    return b"\0" + _RECORD.pack(OPT, size, 0, len(options)) + options
+
+
+def pack_labels(labels: Labels) -> bytes:
+    """Return labels in wire form, without the root's."""
+    return b"".join([len(label).to_bytes() + label for label in labels])
+
+
+def pack_usual_header(packet: bytes, answers: int, additional: int, truncated: bool, can_recurse: bool) -> bytes:
+    """Return the header of an authoritative, positive response to a query that `parse_usual` accepts."""
+    identifier, flags = _PAIR.unpack_from(packet)
+    flags = 0x8400 | flags & 0x110 | truncated << 9 | can_recurse << 7
+    return _HEADER.pack(identifier, flags, 1, answers, 0, additional)
 
 
 def room(question: Question, udp: bool) -> int:

@@ -30,6 +30,7 @@ class Reader:
         self._context = context
         self.cache = StateCache(context, max_bytes)
         self.follower = FollowerReads(self.cache)
+        self.find = self.cache.find
         self.read = self.cache.read
         self.query = self.cache.query
         self.wait_for_barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks).wait

@@ -29,6 +29,7 @@ import msgspec
 
 from eventloop.tasks import Tasks
 from model.codec.wire import pack
+from model.errors import RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
@@ -317,6 +318,22 @@ class StateCache:
         if query is None:
             query = self._queries[key] = StateQuery(self, method, bare, key)
         return query
+
+    def find(self, method: str, args: Query) -> StateReply | None:
+        """Return the valid reply to a frequent call, if it is cached or can be read in this loop iteration."""
+        acl, query = self.context.acl, self.query(method, args)
+        if query is None or args.require_consistent:
+            return None
+        if query.reply is not None and query.reply.state is CACHED:
+            return query.reply
+        if acl.has_long_rules or not acl.is_local(args.token) or not acl.never_expires(args.token):
+            return None
+        QUERIES.add()
+        try:
+            reply = query.read()
+        except (RpcError, WouldBlock):
+            return None
+        return reply if reply.state is CACHED else None
 
     async def read(self, method: str, args: Query) -> StateReply | None:
         """Return the reply to a frequent call, however slow; None if the caller must make it. Raises RpcError."""

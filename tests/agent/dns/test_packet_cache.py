@@ -14,7 +14,7 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns import packet_cache as module
 from agent.dns.answer import Resolver
 from agent.dns.packet_cache import PacketCache
-from agent.dns.records import MIN_TURNS
+from agent.dns.rotation import MIN_TURNS
 from model.store import topics
 from model.store.clock_cache import ClockCache
 from model.structs.catalog import HealthCheck, NodeService
@@ -24,6 +24,7 @@ from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.random_writes import NODES, SERVICES, WRITE, write
 
 ROOM = EDNS0(udp_len=4096)
+COOKIE = EDNS0(udp_len=4096, opts=[EDNSOption(10, b"12345678")])
 
 
 class Direct:
@@ -112,6 +113,7 @@ QUESTIONS = [
     *(question(f"{name}.node.consul", kind, ROOM) for name in NODES for kind in ("A", "TXT")),
     *(question(f"{name}.virtual.consul", "A") for name in SERVICES),
     *(question(f"{last}.0.0.10.in-addr.arpa", "PTR") for last in (1, 2, 3)),
+    *(question(f"{name.upper()}.sERVice.Consul", kind, COOKIE) for name in SERVICES for kind in ("A", "SRV")),
     question("consul", "NS"),
 ]
 
@@ -145,10 +147,10 @@ async def test_a_hot_query_is_answered_unparsed_until_something_changes() -> Non
         assert response == await world.fresh(question("Web.service.consul", number=number))
     assert world.kept.made == made
     await world.register("n1", "web", "10.0.0.1", "critical")
-    assert world.kept.find(packet) is None
     assert addresses(await world.ask(packet)) == []
     await world.register("n1", "web", "10.0.0.1")
     assert addresses(await world.ask(packet)) == ["10.0.0.1"]
+    assert world.kept.made == made, "a change needs no task either"
 
 
 @pytest.mark.parametrize("room", [1 << 20, 2000])
@@ -171,7 +173,7 @@ async def test_instances_are_chosen_once_for_each_change(monkeypatch: pytest.Mon
     world = World()
     await world.register("n1", "web", "10.0.0.1")
     await world.ask_until_kept(question("web.service.consul"))
-    monkeypatch.delattr("agent.dns.records.healthy")
+    monkeypatch.delattr("agent.dns.rotation.Endpoint.__init__")
     assert addresses(await world.ask(question("WEB.service.consul", "A", ROOM))) == ["10.0.0.1"]
 
 
@@ -211,8 +213,10 @@ async def test_changed_settings_and_permissions_take_effect() -> None:
     world.config = msgspec.structs.replace(world.config, dns=DnsConfig(service_ttl={"*": 9}))
     world.kept.reload(world.config)
     assert DNSRecord.parse(await world.ask_until_kept(packet)).rr[0].ttl == 9
+    reads = world.server.reader.cache.reads
     world.server.store.watches.fire({topics.RIGHTS})
-    assert world.kept.find(packet) is None
+    await world.ask(packet)
+    assert world.server.reader.cache.reads == reads + 1
 
 
 async def test_changed_permissions_apply_to_the_next_response() -> None:

@@ -8,7 +8,8 @@ from dnslib import QTYPE, DNSRecord
 
 from agent.config.settings import Config, DnsConfig
 from agent.dns.answer import Resolver
-from agent.dns.records import Rotation, meta_records, weight_of
+from agent.dns.records import meta_records, weight_of
+from agent.dns.rotation import Endpoint, Rotation
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, Weights
 from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
@@ -65,8 +66,8 @@ def test_oversized_meta_is_dropped_without_affecting_other_records() -> None:
 def test_each_instance_is_at_each_position_equally_often(count: int) -> None:
     nodes = [Node(node=f"n{number}", address=f"10.0.0.{number}") for number in range(count)]
     nodes += [Node(node="twin", address="10.0.0.1"), Node(node="six", address="::1")]
-    rotation = Rotation([CheckServiceNode(node=node, service=NodeService()) for node in nodes], QTYPE.A)
-    orders = [[row.node.node for row in rotation.order(turn) if row.node] for turn in range(rotation.turns)]
+    rotation = Rotation([Endpoint(CheckServiceNode(node=node, service=NodeService())) for node in nodes], QTYPE.A)
+    orders = [[endpoint.identity[0] for endpoint in rotation.order(turn, count)] for turn in range(rotation.turns)]
     for position in zip(*orders, strict=True):
         assert Counter(position) == {f"n{number}": rotation.turns // count for number in range(count)}
     assert count < 10 or orders[0] != [f"n{number}" for number in range(count)]

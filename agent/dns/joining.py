@@ -1,0 +1,177 @@
+"""Joins the responses for services from records that were encoded once for each instance. Pure.
+
+The results are byte for byte those of `wire.pack` with compression, for the records that `answer.Resolver` selects.
+Names are in wire form here, and without their zone, which every response spells as its query does.
+"""
+
+import struct
+from typing import NamedTuple
+
+from agent.config.settings import DnsConfig
+from agent.dns import records, wire
+from agent.dns.rotation import Endpoint, Rotation
+from agent.dns.wire import SRV, A, Labels, Record
+from model.structs.catalog import CheckServiceNode
+
+_QUESTION_NAME = b"\xc0\x0c"
+"""The pointer to the name in the question."""
+_POINTER = 0xC000
+_HEADER_SIZE = 12
+_MIN_SRV_SIZE = 34
+"""The bytes of an SRV record and of its target's address record, without the target."""
+_RECORD = struct.Struct("!HHIH")
+
+
+class Sections(NamedTuple):
+    """The records of a response, the numbers of answers and additional records, and whether answers were dropped."""
+
+    data: bytes
+    answers: int
+    additional: int
+    is_cut: bool
+
+
+class SrvForm(NamedTuple):
+    """Everything besides the instance that its encoded records depend on. The zone is in lower case."""
+
+    zone: Labels
+    ttl: int
+    has_meta: bool
+
+
+class _Srv(NamedTuple):
+    """The records of one instance."""
+
+    answer: bytes
+    """Its SRV record, up to the zone of the target."""
+    target: bytes
+    related: tuple[tuple[bytes, tuple[bytes, ...], int], ...]
+    """Its additional records by their name: the name, what follows it in each record, and the total size of that."""
+
+
+def join_addresses(
+    rotation: Rotation, turn: int, kind: int, ttl: int, name: bytes, size: int, opt_size: int, dns: DnsConfig
+) -> Sections | None:
+    """Return the A or AAAA records of a name for a response of `size` bytes; None if the instances have host names."""
+    first = rotation.endpoints[0]
+    length = len(first.ip_for_a if kind == A else first.ip_for_aaaa)
+    if not length:
+        return None
+    wanted = min(len(rotation.endpoints), dns.a_record_limit or size)
+    record_size = (len(name) if size <= wire.PLAIN_UDP else 2) + _RECORD.size + length
+    room = size - _HEADER_SIZE - len(name) - 4 - opt_size
+    count = min(wanted, wire.max_answers(size, dns.udp_answer_limit), room // record_size)
+    if count <= 0:
+        return None
+    chosen = rotation.order(turn, count)
+    addresses = [one.ip_for_a for one in chosen] if kind == A else [one.ip_for_aaaa for one in chosen]
+    head = _QUESTION_NAME + _RECORD.pack(kind, 1, ttl, length)
+    return Sections(head + head.join(addresses), count, 0, count < wanted)
+
+
+def join_srv(
+    rotation: Rotation, turn: int, form: SrvForm, name: bytes, size: int, opt_size: int, dns: DnsConfig
+) -> Sections | None:
+    """Return the SRV records of a name for a response of `size` bytes; None if a target is not an IP address's name."""
+    most = wire.max_answers(size, dns.udp_answer_limit)
+    if size > wire.MAX_POINTER or most <= 0:
+        return None
+    zone_size = wire.name_size(form.zone)
+    is_plain = size <= wire.PLAIN_UDP  # Then the uncompressed size counts.
+    candidates: list[_Srv] = []
+    related_sizes: dict[bytes, int] = {}
+    room = size
+    for endpoint in rotation.order(turn, min(most + 1, size // _MIN_SRV_SIZE + 1)):
+        srv = endpoint.srv if endpoint.srv_form == form else _encode_once(endpoint, form)
+        if srv is None:
+            return None
+        candidates.append(srv)
+        for owner, tails, tails_size in srv.related:
+            owner_size = len(owner) + zone_size if is_plain else 2
+            related_sizes[owner] = related_sizes.get(owner, 0) + owner_size * len(tails) + tails_size
+        room -= _MIN_SRV_SIZE + len(srv.target) + zone_size
+        if room < 0:
+            break
+    room = size - _HEADER_SIZE - len(name) - 4 - opt_size
+    left, count = room, 0
+    answer_extra = zone_size + (len(name) - 2 if is_plain else 0)
+    for answer, target, _ in candidates[:most]:
+        left -= len(answer) + answer_extra + related_sizes.pop(target, 0)
+        if left < 0:
+            break
+        count += 1
+    if count == len(candidates):  # A complete response also has the records of names that are no targets.
+        whole = _write_srv(candidates, count, name, zone_size)
+        if sum(related_sizes.values()) <= left if is_plain else len(whole.data) <= room:
+            return whole
+        count -= 1
+    return _write_srv(candidates, count, name, zone_size) if count else None
+
+
+def _write_srv(candidates: list[_Srv], count: int, name: bytes, zone_size: int) -> Sections:
+    """Write the first `count` answers; unless that is all, only with the additional records of their targets."""
+    zone = name[-zone_size:]
+    pointers = {b"": _POINTER + _HEADER_SIZE + len(name) - zone_size}
+    _note_name(pointers, name[:-zone_size], _POINTER + _HEADER_SIZE)
+    at = _POINTER + _HEADER_SIZE + len(name) + 4
+    parts: list[bytes] = []
+    targets = set()
+    for answer, target, _ in candidates[:count]:
+        parts += answer, zone
+        targets.add(target)
+        at += len(answer)
+        _note_name(pointers, target, at - len(target))
+        at += zone_size
+    is_cut, additional = count < len(candidates), 0
+    for srv in candidates:
+        for owner, tails, tails_size in srv.related:
+            if is_cut and owner not in targets:
+                continue
+            if owner in pointers:
+                first = pointer = pointers[owner].to_bytes(2)
+            else:
+                known = _note_name(pointers, owner, at)
+                first = owner[: len(owner) - len(known)] + pointers[known].to_bytes(2)
+                pointer = (at & 0xFFFF).to_bytes(2)
+            parts += first, pointer.join(tails)
+            additional += len(tails)
+            at += len(first) + 2 * len(tails) - 2 + tails_size
+    return Sections(b"".join(parts), count, additional, is_cut)
+
+
+def _note_name(pointers: dict[bytes, int], name: bytes, pointer: int) -> bytes:
+    """Note the pointers to a name and its suffixes; return the longest suffix that was written before."""
+    while name not in pointers:
+        pointers[name] = pointer & 0xFFFF  # What lies beyond the reach of pointers is too large to be sent.
+        step = name[0] + 1
+        name = name[step:]
+        pointer += step
+    return name
+
+
+def _encode_once(endpoint: Endpoint, form: SrvForm) -> _Srv | None:
+    endpoint.srv_form = form
+    srv = endpoint.srv = _encode_srv(endpoint.instance, form)
+    return srv
+
+
+def _encode_srv(instance: CheckServiceNode, form: SrvForm) -> _Srv | None:
+    zone, ttl, has_meta = form
+    srv = records.srv_record((), instance, ttl, zone)
+    if srv is None or srv.address is None:
+        return None
+    assert instance.node is not None
+    target, data = srv.address.name, srv.record.data
+    by_name = {target: [srv.address]}
+    if has_meta and instance.node.meta:
+        node_name = records.node_name(instance.node, zone)
+        for record in records.meta_records(node_name, instance.node, ttl):
+            by_name.setdefault(node_name, []).append(record)
+    related = tuple(_encode_related(owner[: -len(zone)], found) for owner, found in by_name.items())
+    head = _QUESTION_NAME + _RECORD.pack(SRV, 1, ttl, len(data) + wire.name_size(target))
+    return _Srv(head + data + related[0][0], related[0][0], related)
+
+
+def _encode_related(owner: Labels, found: list[Record]) -> tuple[bytes, tuple[bytes, ...], int]:
+    tails = tuple([_RECORD.pack(record.kind, 1, record.ttl, len(record.data)) + record.data for record in found])
+    return wire.pack_labels(owner), tails, sum(map(len, tails))

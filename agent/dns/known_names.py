@@ -1,0 +1,126 @@
+"""Answers UDP queries for services and nodes that were resolved before, without a task.
+
+A name is known regardless of its letter case and of the rest of the query. It remembers only which read it stands for,
+and takes the current reply to that from the agent's cache. Whatever needs another read, such as an alias or a failover,
+is left to `answer.Resolver`, whose responses these equal byte for byte.
+"""
+
+import time
+
+from agent.config.settings import Config
+from agent.dns import joining, records, wire
+from agent.dns.answer import NameRead
+from agent.dns.rotation import find_rotation, value_of
+from agent.dns.wire import AAAA, SRV, A, Reply
+from model.go.durations import SECOND
+from model.store.clock_cache import ClockCache
+from rpc.replies import CachedReply
+
+MAX_BYTES = 16 << 20
+"""Approximate maximum size of the known names, in bytes: some 10,000 names."""
+_NAME_BYTES = 1024
+
+Answer = tuple[bytes, CachedReply, int, int, int]
+"""A response, the reply behind it, the time in its SOA record or 0, its turn, and the number of turns."""
+
+
+class _KnownName:
+    """The read behind a name, and its last reply."""
+
+    __slots__ = ("form", "read", "reply", "size", "spelling", "used")
+
+    def __init__(self, read: NameRead, spelling: bytes, has_meta: bool) -> None:
+        self.read = read
+        self.spelling = spelling
+        """The name as queries must spell it; empty if its case does not matter."""
+        self.form = joining.SrvForm(read.zone, read.ttl, has_meta)
+        self.reply: CachedReply | None = None
+        self.size = 0
+        self.used = False
+
+    def close(self) -> None:
+        """Do nothing: a dropped name holds no resources."""
+
+
+class KnownNames:
+    """The known names for one configuration, token and default namespace."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._names: ClockCache[_KnownName] = ClockCache(MAX_BYTES)
+
+    def learn(self, packet: bytes, read: NameRead) -> None:
+        """Remember the read behind the name of a valid query."""
+        name = wire.pack_labels(wire.parse_name(packet, 12)[0]) + b"\0"
+        if not self._config.dns.disable_compression and name.lower() not in self._names.entries:
+            spelling = b"" if read.parsed.kind in ("service", "node") else name
+            known = _KnownName(read, spelling, self._config.dns.enable_additional_node_meta_txt)
+            self._names.put(name.lower(), known, _NAME_BYTES)
+
+    def answer(self, packet: bytes, turn: int | None) -> Answer | None:
+        """Return the response to a packet at this or the next position in the rotation; None if it needs a task."""
+        name = packet[12 : packet.find(0, 12) + 1]
+        known = self._names.entries.get(name.lower())
+        if known is None or (known.spelling and known.spelling != name):
+            return None
+        reply = known.reply
+        if reply is None or not reply.is_valid or reply.value is None:  # A server frees the value at eviction.
+            reply = known.reply = self._find_reply(known.read)
+            if reply is None:
+                return None
+        known.used = reply.used = True
+        query = wire.parse_usual(packet, len(name))
+        if query is None:
+            return None
+        config, read = self._config, known.read
+        if read.parsed.kind == "node":
+            return self._answer_node(packet, read, reply)
+        kind, size, opt = query
+        rotation = find_rotation(reply, config, kind, read.parsed.port)
+        if not rotation.endpoints:
+            if not rotation.exists and (read.parsed.fallback_tag or reply.value.has_default_group):
+                return None
+            return self._answer_negatively(packet, read, reply, rotation.exists)
+        if turn is None:
+            turn = rotation.next_turn
+            rotation.next_turn += 1
+        if kind == SRV:
+            sections = joining.join_srv(rotation, turn, known.form, name, size, len(opt), config.dns)
+        elif kind in (A, AAAA):
+            sections = joining.join_addresses(rotation, turn, kind, read.ttl, name, size, len(opt), config.dns)
+        else:
+            return None
+        if sections is None:
+            return None
+        data, answers, additional, is_cut = sections
+        header = wire.pack_usual_header(
+            packet, answers, additional + bool(opt), is_cut and config.dns.enable_truncate, bool(config.recursors)
+        )
+        return b"".join((header, packet[12 : 16 + len(name)], data, opt)), reply, 0, turn, rotation.turns
+
+    def _find_reply(self, read: NameRead) -> CachedReply | None:
+        """Return the current reply of a read, unless it is too old or a refusal."""
+        reply = read.source.find(read.method, read.args)
+        if reply is None or getattr(reply.value, "refused", False):
+            return None
+        return reply if reply.value.last_contact <= self._config.dns.max_stale * SECOND else None
+
+    def _answer_node(self, packet: bytes, read: NameRead, source: CachedReply) -> Answer | None:
+        found = value_of(source, self._config).node_services
+        if found is None or found.node is None:
+            return self._answer_negatively(packet, read, source, False)
+        question, reply = wire.parse(packet), Reply()
+        if records.add_node_records(reply, question.name, question.kind, found.node, self._config.dns):
+            return None
+        return self._pack(question, reply), source, 0, 0, 1
+
+    def _answer_negatively(self, packet: bytes, read: NameRead, source: CachedReply, exists: bool) -> Answer:
+        reply, second = Reply(), int(time.time())
+        reply.rcode = 0 if exists else wire.NXDOMAIN
+        reply.authority.append(records.soa_record(read.zone, second, self._config.dns.soa))
+        return self._pack(wire.parse(packet), reply), source, second, 0, 1
+
+    def _pack(self, question: wire.Question, reply: Reply) -> bytes:
+        dns = self._config.dns
+        reply.recursion_available = bool(self._config.recursors)
+        return wire.pack(question, reply, wire.room(question, True), dns.udp_answer_limit, True, dns.enable_truncate)
