@@ -7,10 +7,10 @@ Names are in wire form here, and without their zone, which every response spells
 import struct
 from typing import NamedTuple
 
-from agent.config.settings import DnsConfig
+from agent.config.settings import DnsConfig, Soa
 from agent.dns import records, wire
 from agent.dns.rotation import Endpoint, Rotation
-from agent.dns.wire import SRV, A, Labels, Record
+from agent.dns.wire import SOA, SRV, A, Labels, Record
 from model.structs.catalog import CheckServiceNode
 
 _QUESTION_NAME = b"\xc0\x0c"
@@ -130,13 +130,29 @@ def _write_srv(candidates: list[_Srv], count: int, name: bytes, zone_size: int) 
             if owner in pointers:
                 first = pointer = pointers[owner].to_bytes(2)
             else:
-                known = _note_name(pointers, owner, at)
-                first = owner[: len(owner) - len(known)] + pointers[known].to_bytes(2)
-                pointer = (at & 0xFFFF).to_bytes(2)
+                first, pointer = _write_name(pointers, owner, at), (at & 0xFFFF).to_bytes(2)
             parts += first, pointer.join(tails)
             additional += len(tails)
             at += len(first) + 2 * len(tails) - 2 + tails_size
     return Sections(b"".join(parts), count, additional, is_cut)
+
+
+def join_soa(zone: bytes, name: bytes, second: int, soa: Soa) -> bytes:
+    """Return the SOA record that follows the question in a negative response. The zone is in lower case."""
+    pointers = {b"": 0}
+    _note_name(pointers, name[:-1], _POINTER + _HEADER_SIZE)
+    at = _POINTER + _HEADER_SIZE + len(name) + 4
+    owner = _write_name(pointers, zone, at)
+    at += len(owner) + _RECORD.size
+    data = _write_name(pointers, b"\2ns" + zone, at)
+    data += _write_name(pointers, b"\x0ahostmaster" + zone, at + len(data)) + records.pack_soa_times(second, soa)
+    return owner + _RECORD.pack(SOA, 1, records.valid_ttl(soa.min_ttl), len(data)) + data
+
+
+def _write_name(pointers: dict[bytes, int], name: bytes, pointer: int) -> bytes:
+    """Return a name, compressed, for the place of `pointer`. A pointer of 0 stands for the root."""
+    known = _note_name(pointers, name, pointer)
+    return name[: len(name) - len(known)] + (pointers[known].to_bytes(2) if pointers[known] else b"\0")
 
 
 def _note_name(pointers: dict[bytes, int], name: bytes, pointer: int) -> bytes:

@@ -14,6 +14,7 @@ from agent.dns.rotation import find_rotation, value_of
 from agent.dns.wire import AAAA, SRV, A, Reply
 from model.go.durations import SECOND
 from model.store.clock_cache import ClockCache
+from model.structs.catalog import Node
 from rpc.replies import CachedReply
 
 MAX_BYTES = 16 << 20
@@ -27,12 +28,13 @@ Answer = tuple[bytes, CachedReply, int, int, int]
 class _KnownName:
     """The read behind a name, and its last reply."""
 
-    __slots__ = ("form", "read", "reply", "size", "spelling", "used")
+    __slots__ = ("form", "read", "reply", "size", "spelling", "used", "zone")
 
     def __init__(self, read: NameRead, spelling: bytes, has_meta: bool) -> None:
         self.read = read
         self.spelling = spelling
         """The name as queries must spell it; empty if its case does not matter."""
+        self.zone = wire.pack_labels(read.zone)
         self.form = joining.SrvForm(read.zone, read.ttl, has_meta)
         self.reply: CachedReply | None = None
         self.size = 0
@@ -47,6 +49,7 @@ class KnownNames:
 
     def __init__(self, config: Config) -> None:
         self._config = config
+        self._flags = wire.RECURSION_AVAILABLE if config.recursors else 0
         self._names: ClockCache[_KnownName] = ClockCache(MAX_BYTES)
 
     def learn(self, packet: bytes, read: NameRead) -> None:
@@ -73,14 +76,17 @@ class KnownNames:
         if query is None:
             return None
         config, read = self._config, known.read
-        if read.parsed.kind == "node":
-            return self._answer_node(packet, read, reply)
         kind, size, opt = query
+        if read.parsed.kind == "node":
+            found = value_of(reply, config).node_services
+            if found is None or found.node is None:
+                return self._answer_negatively(packet, name, opt, known, reply, wire.NXDOMAIN)
+            return self._answer_node(packet, found.node, reply)
         rotation = find_rotation(reply, config, kind, read.parsed.port)
         if not rotation.endpoints:
             if not rotation.exists and (read.parsed.fallback_tag or reply.value.has_default_group):
                 return None
-            return self._answer_negatively(packet, read, reply, rotation.exists)
+            return self._answer_negatively(packet, name, opt, known, reply, 0 if rotation.exists else wire.NXDOMAIN)
         if turn is None:
             turn = rotation.next_turn
             rotation.next_turn += 1
@@ -93,9 +99,8 @@ class KnownNames:
         if sections is None:
             return None
         data, answers, additional, is_cut = sections
-        header = wire.pack_usual_header(
-            packet, answers, additional + bool(opt), is_cut and config.dns.enable_truncate, bool(config.recursors)
-        )
+        flags = self._flags | (wire.TRUNCATED if is_cut and config.dns.enable_truncate else 0)
+        header = wire.pack_usual_header(packet, flags, answers, 0, additional + bool(opt))
         return b"".join((header, packet[12 : 16 + len(name)], data, opt)), reply, 0, turn, rotation.turns
 
     def _find_reply(self, read: NameRead) -> CachedReply | None:
@@ -105,22 +110,18 @@ class KnownNames:
             return None
         return reply if reply.value.last_contact <= self._config.dns.max_stale * SECOND else None
 
-    def _answer_node(self, packet: bytes, read: NameRead, source: CachedReply) -> Answer | None:
-        found = value_of(source, self._config).node_services
-        if found is None or found.node is None:
-            return self._answer_negatively(packet, read, source, False)
-        question, reply = wire.parse(packet), Reply()
-        if records.add_node_records(reply, question.name, question.kind, found.node, self._config.dns):
+    def _answer_node(self, packet: bytes, node: Node, source: CachedReply) -> Answer | None:
+        question, reply, dns = wire.parse(packet), Reply(), self._config.dns
+        if records.add_node_records(reply, question.name, question.kind, node, dns):
             return None
-        return self._pack(question, reply), source, 0, 0, 1
-
-    def _answer_negatively(self, packet: bytes, read: NameRead, source: CachedReply, exists: bool) -> Answer:
-        reply, second = Reply(), int(time.time())
-        reply.rcode = 0 if exists else wire.NXDOMAIN
-        reply.authority.append(records.soa_record(read.zone, second, self._config.dns.soa))
-        return self._pack(wire.parse(packet), reply), source, second, 0, 1
-
-    def _pack(self, question: wire.Question, reply: Reply) -> bytes:
-        dns = self._config.dns
         reply.recursion_available = bool(self._config.recursors)
-        return wire.pack(question, reply, wire.room(question, True), dns.udp_answer_limit, True, dns.enable_truncate)
+        size = wire.room(question, True)
+        return wire.pack(question, reply, size, dns.udp_answer_limit, True, dns.enable_truncate), source, 0, 0, 1
+
+    def _answer_negatively(
+        self, packet: bytes, name: bytes, opt: bytes, known: _KnownName, source: CachedReply, rcode: int
+    ) -> Answer:
+        second = int(time.time())
+        header = wire.pack_usual_header(packet, self._flags | rcode, 0, 1, bool(opt))
+        soa = joining.join_soa(known.zone, name, second, self._config.dns.soa)
+        return b"".join((header, packet[12 : 16 + len(name)], soa, opt)), source, second, 0, 1

@@ -51,8 +51,12 @@ def ip_record(name: Labels, ip: bytes, ttl: int) -> Record:
 def soa_record(zone: Labels, serial: int, soa: Soa) -> Record:
     """Return the SOA record of a zone."""
     names = (b"ns", *zone), (b"hostmaster", *zone)
-    times = _SOA_TIMES.pack(serial, soa.refresh, soa.retry, soa.expire, soa.min_ttl)
-    return Record(zone, SOA, valid_ttl(soa.min_ttl), b"", names, times)
+    return Record(zone, SOA, valid_ttl(soa.min_ttl), b"", names, pack_soa_times(serial, soa))
+
+
+def pack_soa_times(serial: int, soa: Soa) -> bytes:
+    """Return the data of an SOA record after its names."""
+    return _SOA_TIMES.pack(serial, soa.refresh, soa.retry, soa.expire, soa.min_ttl)
 
 
 def find_soa_serial(section: Iterable[Record]) -> int:

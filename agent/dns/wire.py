@@ -13,6 +13,8 @@ A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, DNAME, OPT, AXFR, ANY = 1, 2, 5, 6, 12, 
 """Record and query types."""
 FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = 1, 2, 3, 4, 5
 """Response codes."""
+TRUNCATED, RECURSION_AVAILABLE = 0x200, 0x80
+"""Flags in the header."""
 CLIENT_SUBNET = 8
 """The EDNS option in which a resolver passes on its client's subnet."""
 PLAIN_UDP = 512
@@ -306,11 +308,13 @@ def pack_labels(labels: Labels) -> bytes:
     return b"".join([len(label).to_bytes() + label for label in labels])
 
 
-def pack_usual_header(packet: bytes, answers: int, additional: int, truncated: bool, can_recurse: bool) -> bytes:
-    """Return the header of an authoritative, positive response to a query that `parse_usual` accepts."""
-    identifier, flags = _PAIR.unpack_from(packet)
-    flags = 0x8400 | flags & 0x110 | truncated << 9 | can_recurse << 7
-    return _HEADER.pack(identifier, flags, 1, answers, 0, additional)
+def pack_usual_header(packet: bytes, flags: int, answers: int, authorities: int, additional: int) -> bytes:
+    """Return the header of an authoritative response to a query that `parse_usual` accepts.
+
+    `flags` holds the response code, TRUNCATED and RECURSION_AVAILABLE.
+    """
+    identifier, asked = _PAIR.unpack_from(packet)
+    return _HEADER.pack(identifier, 0x8400 | asked & 0x110 | flags, 1, answers, authorities, additional)
 
 
 def room(question: Question, udp: bool) -> int:
