@@ -167,8 +167,10 @@ def dump(cluster: Cluster, namespace: str) -> dict[str, Any]:
 
 
 @contextmanager
-def shared_cluster(folder: Path, network: int) -> Iterator[Cluster]:
-    """Two servers and a client at 127.0.NETWORK.1 to 3, which deny by default."""
+def shared_cluster(
+    folder: Path, network: int, program: tuple[str, ...] = Agent.program, **more: Any
+) -> Iterator[Cluster]:
+    """Two servers and a client at 127.0.NETWORK.1 to 3, which deny by default and have `more` settings."""
     lan, server_port, *grpc_ports = free_ports(5)
     agents = []
     for number, grpc_port in enumerate(grpc_ports, 1):
@@ -182,7 +184,8 @@ def shared_cluster(folder: Path, network: int) -> Iterator[Cluster]:
             "ports": {"serf_lan": lan, "server": server_port, "grpc": grpc_port},
             "acl": {"enabled": True, "default_policy": "deny", "tokens": {**tokens, "initial_management": ROOT}},
         }
-        agents.append(Agent(folder / f"a{number}", [], settings, host=f"127.0.{network}.{number}"))
+        agents.append(Agent(folder / f"a{number}", [], settings | more, host=f"127.0.{network}.{number}"))
+        agents[-1].program = program
     connections = [Connection(agent) for agent in agents]
     try:
         start_all(agents)
