@@ -60,7 +60,7 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
     try:
         async with run_until_closed(config, argv, open_ports, systemd) as agent:
             memory.freeze_startup_objects()
-            agent.tasks.keep("collecting old garbage", memory.collect_all_periodically)
+            agent.tasks.keep("dropping old tracebacks", memory.drop_tracebacks_periodically)
             agent.tasks.keep("collecting young garbage", memory.collect_young_periodically)
             log.info("Consul agent running!")
             WATCHDOG.start()

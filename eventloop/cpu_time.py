@@ -62,6 +62,7 @@ def _time_steps(usage: Usage, handling: Coroutine[Any, Any, T], size_of: Callabl
             except BaseException as error:
                 step, argument = handling.throw, error
     finally:
+        argument = awaited = None  # They may be or hold the exception, whose traceback holds this frame.
         USAGE.set(outer)
         usage.is_settled = True
         LOAD.add_usage(usage)

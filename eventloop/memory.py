@@ -1,7 +1,9 @@
 """Keep garbage collection and the release of memory from blocking the event loop.
 
 The cyclic garbage collector visits every tracked object, at 0.5 us each: 100 ms in a running agent. Survivors are
-therefore frozen, and not visited again until the heap has grown enough that old garbage may be among them.
+therefore frozen, and an agent never visits them again. So what it drops must form no cycle, which
+`tests/system/memory/test_no_cycles.py` checks. Two kinds of cycles cannot be avoided, and are broken here: those
+through the traceback of an exception, and those among the parts of a large structure (`dismantle`).
 """
 
 from __future__ import annotations
@@ -10,6 +12,9 @@ import asyncio
 import gc
 import sys
 import time
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 THRESHOLDS: Final = (3000, 2, 2)
@@ -28,9 +33,17 @@ SLOW_COLLECTION: Final = 0.004
 
 Collecting generation 2 would take several times as long.
 """
+TRACEBACK_INTERVAL: Final = 10.0
+"""Seconds for which a frozen exception keeps its traceback at least, so that it can be logged."""
+DISMANTLE_DELAY: Final = 10.0
+"""Seconds for which work in progress can still read a structure that was dropped."""
 AT_ONCE: Final = 2000
 _OLDEST_GENERATION: Final = 2
+_CONTAINERS: Final = frozenset((dict, list, set, deque))
 _collection_started = 0.0
+_new_errors: list[BaseException] = []
+_old_errors: list[BaseException] = []
+"""The exceptions that were frozen since the last `drop_tracebacks`, and before it."""
 
 
 def freeze_startup_objects() -> None:
@@ -49,14 +62,55 @@ def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
     if phase == "start":
         _collection_started = time.thread_time()
     elif generation == _OLDEST_GENERATION or time.thread_time() - _collection_started >= SLOW_COLLECTION:
-        gc.freeze()
+        freeze()
+
+
+def freeze() -> None:
+    """Freeze all objects, and remember the exceptions among them for `drop_tracebacks`."""
+    objects = gc.get_objects()
+    if kinds := {kind for kind in set(map(type, objects)) if issubclass(kind, BaseException)}:
+        _new_errors.extend([one for one in objects if type(one) in kinds])
+    gc.freeze()
+
+
+def drop_tracebacks() -> None:
+    """Remove the tracebacks of the exceptions that were frozen before the previous call.
+
+    A failed task or future holds its exception, and the traceback's frames often hold the task. asyncio, aiohttp and
+    every `await` of a stored future make such cycles.
+    """
+    errors, _old_errors[:] = _old_errors[:], _new_errors[:]
+    del _new_errors[: len(_old_errors)]  # A collection in another thread may have added more.
+    for error in errors:
+        error.__traceback__ = None
+    unheld = [Exception()]
+    for number in range(len(errors)):
+        if sys.getrefcount(errors[number]) > sys.getrefcount(unheld[0]):  # Whoever holds it may raise it again.
+            _old_errors.append(errors[number])
+
+
+async def drop_tracebacks_periodically() -> None:
+    """Free the cycles through frozen exceptions; never returns."""
+    while True:
+        await asyncio.sleep(TRACEBACK_INTERVAL)
+        drop_tracebacks()
+
+
+def weakly(method: Callable[..., object]) -> Callable[..., None]:
+    """Return a callback that calls a bound method while its object exists, so that the object may hold the caller."""
+    reference = weakref.WeakMethod(method)
+
+    def call(*arguments: object) -> None:
+        if (bound := reference()) is not None:
+            bound(*arguments)
+
+    return call
 
 
 async def collect_all_periodically() -> None:
     """Run a full collection, including frozen objects, whenever the heap has grown a lot; never returns.
 
-    This pauses the loop for 0.1 s or more. It is a safety net: objects that are created by the thousand leave no
-    garbage.
+    This pauses the loop for 0.1 s or more, so it is only for programs that answer no requests.
     """
     await asyncio.sleep(CHECK_INTERVAL)
     last_count = sys.getallocatedblocks()  # `gc.get_freeze_count` would visit every object.
@@ -88,6 +142,49 @@ def collect() -> None:
     """Collect all garbage, whatever its age."""
     gc.unfreeze()
     gc.collect()
+
+
+def dismantle(parts: list[Any], is_part: Callable[[Any], bool]) -> None:
+    """Free a structure with cycles, by removing the attributes of all parts that can be reached from these.
+
+    The search goes through parts, dictionaries, lists and sets. On a loop it begins after `DISMANTLE_DELAY`, and takes
+    many iterations.
+    """
+    steps = _dismantle(parts, is_part)
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        deque(steps, 0)
+    else:
+        loop.call_later(DISMANTLE_DELAY, _take_step, loop, steps)
+
+
+def _take_step(loop: asyncio.AbstractEventLoop, steps: Iterator[bool]) -> None:
+    if next(steps, False):
+        loop.call_soon(_take_step, loop, steps)
+
+
+def _dismantle(found: list[Any], is_part: Callable[[Any], bool]) -> Iterator[bool]:
+    """First hold every object, and then let go of the containers before their contents, so that few go at once."""
+    queue, holders, contents, seen = deque(found), deque[Any](), deque[Any](), set()
+    found.clear()
+    while queue:
+        for _ in range(min(len(queue), AT_ONCE)):
+            one = queue.popleft()
+            if type(one) not in _CONTAINERS and not is_part(one):
+                (holders if callable(one) else contents).append(one)  # A bound method may hold a dictionary.
+            elif id(one) not in seen:
+                seen.add(id(one))
+                holders.append(one)
+                attributes = getattr(one, "__dict__", {})
+                queue += (*attributes.values(), *gc.get_referents(one))
+                attributes.clear()
+        yield True
+    for held in (holders, contents):
+        while held:
+            for _ in range(min(len(held), AT_ONCE)):
+                held.popleft()
+            yield True
 
 
 def release_gradually(rows: list[Any]) -> None:

@@ -53,6 +53,7 @@ def _run_job(inbox: queue.SimpleQueue[_Job]) -> bool:
         _idle.append(inbox)
     with contextlib.suppress(RuntimeError):  # The loop is closed.
         future.get_loop().call_soon_threadsafe(_finish, future, result, error)
+    del error, future  # The error's traceback holds this frame.
     return is_kept
 
 

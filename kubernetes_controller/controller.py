@@ -172,6 +172,7 @@ class Controller:
         WATCHDOG.start()
         try:
             self._tasks.keep("collecting old garbage", memory.collect_all_periodically)
+            self._tasks.keep("dropping old tracebacks", memory.drop_tracebacks_periodically)
             for informer in (
                 self._namespaces,
                 self._accounts,

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from eventloop.resolver import connection_target
 from model.go.errors import dial_text, tls_text
 from rpc.security import RPC_PROTOCOL, SNAPSHOT_PROTOCOL, Security
-from rpc.tls import TlsProtocol
+from rpc.tls import TlsProtocol, TlsTransport
 
 TLS_FOLLOWS = b"\x03"
 INSECURE_TLS = b"\x07"
@@ -140,5 +140,4 @@ async def dial_tls(
         raise
     except OSError as error:
         raise ConnectionRefusedError(dial_text("tcp", address, error)) from None
-    assert protocol.transport is not None
-    return reader, asyncio.StreamWriter(protocol.transport, stream_protocol, reader, loop)
+    return reader, asyncio.StreamWriter(TlsTransport(protocol), stream_protocol, reader, loop)

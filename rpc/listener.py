@@ -394,6 +394,7 @@ class _CountedConnection(IncomingConnection):
         self._is_counted = True
 
     def _uncount(self) -> None:
+        self.on_close = lambda: None  # This method and its object would form a cycle.
         if self._is_counted:
             self._is_counted = False
             self._listener.per_client[self.client] -= 1

@@ -207,7 +207,6 @@ class TlsProtocol(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._on_close = on_close
         self._preamble = preamble
-        self.transport: TlsTransport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the handshake."""
@@ -264,6 +263,7 @@ class TlsProtocol(asyncio.Protocol):
         if not self.ready.done():
             self.ready.set_exception(exc or ConnectionResetError("the connection ended during the TLS handshake"))
             self.ready.exception()  # Marks it as retrieved.
+        self.upper_protocol, self._on_close = asyncio.Protocol(), lambda: None  # They refer to this object.
 
     def pause_writing(self) -> None:
         """Pause the protocol above: the other side reads slowly."""
@@ -307,8 +307,7 @@ class TlsProtocol(asyncio.Protocol):
 
     def _on_handshake_done(self) -> None:
         self._stop_timer()
-        self.transport = TlsTransport(self)
-        self.upper_protocol.connection_made(self.transport)
+        self.upper_protocol.connection_made(TlsTransport(self))
         if not self.ready.done():
             self.ready.set_result(None)
 
@@ -321,7 +320,7 @@ class TlsProtocol(asyncio.Protocol):
         """Abort the connection after an error during the handshake or later."""
         self._stop_timer()
         if not self.ready.done():
-            self.ready.set_exception(error)
+            self.ready.set_exception(error.with_traceback(None))  # Its frames refer to this object.
             self.ready.exception()
         if self._server_side:
             peer = self.raw_transport.get_extra_info("peername")

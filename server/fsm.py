@@ -6,6 +6,7 @@ written by a thread in Consul's record format; a restore decodes everything into
 """
 
 import contextlib
+import functools
 import io
 import logging
 import math
@@ -99,7 +100,7 @@ class Fsm:
 
     def _collect_commands(self) -> dict[int, Command]:
         commands = {entry.kind: entry for part in self.store.parts for entry in part.commands()}
-        commands[CommandType.TXN] = Command(CommandType.TXN, TxnRequest, self._apply_txn)
+        commands[CommandType.TXN] = Command(CommandType.TXN, TxnRequest, functools.partial(_apply_txn, self.store))
         return {int(kind): entry for kind, entry in commands.items()}
 
     def apply(self, index: int, term: int, command: bytes) -> Any:
@@ -166,15 +167,6 @@ class Fsm:
         if judged_at and last_change >= judged_at:
             raise StaleCommand("the configuration entries have changed in the meantime")
 
-    def _apply_txn(self, index: int, request: TxnRequest) -> TxnResponse:
-        for entry in txn.locked_keys(request.ops or []):
-            self.store.kv.within(entry.namespace).require_not_freed(entry.key, request.judged_at)
-        self.store.kv.history.attribute(index, request.author)
-        results, errors = txn.apply_operations(self.store, index, request.ops or [])
-        if errors:
-            self.store.journal.rollback()
-        return TxnResponse(results=results, errors=errors)
-
     # Snapshots
 
     def snapshot(self) -> Callable[[BinaryIO], None]:
@@ -214,6 +206,7 @@ class Fsm:
     def decode(self, source: BinaryIO) -> tuple[Store, dict[str, Any]]:
         """Return a new store from a snapshot's records, and their header; may run in a thread. Raises RpcError."""
         store = Store(self.store.watches, self.store.clock)
+        store.is_dismantled_when_dropped = True
         try:
             return store, load_records(store, source)
         except (WireError, RpcError, ValueError, TypeError, msgpack.exceptions.UnpackException) as error:
@@ -237,6 +230,7 @@ class Fsm:
             raise RpcError(f"failed to restore snapshot: its unfinished commands cannot be read: {error}") from None
 
     def _install_store(self, store: Store) -> None:
+        self.store.is_dismantled_when_dropped = True
         self.store = store
         self.replaced_at = store.clock()
         self._commands = self._collect_commands()
@@ -285,6 +279,16 @@ class Fsm:
         return index + self.index_offset
 
 
+def _apply_txn(store: Store, index: int, request: TxnRequest) -> TxnResponse:
+    for entry in txn.locked_keys(request.ops or []):
+        store.kv.within(entry.namespace).require_not_freed(entry.key, request.judged_at)
+    store.kv.history.attribute(index, request.author)
+    results, errors = txn.apply_operations(store, index, request.ops or [])
+    if errors:
+        store.journal.rollback()
+    return TxnResponse(results=results, errors=errors)
+
+
 def _decode_request(entry: Command, command: bytes) -> Any:
     """Decode a command's request. Raises WireError."""
     return unpack(entry.request, command[1:])
@@ -304,7 +308,7 @@ def _make_writer(
     captured = list(_capture(store, records, kinds))
     header = pack_builtins({**extra_header, "LastIndex": store.indexes.highest()})
 
-    def write(target: BinaryIO) -> None:
+    def write(target: BinaryIO, store: Store = store) -> None:  # The records need its parts.
         # Whole chunks are quicker, and while one is hashed and written the event loop's thread may run.
         chunk = bytearray(header)
         for kind, rows, value in captured:

@@ -5,8 +5,6 @@ from http import HTTPStatus
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.events import (
     ConnectionTerminated,
     DataReceived,
@@ -27,6 +25,7 @@ from model.go.durations import SECOND
 from model.go.errors import split_address
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
+from rpc.grpc.client_connection import create_http2_client
 from rpc.grpc.frames import GracefulGoAwayFilter
 
 SERVING = 1
@@ -72,7 +71,7 @@ class HealthCall:
     """One call of `Health/Check`. Sans-IO; `problem` is "" once the server has reported SERVING."""
 
     def __init__(self, authority: str, service: str, secure: bool, seconds: float) -> None:
-        self._connection = H2Connection(H2Configuration(client_side=True, header_encoding="utf-8"))
+        self._connection = create_http2_client("utf-8")
         self._headers = [
             (":method", "POST"),
             (":scheme", "https" if secure else "http"),

@@ -3,8 +3,6 @@
 import asyncio
 import os
 
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.events import ConnectionTerminated, PingAckReceived
 from h2.exceptions import ProtocolError
 
@@ -14,6 +12,7 @@ from agent.checks.probe import ProbeContext, Result, probe_timeout
 from model.go.errors import split_address
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
+from rpc.grpc.client_connection import create_http2_client
 from rpc.grpc.frames import GracefulGoAwayFilter
 
 
@@ -22,7 +21,7 @@ class PingExchange:
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._connection = H2Connection(H2Configuration(client_side=True))
+        self._connection = create_http2_client()
         self._gentle_end = GracefulGoAwayFilter()
         self.is_finished = False
         self.problem = ""

@@ -14,6 +14,7 @@ from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshot_sources import SnapshotSource
 from agent.proxies.snapshots import ProxySnapshotHandle, ProxySnapshots
 from agent.proxies.xds_server import DeltaXdsStream, TokenResolver, XdsServer
+from eventloop.memory import weakly
 from eventloop.tasks import Tasks
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
@@ -214,7 +215,7 @@ class PodProxiesStream(DeltaXdsStream):
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
         super().__init__(xds_server, call)
-        self._pods = PodSnapshotSource(xds_server.snapshots, xds_server.catalogued, self._on_change)
+        self._pods = PodSnapshotSource(xds_server.snapshots, xds_server.catalogued, weakly(self._on_change))
         self._token_checks = Tasks(log)
         self._debounce_timer: asyncio.TimerHandle | None = None
 

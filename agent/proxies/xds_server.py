@@ -25,6 +25,7 @@ from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import checkpoint, defer
+from eventloop.memory import weakly
 from eventloop.tasks import Tasks
 from mesh import naming
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
@@ -190,7 +191,7 @@ class DeltaXdsStream:
         *("_authorizer", "_call", "_close_callbacks", "_delta", "_discovery_pb2", "_hosted", "_known_as"),
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
-        *("_is_host", "_is_refused", "_is_withdrawn"),
+        *("__weakref__", "_is_host", "_is_refused", "_is_withdrawn"),
     )
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
@@ -270,6 +271,7 @@ class DeltaXdsStream:
                 timer.cancel()
         for close in reversed(self._close_callbacks):
             close()
+        self._close_callbacks.clear()
         self._xds_server.streams.discard(self)
         self._xds_server.remote_streams.discard(self)
 
@@ -299,7 +301,7 @@ class DeltaXdsStream:
             source = self._choose_source(node, namespace, token, self._authorizer)
             admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
             is_shared = not isinstance(source, SingleProxySource)
-            self._translator = Translator(self._on_change, number, is_shared=is_shared, admin=admin)
+            self._translator = Translator(weakly(self._on_change), number, is_shared=is_shared, admin=admin)
             self._source = source
             self._close_callbacks.append(self._source.close)
             log.debug("Envoy connected: proxy=%s address=%s", self._label, self._call.client)
@@ -345,7 +347,7 @@ class DeltaXdsStream:
         """Return the source of the proxies that the Envoy represents. Raises RpcError."""
         snapshots, fields = self._xds_server.snapshots, node.metadata.fields
         if self._is_host:
-            return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
+            return HostSidecarsSource(snapshots, self._xds_server.registered, weakly(self._on_change))
         key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
         is_remote = bool(host) and not snapshots.is_registered(key)
         pod, catalogued = fields[POD].string_value, self._xds_server.catalogued
@@ -362,7 +364,7 @@ class DeltaXdsStream:
             self._close_callbacks.append(stack.close)
             self._known_as = key
         return SingleProxySource(
-            snapshots, key, node.id, self._on_change, self._prepare, partial(catalogued.is_granted, key)
+            snapshots, key, node.id, weakly(self._on_change), weakly(self._prepare), partial(catalogued.is_granted, key)
         )
 
     def _decode(self, message: bytes) -> "_DeltaRequest":

@@ -50,11 +50,11 @@ class _After:
     """The entries as they would be after a change."""
 
     def __init__(self, before: Lookup, key: EntryKey, entry: Any) -> None:
-        self._visited: set[tuple[str, str]] = set()
+        visited = self._visited = set[tuple[str, str]]()
 
         def lookup(kind: str, name: str, namespace: str = "") -> Any:
             if kind not in SHARED_KINDS:
-                self._visited.add((name, namespace))
+                visited.add((name, namespace))
             return entry if (kind, name, namespace) == key else before(kind, name, namespace)
 
         self.has_namespaces = not isinstance(before, WithoutNamespaces)
@@ -62,7 +62,8 @@ class _After:
 
     def check(self, function: Callable[..., None], subject: Any, *arguments: Any) -> None:
         """Run a check of a service or a gateway. Raises Conflict, with all that the check has looked at."""
-        self._visited = {(subject.name, subject.namespace)}
+        self._visited.clear()
+        self._visited.add((subject.name, subject.namespace))
         try:
             function(self.lookup, subject, *arguments)
         except RpcError as error:

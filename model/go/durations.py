@@ -34,9 +34,12 @@ class DurationError(ValueError):
     """An invalid duration; the message is Go's."""
 
 
+def _invalid(text: str) -> DurationError:
+    return DurationError(f"time: invalid duration {_quote(text)}")
+
+
 def parse_duration(text: str) -> int:
     """Return the nanoseconds of a string such as `300ms` or `-1.5h`; raises DurationError."""
-    invalid = DurationError(f"time: invalid duration {_quote(text)}")
     remaining = text
     negative = remaining[:1] == "-"
     if remaining[:1] in ("-", "+"):
@@ -44,14 +47,14 @@ def parse_duration(text: str) -> int:
     if remaining == "0":
         return 0
     if not remaining or len(text) > _MAX_LENGTH:
-        raise invalid
+        raise _invalid(text)
     total = 0
     while remaining:
         match = _PART.match(remaining)
         assert match is not None
         whole, fraction, unit = match[1], match[2], match[3]
         if not whole and not fraction:
-            raise invalid
+            raise _invalid(text)
         if not unit:
             raise DurationError(f"time: missing unit in duration {_quote(text)}")
         scale = _UNITS.get(unit)
@@ -61,7 +64,7 @@ def parse_duration(text: str) -> int:
         if fraction:
             total += _fraction_nanoseconds(scale, fraction)
         if total > _LIMIT or (total == _LIMIT and not negative):
-            raise invalid
+            raise _invalid(text)
         remaining = remaining[match.end() :]
     return -total if negative else total
 

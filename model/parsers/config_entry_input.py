@@ -18,23 +18,19 @@ _UNUSED = {
 """Keys that newer clients send even when unset, by location. With a value they are treated as unknown keys."""
 
 
-def _without_unused(kind: str, raw: Any) -> Any:
-    """Return the entry without its unset `_UNUSED` keys."""
-
-    def clean(value: Any, path: tuple[str, ...]) -> Any:
-        if isinstance(value, list):
-            return [clean(item, path) for item in value]
-        if not isinstance(value, dict) or not any(known[: len(path)] == path for known in _UNUSED):
-            return value
-        unused = _UNUSED.get(path, frozenset())
-        folded = {key: key.lower().replace("_", "") for key in value}
-        return {
-            key: clean(item, (*path, folded[key]))
-            for key, item in value.items()
-            if folded[key] not in unused or not _is_empty(item, folded[key] == "tls")
-        }
-
-    return clean(raw, (kind,))
+def _without_unused(value: Any, path: tuple[str, ...]) -> Any:
+    """Return the value at a path, which begins with the entry's kind, without its unset `_UNUSED` keys."""
+    if isinstance(value, list):
+        return [_without_unused(item, path) for item in value]
+    if not isinstance(value, dict) or not any(known[: len(path)] == path for known in _UNUSED):
+        return value
+    unused = _UNUSED.get(path, frozenset())
+    folded = {key: key.lower().replace("_", "") for key in value}
+    return {
+        key: _without_unused(item, (*path, folded[key]))
+        for key, item in value.items()
+        if folded[key] not in unused or not _is_empty(item, folded[key] == "tls")
+    }
 
 
 def _is_empty(value: Any, has_switches: bool) -> bool:
@@ -54,5 +50,5 @@ def parse_entry(parsed: Any) -> Any:
     cls = CONFIG_ENTRY_KINDS.get(str(kind))
     if cls is None:
         raise WeakError(f"invalid config entry kind: {kind}")
-    parsed = _without_unused(str(kind), parsed)
+    parsed = _without_unused(parsed, (str(kind),))
     return decode_weakly(cls, parsed, ignored=frozenset() if "kind" in cls.__struct_fields__ else frozenset(("kind",)))

@@ -1,6 +1,8 @@
 """One HTTP/2 connection with one gRPC call on it, on the client's side. Sans-IO: bytes in, messages and bytes out."""
 
+import weakref
 from collections import deque
+from types import MethodType
 from urllib.parse import unquote
 
 from h2.config import H2Configuration
@@ -24,13 +26,22 @@ from rpc.grpc.status import CallError, Code
 _PREFIX = 5
 
 
+def create_http2_client(header_encoding: str | None = None) -> H2Connection:
+    """Return h2's client, without the cycle between it and its table of bound methods."""
+    connection = H2Connection(H2Configuration(client_side=True, header_encoding=header_encoding))
+    handlers = getattr(connection, "_frame_dispatch_table", {})
+    for frame, handler in handlers.items():
+        handlers[frame] = MethodType(handler.__func__, weakref.proxy(connection))
+    return connection
+
+
 class ClientConnection:
     """The client's side of a connection; `authority` names the server. The call begins with the connection."""
 
     def __init__(self, method: str, authority: str, max_message: int = MAX_MESSAGE) -> None:
         """`max_message` is the maximum size in bytes of a message from the server."""
         self._max_message = max_message
-        self._http = H2Connection(H2Configuration(client_side=True, header_encoding="utf-8"))
+        self._http = create_http2_client("utf-8")
         self._http.local_settings.update({SettingCodes.ENABLE_PUSH: 0, SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADERS})
         self._http.initiate_connection()
         self._call = self._http.get_next_available_stream_id()

@@ -5,6 +5,7 @@ the block with the namespace's name comes first, then those with a prefix of it,
 a matching rule decides.
 """
 
+import weakref
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -101,7 +102,7 @@ class TokenAuthorizer:
     """
 
     __slots__ = (
-        *("_allow", "_bound", "_namespace", "_reading", "_rules", "_writing"),
+        *("__weakref__", "_allow", "_bound", "_namespace", "_origin", "_reading", "_rules", "_writing"),
         *("accessor", "account", "allows_all", "home"),
     )
 
@@ -121,6 +122,8 @@ class TokenAuthorizer:
         self._allow = default_allow
         self._rules = _TokenRules(rules, defaults, home)
         self._bound: dict[str, TokenAuthorizer] = {}
+        self._origin = weakref.ref(self)
+        """The authorizer whose `_bound` has those for other namespaces; weak, so that they form no cycle."""
         self._namespace = ""
         self._reading, self._writing = self._rules.chains(DEFAULT_NAMESPACE)
         self.allows_all: bool = self._allows_all_everywhere() if has_namespaces else self._allows_all_here()
@@ -129,20 +132,20 @@ class TokenAuthorizer:
         """Return the permissions in a namespace, given in stored form; for "*" those that hold in every namespace."""
         if namespace == self._namespace:
             return self
-        bound = self._bound.get(namespace)
+        origin = self._origin() or self
+        bound = origin if namespace == origin._namespace else origin._bound.get(namespace)
         if bound is None:
-            self._bound[self._namespace] = self
             bound = self._bind(namespace)
             bound.allows_all = self._allows_all_everywhere()
-            if len(self._bound) < _MAX_BOUND:
-                self._bound[namespace] = bound
+            if len(origin._bound) < _MAX_BOUND:
+                origin._bound[namespace] = bound
         return bound
 
     def _bind(self, namespace: str) -> "TokenAuthorizer":
         bound = object.__new__(_EveryNamespace if namespace == ANY_NAMESPACE else TokenAuthorizer)
         bound.accessor, bound.home, bound._allow, bound.allows_all = self.accessor, self.home, self._allow, False
-        bound._rules, bound._bound, bound._namespace = self._rules, self._bound, namespace
-        bound.account = self.account
+        bound._rules, bound._bound, bound._namespace = self._rules, {}, namespace
+        bound.account, bound._origin = self.account, self._origin
         bound._reading, bound._writing = self._rules.chains(spelled(namespace))
         if isinstance(bound, _EveryNamespace):
             bound.members = tuple(self._in_each_namespace())

@@ -1,9 +1,14 @@
 """`Store`: every replicated table, their shared journal, and the watches on it."""
 
+import sys
 import time
 from collections.abc import Callable
+from enum import Enum
 from typing import Any
 
+from msgspec import Struct
+
+from eventloop.memory import dismantle
 from kv.history import HISTORY_START
 from kv.sessions import Sessions
 from kv.store import KvStore
@@ -32,25 +37,39 @@ class Store:
     Only `server.fsm.Fsm` changes it. A new part of the state is an attribute here and a member of `parts`: through
     that its commands reach the log and its records the snapshots. `clock` returns seconds; it is only used for lock
     delays, which are not replicated.
+
+    No part refers to the store itself, so it is dropped as soon as nobody uses it.
     """
+
+    is_dismantled_when_dropped = False
+    """Whether its parts end with it. They form cycles, which an agent's garbage collector would never visit."""
 
     def __init__(self, watches: WatchRegistry | None = None, clock: Callable[[], float] = time.monotonic) -> None:
         self.journal = journal = Journal()
         self.watches = watches or WatchRegistry()
         self.indexes = indexes = Indexes(journal)
         self.clock = clock
-        self.namespaces = Namespaces(journal, indexes)
+        self.namespaces = namespaces = Namespaces(journal, indexes)
         self.kv = KvStore(
-            journal, indexes, lambda *session: self.sessions.exists(*session), self.namespaces.require_writable, clock
+            journal, indexes, lambda *session: sessions.exists(*session), self.namespaces.require_writable, clock
         )
-        self.metadata = Metadata(journal, indexes, self.kv.history.configure)
+        self.metadata = metadata = Metadata(journal, indexes, self.kv.history.configure)
+
+        def virtual_ips_enabled() -> bool:
+            """Return whether services in the mesh get virtual addresses; the leader enables it."""
+            return metadata.value("virtual-ips") == "true"
+
+        def record_history_start(index: int) -> None:
+            if namespaces.enabled:
+                indexes.set(index, HISTORY_START)
+
         self.virtual_ips = VirtualIps(journal, indexes)
-        self.catalog = Catalog(journal, indexes, self.virtual_ips, self._virtual_ips_enabled)
-        self.sessions = Sessions(journal, indexes, self.catalog, self.kv, self.namespaces, clock)
+        self.catalog = Catalog(journal, indexes, self.virtual_ips, virtual_ips_enabled)
+        self.sessions = sessions = Sessions(journal, indexes, self.catalog, self.kv, self.namespaces, clock)
         self.coordinates = Coordinates(journal, indexes, self.catalog.has_node)
-        self.queries = Queries(journal, indexes, lambda session_id: session_id in self.sessions.rows)
+        self.queries = Queries(journal, indexes, lambda session_id: session_id in sessions.rows)
         self.autopilot = Autopilot(journal)
-        self.acl = Acl(journal, indexes, self.namespaces)
+        self.acl = acl = Acl(journal, indexes, self.namespaces)
         self.config_entries = ConfigEntries(journal, indexes, self.namespaces, self.catalog.release)
         self.connect_ca = ConnectCa(journal, indexes)
         self.peerings = Peerings(journal, indexes)
@@ -60,15 +79,15 @@ class Store:
             self.catalog,
             self.config_entries,
             self.virtual_ips,
-            lambda: self.metadata.value("virtual-ips-term-gateway") == "true",
-            lambda gateway: self.gateways.list_services(gateway.name, None, gateway.namespace)[0],
+            lambda: metadata.value("virtual-ips-term-gateway") == "true",
+            lambda gateway: gateways.list_services(gateway.name, None, gateway.namespace)[0],
         )
         self.routed_addresses = RoutedAddresses(
-            self.catalog, self.config_entries, self.virtual_ips, self._virtual_ips_enabled
+            self.catalog, self.config_entries, self.virtual_ips, virtual_ips_enabled
         )
-        self.gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
-        self.namespaces.put_policy = lambda index, row: self.acl.put_policies(index, ACLPolicyBatchSetRequest([row]))
-        self.kv.history.on_truncate = self._record_history_start
+        self.gateways = gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
+        self.namespaces.put_policy = lambda index, row: acl.put_policies(index, ACLPolicyBatchSetRequest([row]))
+        self.kv.history.on_truncate = record_history_start
         self.catalog.hooks.sessions = self.sessions
         self.catalog.hooks.require_namespace = self.namespaces.require_writable
         self.catalog.hooks.on_node_deleted.append(self.coordinates.delete_node)
@@ -82,10 +101,13 @@ class Store:
         self.unknown_records: list[tuple[int, Any]] = []
         """Records of a restored snapshot with unknown types (type, value); they are written back unchanged."""
 
-    def _record_history_start(self, index: int) -> None:
-        if self.namespaces.enabled:
-            self.indexes.set(index, HISTORY_START)
+    def __del__(self) -> None:
+        if self.is_dismantled_when_dropped and not sys.is_finalizing():
+            dismantle(list(vars(self).values()), _is_part)
 
-    def _virtual_ips_enabled(self) -> bool:
-        """Return whether services in the mesh get virtual addresses; the leader enables it."""
-        return self.metadata.value("virtual-ips") == "true"
+
+def _is_part(value: object) -> bool:
+    """Return whether an object belongs to one store, unlike rows, which others may hold."""
+    return type(value).__module__.startswith(("server.state.", "kv.", "model.store.")) and not isinstance(
+        value, (Struct, tuple, Enum, WatchRegistry)
+    )

@@ -68,6 +68,11 @@ class Connection(web.RequestHandler):
             begin, pieces = end, pieces + 1
         self._parse(data[begin:] if begin else data)
 
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Drop the body, which refers to this object."""
+        super().connection_lost(exc)
+        self._body = None
+
     def _parse(self, data: bytes) -> None:
         begins = bool(data) and not self._in_head and (self._body is None or self._body.is_eof())
         if begins:

@@ -310,6 +310,7 @@ class HttpConnection(asyncio.Protocol):
         self._wake_writer()
         if self.work is not None and self._is_cancellable:
             self.work.cancel()
+            self.work = None  # It refers to this connection.
 
     def _wake_writer(self) -> None:
         """Wake the task that waits until the client reads."""

@@ -4,7 +4,7 @@ import gc
 import sys
 from collections import Counter, deque
 from collections.abc import Iterator
-from types import FrameType
+from types import FrameType, FunctionType
 from typing import Any
 
 from agent.cli.main import main
@@ -17,17 +17,30 @@ GARBAGE = "/v1/test/garbage"
 
 
 def take_cycles() -> dict[str, int]:
-    """Collect all garbage, and count its cycles by their description."""
+    """Collect the garbage that an agent would keep if all of it were frozen, and count its cycles by description."""
+    memory.freeze()
+    for _ in range(4):
+        memory.drop_tracebacks()
+    gc.unfreeze()
     gc.set_debug(gc.DEBUG_SAVEALL)
     gc.collect()
     gc.set_debug(0)
     objects = {id(one): one for one in gc.garbage}
     gc.garbage.clear()
     edges = {key: [id(to) for to in gc.get_referents(one) if id(to) in objects] for key, one in objects.items()}
-    cycles = Counter(_describe([objects[key] for key in cycle]) for cycle in _find_cycles(edges))
+    cycles = Counter(_describe(cycle) for cycle in _list_cycles(objects, edges) if not any(map(_is_made_once, cycle)))
     objects.clear()
     gc.collect()
     return dict(cycles)
+
+
+def _list_cycles(objects: dict[int, Any], edges: dict[int, list[int]]) -> list[list[Any]]:
+    return [[objects[key] for key in cycle] for cycle in _find_cycles(edges)]
+
+
+def _is_made_once(one: Any) -> bool:
+    """Return whether it is left by an import, or by msgspec when the OpenAPI document is made."""
+    return isinstance(one, type) or (isinstance(one, FunctionType) and one.__module__.startswith("msgspec."))
 
 
 def _find_cycles(edges: dict[int, list[int]]) -> Iterator[list[int]]:
@@ -83,10 +96,17 @@ def add_route() -> None:
     async def take_garbage(request: ApiRequest) -> dict[str, int]:
         return take_cycles()
 
+    @route("PUT", GARBAGE)
+    async def leave_garbage(request: ApiRequest) -> bool:
+        cycle: list[Any] = []
+        cycle.append(cycle)
+        return True
+
     async def never() -> None:
         pass
 
     cache.MAX_ENTRIES = 32  # So that entries are evicted.
+    memory.DISMANTLE_DELAY = 0
     memory.freeze_startup_objects = take_cycles
     memory.collect_young_periodically = never
 

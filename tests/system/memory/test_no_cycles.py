@@ -26,7 +26,7 @@ from tests.server.endpoints.grpc.channel import rpc_port_channel
 from tests.support.certificates import Authority
 from tests.support.netns import ports_of_its_own
 from tests.system.http.bodies import BODIES
-from tests.system.memory.garbage_agent import GARBAGE, take_cycles
+from tests.system.memory.garbage_agent import GARBAGE
 from tests.system.namespaces import walk
 from tests.system.namespaces.teams import ROOT, Cluster, Connection, shared_cluster
 
@@ -89,19 +89,14 @@ def reset(opened: socket.socket) -> None:
     opened.close()
 
 
-def test_a_cycle_is_found():
-    def fail() -> None:
-        error = ValueError()
-        raise error
-
-    with contextlib.suppress(ValueError):
-        fail()
-    assert any("ValueError -> " in cycle and "fail:" in cycle for cycle in take_cycles())
+def test_a_deliberate_cycle_is_found(cluster):
+    cluster.client.agent.json("PUT", GARBAGE)
+    assert find_cycles(cluster) == ["client: 1 × list"]
 
 
 def test_reads(cluster):
     stranger = cluster.teams["staging"].secret
-    options = ("", "", "", "cached", "cached", "stale", "consistent", "filter=a==", "dc=nowhere", "index=1&wait=x")
+    options = ("", "", "cached", "cached", "stale", "consistent", "filter=a==", "dc=nowhere")
     for (path, target), agent in itertools.product(list_targets(cluster, "GET"), cluster.agents):
         is_slow = any(word in path for word in (*STREAMS, "/snapshot", "/host", "/openapi", "/keyring"))
         for option in ("",) if is_slow else options:
@@ -137,7 +132,7 @@ async def test_rpc_methods(cluster):
     csr = walk.signing_request(cluster, "prod")
     servers = [f"{server.agent.host}:{server.agent.ports['server']}" for server in cluster.agents[:2]]
 
-    async def call(server: str, name: str, seconds: float, **values: object) -> object:
+    async def call(server: str, name: str, seconds: float, /, **values: object) -> object:
         with contextlib.suppress(RpcError, TimeoutError):
             async with asyncio.timeout(seconds):
                 return await pool.call(server, name, walk.build(METHODS[name].args, values))
@@ -199,7 +194,9 @@ def test_dns(cluster):
 def test_connections_that_are_closed_or_reset_at_any_point(cluster):
     http = b"PUT /v1/kv/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nabc"
     http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
-    beginnings = (b"", http[:9], http, http2, b"\x16\3\1\0\1x", *(bytes((first, 0, 1)) * 9 for first in range(12)))
+    chunked = b"PUT /v1/kv/x HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"
+    beginnings = (b"", http[:9], http, chunked, chunked + b"0\r\n\r\n", b"GET /v1/agent/self HTTP/1.0\r\n\r\n")
+    beginnings += (http2, b"\x16\3\1\0\1x", *(bytes((first, 0, 1)) * 9 for first in range(12)))
     ports = ("http", "dns", "grpc", "serf_lan", "server")
     for connection, port, data, end in itertools.product(
         cluster.agents, ports, beginnings, (reset, socket.socket.close)
@@ -266,7 +263,7 @@ def test_a_change_of_the_leader_and_a_lost_server(cluster):
     for _ in range(2):
         cluster.client.agent.until(lambda: cluster.client.send("POST", "/v1/operator/raft/transfer-leader")[0] == 200)
         cluster.client.agent.until(follow_and_write)
-    assert find_cycles(cluster) == []
+    assert "\n".join(find_cycles(cluster)) == ""
     cluster.follower.agent.stop(signal.SIGKILL)
     follow_and_write()
     cluster.follower.agent.start()

@@ -19,7 +19,7 @@ from kv.store import KvStore
 from rpc.long_poll import LongPoll
 from rpc.router import is_retryable
 from server.endpoints.kv import sessions
-from server.fsm import Fsm
+from server.fsm import Fsm, _apply_txn
 from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
 from server.query import writes
@@ -91,7 +91,7 @@ MUTANTS = {
     "entry-cas": Mutant("outcome", ConfigEntries.apply, "entry.modify_index !=", "entry.modify_index >", "settings"),
     "autopilot-cas": Mutant("outcome", Autopilot.apply, "old.modify_index !=", "old.modify_index <", "settings"),
     "stolen-lock": Mutant("outcome", KvTable.lock, 'old.session not in ("", entry.session)', "False", "locks"),
-    "half-a-transaction": Mutant("state", Fsm._apply_txn, "self.store.journal.rollback()", "pass", "keys"),
+    "half-a-transaction": Mutant("state", _apply_txn, "store.journal.rollback()", "pass", "keys"),
     "query-outlives-session": Mutant(
         "state", Queries.delete_of_session, "self.delete(index, row.id)", "pass", "queries"
     ),
