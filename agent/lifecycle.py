@@ -18,6 +18,7 @@ from agent.cluster.join import Join, Plan, create_join_plans, has_servers, join_
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import list_config_paths, load_config
 from agent.config.settings import Config, ConfigError
+from agent.expiry import expire_periodically
 from agent.gauges import count_initial_members
 from agent.host import data_dir
 from agent.host.data_dir import DataDir
@@ -200,6 +201,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     tasks.keep("removing services that have been critical for too long", agent.registrations.reap_forever)
     if agent.server is not None and (data_dir := agent.data.path) is not None:
         tasks.keep("updating the last-seen timestamp", lambda: _update_last_seen(data_dir))
+    tasks.keep("expiring unused cache entries", lambda: expire_periodically(agent))
     tasks.keep("rechecking the tokens of Envoys", agent.xds_server.recheck_tokens_forever)
     if (certificate := agent.certificate) is not None:
         tasks.keep("renewing the agent's certificate", lambda: certificate.renew_forever(agent.agent_caller))

@@ -50,20 +50,20 @@ class KnownNames:
     def __init__(self, config: Config) -> None:
         self._config = config
         self._flags = wire.RECURSION_AVAILABLE if config.recursors else 0
-        self._names: ClockCache[_KnownName] = ClockCache(MAX_BYTES)
+        self.names: ClockCache[_KnownName] = ClockCache(MAX_BYTES)
 
     def learn(self, packet: bytes, read: NameRead) -> None:
         """Remember the read behind the name of a valid query."""
         name = wire.pack_labels(wire.parse_name(packet, 12)[0]) + b"\0"
-        if not self._config.dns.disable_compression and name.lower() not in self._names.entries:
+        if not self._config.dns.disable_compression and name.lower() not in self.names.entries:
             spelling = b"" if read.parsed.kind in ("service", "node") else name
             known = _KnownName(read, spelling, self._config.dns.enable_additional_node_meta_txt)
-            self._names.put(name.lower(), known, _NAME_BYTES)
+            self.names.put(name.lower(), known, _NAME_BYTES)
 
     def answer(self, packet: bytes, turn: int | None) -> Answer | None:
         """Return the response to a packet at this or the next position in the rotation; None if it needs a task."""
         name = packet[12 : packet.find(0, 12) + 1]
-        known = self._names.entries.get(name.lower())
+        known = self.names.entries.get(name.lower())
         if known is None or (known.spelling and known.spelling != name):
             return None
         reply = known.reply

@@ -11,7 +11,7 @@ Queries that differ each time, by a cookie or their letter case, are answered by
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from agent.cluster.cache import Cache
 from agent.config.settings import Config
@@ -107,6 +107,11 @@ class PacketCache:
     def _clear(self) -> None:
         self.packets.clear()
         self._known = KnownNames(self._config)
+
+    def expire(self) -> Iterator[None]:
+        """Drop the responses and names that were not used since the last call, one in each step."""
+        yield from self.packets.expire()
+        yield from self._known.names.expire()
 
     def find(self, packet: bytes) -> bytes | None:
         """Return the response to a UDP query, if it can be made from memory."""

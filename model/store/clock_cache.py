@@ -5,6 +5,7 @@ other. A key is only cached the second time it is seen: a made-up name that is n
 number.
 """
 
+from collections.abc import Iterator
 from typing import Generic, Protocol, TypeVar
 
 OVERHEAD = 512
@@ -97,6 +98,16 @@ class ClockCache(Generic[E]):
         if entry is not None:
             self.bytes -= entry.size
             entry.close()
+
+    def expire(self) -> Iterator[None]:
+        """Drop the entries that were not used since the hand last passed, one in each step."""
+        for key in list(self.entries):
+            entry = self.entries.get(key)
+            if entry is not None and entry.used:
+                entry.used = False
+            else:
+                self.drop(key)
+            yield
 
     def clear(self) -> None:
         """Drop all entries."""

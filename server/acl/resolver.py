@@ -155,6 +155,13 @@ class Resolver:
         self._authorizers[secret] = (acl.tokens.get(token.accessor_id), authorizer)
         return authorizer
 
+    def expire(self) -> Iterator[None]:
+        """Drop the authorizers of deleted tokens, one in each step."""
+        for secret in list(self._authorizers):
+            if (secret or ANONYMOUS_SECRET) not in self._acl().tokens_by_secret:
+                self._authorizers.pop(secret, None)
+            yield
+
     def find_accessor(self, secret: str) -> str:
         """Return the accessor ID of a token; "" for an unknown one, and without access control."""
         if not self.settings.enabled:

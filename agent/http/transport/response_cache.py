@@ -31,6 +31,7 @@ from agent.http.row_responses import BlockResponse
 from agent.http.transport.fast_path import MAX_JOINED_SIZE, HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import header_lines, opening, plain_head
 from eventloop.cpu_time import account_for
+from eventloop.memory import release_gradually
 from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
@@ -158,6 +159,8 @@ class ResponseCache:
         self.reads = reads
         self._responder = responder
         self._heads: dict[bytes, Any] = {}
+        self._earlier_heads: dict[bytes, Any] = {}
+        """Those that were not used since the last `expire`."""
         self._head_bytes = 0
         self._admission = Admission()
         self._encoders: WeakValueDictionary[Any, ResponseEncoder] = WeakValueDictionary()
@@ -227,12 +230,20 @@ class ResponseCache:
         """Drop all parsed heads, after a change of the configuration, the agent's tokens, or `has_namespaces`."""
         self._config, self._has_namespaces = self.agent.config, self._responder.has_namespaces
         self._heads.clear()
+        self._earlier_heads.clear()
         self._head_bytes = 0
         self._admission.clear()
         self._encoders.clear()
 
+    def expire(self) -> None:
+        """Drop the parsed heads that were not used since the last call."""
+        release_gradually(list(self._earlier_heads.values()))
+        self._earlier_heads, self._heads, self._head_bytes = self._heads, {}, 0
+
     def _parse(self, head: bytes, key: bytes, index: int) -> Any:
         """Parse a head, and cache the result under `key`."""
+        if key in self._earlier_heads:
+            return self._remember(key, self._earlier_heads.pop(key))
         if len(head) > MAX_HEAD:
             return None
         if not index and head.startswith(b"GET /v1/") and not self._admission.admit(key):
@@ -295,6 +306,7 @@ class ResponseCache:
         self._head_bytes += len(key) + OVERHEAD
         if self._head_bytes > MAX_HEADS:
             self._heads.clear()
+            self._earlier_heads.clear()
             self._head_bytes = len(key) + OVERHEAD
         self._heads[key] = meaning
         return meaning

@@ -15,3 +15,13 @@ def test_counts_start_again_when_too_many_keys_were_seen() -> None:
     assert admission.admit(b"0")
     assert not admission.admit(b"one too many")
     assert not admission.admit(b"0")
+
+
+def test_only_entries_that_were_used_since_the_last_sweep_stay() -> None:
+    cache: ClockCache[Any] = ClockCache(1 << 20)
+    for key in (b"used", b"unused"):
+        cache.put(key, SimpleNamespace(used=key == b"used", close=lambda: None), 1)
+    list(cache.expire())
+    assert list(cache.entries) == [b"used"]
+    list(cache.expire())
+    assert not cache.entries and not cache.bytes

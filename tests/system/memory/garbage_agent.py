@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from types import FrameType, FunctionType
 from typing import Any
 
+from agent import expiry
 from agent.cli.main import main
 from agent.cluster import cache
 from agent.http.api import TAGS
@@ -106,6 +107,7 @@ def add_route() -> None:
         pass
 
     cache.MAX_ENTRIES = 32  # So that entries are evicted.
+    expiry.INTERVAL = 3.0
     memory.DISMANTLE_DELAY = 0
     memory.freeze_startup_objects = take_cycles
     memory.collect_young_periodically = never

@@ -1,0 +1,30 @@
+"""Frees what the agent's caches hold unused.
+
+Each cache has a limit, but names and tokens that come and go would fill it over hours, with entries that nobody reads.
+"""
+
+import asyncio
+from collections.abc import Iterator
+
+from agent.agent import Agent
+from eventloop.fairness import checkpoint
+
+INTERVAL = 240.0
+"""Seconds between two sweeps; an entry goes when nobody has used it since the previous one."""
+
+
+async def expire_periodically(agent: Agent) -> None:
+    """Sweep the caches; never returns."""
+    while True:
+        await asyncio.sleep(INTERVAL)
+        for _ in _expire(agent):
+            await checkpoint()
+
+
+def _expire(agent: Agent) -> Iterator[None]:
+    yield from agent.dns.responses.expire()
+    if agent.http.responses is not None:
+        agent.http.responses.expire()
+    if agent.server is not None:
+        yield from agent.server.reader.cache.kept.expire()
+        yield from agent.server.acl.expire()
