@@ -79,11 +79,11 @@ def drop_tracebacks() -> None:
     A failed task or future holds its exception, and the traceback's frames often hold the task. asyncio, aiohttp and
     every `await` of a stored future make such cycles.
     """
-    errors, _old_errors[:] = _old_errors[:], _new_errors[:]
+    errors, unheld = list({id(error): error for error in _old_errors}.values()), [Exception()]
+    _old_errors[:] = _new_errors
     del _new_errors[: len(_old_errors)]  # A collection in another thread may have added more.
-    for error in errors:
-        error.__traceback__ = None
-    unheld = [Exception()]
+    for number in range(len(errors)):
+        errors[number].__traceback__ = None
     for number in range(len(errors)):
         if sys.getrefcount(errors[number]) > sys.getrefcount(unheld[0]):  # Whoever holds it may raise it again.
             _old_errors.append(errors[number])

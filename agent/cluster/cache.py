@@ -165,6 +165,8 @@ class Cache:
         """Approximate bytes of followed entries."""
         self._locks: dict[bytes, tuple[asyncio.Lock, int]] = {}
         """For each query in progress, its lock and the number of holders and waiters."""
+        self._first_reads: dict[bytes, asyncio.Future[FollowedReply | None]] = {}
+        """The frequent reads whose first call is in progress; the result is None if it fails."""
         self._admission = Admission(MIN_READS)
         self._counted_since = clock()
 
@@ -255,13 +257,25 @@ class Cache:
         if entry is not None and entry.long_poll is not None:
             entry.used = self._clock()
             return entry.followed if entry.followed.is_valid else None
+        if (first := self._first_reads.get(key)) is not None:
+            shared = await asyncio.shield(first)  # Otherwise slow replies would cause ever more calls.
+            return shared if shared is not None and shared.value is not None else None
         if not self._is_frequent(key):
             return None
-        reply = await self._call(method, bare_args)
+        first = self._first_reads[key] = asyncio.get_running_loop().create_future()
+        followed = None
+        try:
+            followed = self._follow_if_possible(key, method, bare_args, await self._call(method, bare_args))
+            return followed
+        finally:
+            del self._first_reads[key]
+            first.set_result(followed)
+
+    def _follow_if_possible(self, key: bytes, method: str, args: Query, reply: Any) -> FollowedReply:
         is_full = len(self._entries) >= MAX_FOLLOWED or self._bytes >= MAX_FOLLOWED_BYTES
         if not _catalog_rows(reply) or is_full or key in self._entries:
             return FollowedReply(reply)
-        return self._follow(key, method, bare_args, reply).followed
+        return self._follow(key, method, args, reply).followed
 
     def refresh_now(self) -> None:
         """Refresh all followed entries now: a lost server sends no changes, and a returning one may have some."""

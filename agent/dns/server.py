@@ -35,6 +35,8 @@ MAX_PENDING = MAX_FORWARDED + 2048
 """Maximum queries in progress, for UDP and TCP each; leaves room beyond those that wait for recursors."""
 BURST = 32
 """Datagrams read before yielding to the event loop."""
+SINGLE_READS = 7
+"""Wake-ups that read only one datagram, after one that found no second."""
 METHOD = "DNS"
 """The method name under which DNS queries appear in load reports."""
 SAMPLE_INTERVAL = 16
@@ -55,6 +57,7 @@ class DnsServer:
         self._tcp_tasks = 0
         """Includes those of evicted connections whose query is still in progress."""
         self._packets = 0
+        self._single_reads = 0
         self._times = METRICS.sample("dns.domain_query", node=config.node_name)
         self._reverse_times = METRICS.sample("dns.ptr_query", node=config.node_name)
 
@@ -95,7 +98,10 @@ class DnsServer:
     def _receive(self, udp: socket.socket, is_wildcard: bool) -> None:
         """Handle the received datagrams. Responses that the kernel does not accept are lost; the client retries."""
         ancillary: Ancillary = []
-        for _ in range(BURST):
+        # While datagrams come one at a time, looking for a second one is mostly wasted: the loop reports it anyway.
+        burst = 1 if self._single_reads else BURST
+        self._single_reads = max(0, self._single_reads - 1)
+        for number in range(burst):
             try:
                 if is_wildcard:
                     data, ancillary, _, client = udp.recvmsg(MAX_PACKET, ANCILLARY_SIZE)
@@ -111,6 +117,8 @@ class DnsServer:
                 else:
                     udp.sendto(response, client)
             except OSError:
+                if number == 1:
+                    self._single_reads = SINGLE_READS
                 return
             seconds = time.perf_counter() - started
             (self._reverse_times if _ARPA_SUFFIX in data else self._times).add(seconds * 1000.0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import weakref
 from collections.abc import Iterator
@@ -90,6 +91,45 @@ async def test_old_garbage_is_collected_once_the_heap_has_doubled(
     with pytest.raises(EOFError):
         await memory.collect_all_periodically()
     assert (seen() is None) == is_collected
+
+
+def test_a_frozen_cycle_through_a_traceback_is_freed_even_if_it_is_raised_again() -> None:
+    def fail(part: Part) -> None:
+        with contextlib.suppress(ValueError):
+            raise vars(part)["error"]
+
+    part = Part(Part.__new__(Part))
+    vars(part)["error"] = ValueError()
+    fail(part)
+    gc.collect()
+    memory.drop_tracebacks()
+    assert vars(part)["error"].__traceback__ is not None, "it may not be logged yet"
+    memory.drop_tracebacks()
+    fail(part)
+    seen = weakref.ref(part)
+    del part
+    assert seen() is not None, "it is in no cycle, so this test shows nothing"
+    memory.drop_tracebacks()
+    assert seen() is None
+    memory.drop_tracebacks()
+    assert not any(type(error) is ValueError for error in memory._old_errors)
+
+
+async def test_a_dismantled_structure_is_freed_a_few_rows_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Row:
+        pass
+
+    monkeypatch.setattr(memory, "DISMANTLE_DELAY", 0.0)
+    monkeypatch.setattr(memory, "AT_ONCE", 10)
+    part, rows = Part(), {number: Row() for number in range(100)}
+    vars(part).update(rows=rows, get=rows.get)
+    vars(part.other).update(indexes=[[rows]])
+    alive = weakref.WeakSet([part, *rows.values()])
+    memory.dismantle([part], lambda one: isinstance(one, Part))
+    del part, rows
+    while count := len(alive):
+        await asyncio.sleep(0)
+        assert count - len(alive) <= 20
 
 
 async def test_new_objects_are_collected_even_if_as_many_old_ones_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:

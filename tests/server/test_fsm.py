@@ -1,7 +1,9 @@
 """The state machine: replay is deterministic, snapshots come back whole, bad bytes change nothing."""
 
+import gc
 import io
 import tarfile
+import weakref
 from collections import Counter
 from typing import Any
 
@@ -45,6 +47,26 @@ def plain(value: Any) -> str:
     if isinstance(value, list):
         return "[" + ",".join(map(plain, value)) + "]"
     return repr(value)
+
+
+def test_a_replaced_state_is_freed_without_the_collector_once_nobody_uses_it() -> None:
+    with tarfile.open(VECTORS / "full.snap") as archive:
+        member = archive.extractfile("state.bin")
+        assert member is not None
+        data = member.read()
+    fsm, old, new = Fsm(), io.BytesIO(), io.BytesIO()
+    fsm.restore(io.BytesIO(data))
+    parts, write = weakref.WeakSet(fsm.store.parts), fsm.snapshot()
+    gc.disable()
+    try:
+        fsm.restore(io.BytesIO(data))
+        write(old)
+        del write
+        assert not parts
+    finally:
+        gc.enable()
+    fsm.snapshot()(new)
+    assert records(new.getvalue()) == records(old.getvalue())
 
 
 @pytest.mark.parametrize("name", ["plain", "acl", "full"])

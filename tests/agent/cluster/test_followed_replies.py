@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agent.cluster import cache as module
-from agent.cluster.cache import KEEP_FOLLOWED, MIN_READS, WAIT, WRITE_SETTLE_TIME, Cache, FollowedReply
+from agent.cluster.cache import KEEP_FOLLOWED, LASTING, MIN_READS, WAIT, WRITE_SETTLE_TIME, Cache, FollowedReply
 from model.errors import NoLeader, RpcError
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
@@ -32,6 +32,7 @@ class World:
 
     async def call(self, method: str, args: Any) -> Any:
         self.asked += not args.min_query_index
+        await asyncio.sleep(0)
         if self.problem is not None:
             raise self.problem
         return await dispatch(self.server, method, args)
@@ -74,6 +75,20 @@ async def test_frequent_requests_are_watched_and_reflect_changes(world: World) -
     await until_async(lambda: not reply.is_valid)
     assert await world.nodes() == ["n1", "n2"]
     assert world.asked == 1
+
+
+async def test_reads_share_the_call_that_begins_to_follow(world: World) -> None:
+    replies = await asyncio.gather(*(world.read() for _ in range(MIN_READS + 20)))
+    assert world.asked == 1 and all(reply is replies[-1] is not None for reply in replies[MIN_READS - 1 :])
+
+
+async def test_an_outdated_reply_holds_no_rows_and_hands_on_what_lasts(world: World) -> None:
+    reply = await world.follow()
+    reply.encoded[LASTING]["row"] = 1
+    await world.register("n2")
+    await until_async(lambda: not reply.is_valid)
+    successor = await world.read()
+    assert reply.value is None and successor is not None and successor.encoded[LASTING] == {"row": 1}
 
 
 async def test_made_up_names_start_no_blocking_query(world: World) -> None:

@@ -1,6 +1,9 @@
-"""The admission of keys to a cache."""
+"""The admission of keys to a cache, and their expiry."""
 
-from model.store.clock_cache import MAX_COUNTED, Admission
+from types import SimpleNamespace
+from typing import Any
+
+from model.store.clock_cache import MAX_COUNTED, Admission, ClockCache
 
 
 def test_each_key_is_admitted_from_its_threshold_on() -> None:

@@ -3,7 +3,9 @@
 import asyncio
 from xml.etree import ElementTree
 
-from benchmarks import datacenter, growth, overhead, trouble
+import pytest
+
+from benchmarks import datacenter, growth, overhead, soak, trouble
 
 
 async def test_growth_is_measured_and_drawn() -> None:
@@ -26,3 +28,10 @@ async def test_all_phases_of_trouble_are_measured() -> None:
 async def test_all_agents_of_a_datacenter_are_served_after_an_outage() -> None:
     figures = await asyncio.to_thread(datacenter.measure, 1, 20, 1, 1)
     assert [figure.value > 0 for figure in figures if "served again" in figure.name] == [True]
+
+
+async def test_the_soak_churns_and_measures_both_agents(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LICTOR_SOAK_MINUTES", "0.05")
+    monkeypatch.setattr(soak, "LIVE", 2)
+    figures = await soak.run(False)
+    assert len(figures) == 2 and all(figure.value > 0 and figure.other for figure in figures)

@@ -22,7 +22,7 @@ from rpc.router import is_retryable
 from server.endpoints.kv import sessions
 from server.endpoints.views.streams import ViewStreams, _Stream
 from server.endpoints.views.subscriber import Subscriber
-from server.fsm import Fsm, _apply_txn
+from server.fsm import _apply_txn
 from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
 from server.query import writes
