@@ -180,6 +180,7 @@ def _dismantle(found: list[Any], is_part: Callable[[Any], bool]) -> Iterator[boo
                 queue += (*attributes.values(), *gc.get_referents(one))
                 attributes.clear()
         yield True
+    one = None  # It may be the last holder of a container.
     for held in (holders, contents):
         while held:
             for _ in range(min(len(held), AT_ONCE)):

@@ -7,7 +7,7 @@ answer        resolves one query, from its bytes to its response
 names         a query's name -> what to look up, pure
 rotation      a reply -> its healthy instances and their order
 records       instances and nodes -> their resource records, pure
-joining       instances -> the bytes of their records, each encoded once, pure
+sections      instances -> the bytes of their records, each encoded once, pure
 wire          bytes -> question, response -> bytes truncated to fit, pure
 recursors     forwards other names to other servers, and asks them for the addresses of hosts
 lookups       the queries for those addresses and their responses, with dnslib, pure

@@ -8,7 +8,7 @@ is left to `answer.Resolver`, whose responses these equal byte for byte.
 import time
 
 from agent.config.settings import Config
-from agent.dns import joining, records, wire
+from agent.dns import records, sections, wire
 from agent.dns.answer import NameRead
 from agent.dns.rotation import find_rotation, value_of
 from agent.dns.wire import AAAA, SRV, A, Reply
@@ -35,7 +35,7 @@ class _KnownName:
         self.spelling = spelling
         """The name as queries must spell it; empty if its case does not matter."""
         self.zone = wire.pack_labels(read.zone)
-        self.form = joining.SrvForm(read.zone, read.ttl, has_meta)
+        self.form = sections.SrvForm(read.zone, read.ttl, has_meta)
         self.reply: CachedReply | None = None
         self.size = 0
         self.used = False
@@ -91,14 +91,14 @@ class KnownNames:
             turn = rotation.next_turn
             rotation.next_turn += 1
         if kind == SRV:
-            sections = joining.join_srv(rotation, turn, known.form, name, size, len(opt), config.dns)
+            joined = sections.join_srv(rotation, turn, known.form, name, size, len(opt), config.dns)
         elif kind in (A, AAAA):
-            sections = joining.join_addresses(rotation, turn, kind, read.ttl, name, size, len(opt), config.dns)
+            joined = sections.join_addresses(rotation, turn, kind, read.ttl, name, size, len(opt), config.dns)
         else:
             return None
-        if sections is None:
+        if joined is None:
             return None
-        data, answers, additional, is_cut = sections
+        data, answers, additional, is_cut = joined
         flags = self._flags | (wire.TRUNCATED if is_cut and config.dns.enable_truncate else 0)
         header = wire.pack_usual_header(packet, flags, answers, 0, additional + bool(opt))
         return b"".join((header, packet[12 : 16 + len(name)], data, opt)), reply, 0, turn, rotation.turns
@@ -123,5 +123,5 @@ class KnownNames:
     ) -> Answer:
         second = int(time.time())
         header = wire.pack_usual_header(packet, self._flags | rcode, 0, 1, bool(opt))
-        soa = joining.join_soa(known.zone, name, second, self._config.dns.soa)
+        soa = sections.join_soa(known.zone, name, second, self._config.dns.soa)
         return b"".join((header, packet[12 : 16 + len(name)], soa, opt)), source, second, 0, 1

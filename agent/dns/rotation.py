@@ -43,7 +43,7 @@ class Endpoint:
             self.ip_for_aaaa = pack_ip(instance_address(instance, AAAA))
         self.srv: Any = None
         self.srv_form: object = None
-        """Its encoded SRV records, and the settings for which `agent.dns.joining` made them."""
+        """Its encoded SRV records, and the settings for which `agent.dns.sections` made them."""
 
 
 class Rotation:

@@ -9,7 +9,7 @@ import pytest
 
 from agent.cluster.cache import LASTING, FollowedReply
 from agent.config.settings import Config, DnsConfig
-from agent.dns import joining, rotation, wire
+from agent.dns import rotation, sections, wire
 from agent.dns.answer import Resolver
 from agent.dns.known_names import KnownNames
 from agent.dns.packet_cache import PacketCache
@@ -128,8 +128,8 @@ async def test_a_change_of_one_instance_encodes_one_instance_and_needs_no_task(m
         return CheckServiceNode(node=Node(node=f"n{number}", address=f"10.0.0.{number}"), service=NodeService())
 
     rng, rows = random.Random(1), list(map(instance, range(10)))
-    servers, encoded, encode = Servers(rows), [], joining._encode_srv
-    monkeypatch.setattr(joining, "_encode_srv", lambda row, form: encoded.append(row) or encode(row, form))
+    servers, encoded, encode = Servers(rows), [], sections._encode_srv
+    monkeypatch.setattr(sections, "_encode_srv", lambda row, form: encoded.append(row) or encode(row, form))
     packets = PacketCache(servers, servers, str, Config("n0"))
     await packets.respond(query(rng, "web.service.consul", A), True, "")
     for number in range(10, 13):
