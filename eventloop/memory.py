@@ -74,7 +74,7 @@ def freeze() -> None:
 
 
 def drop_tracebacks() -> None:
-    """Remove the tracebacks of the exceptions that were frozen before the previous call.
+    """Remove the tracebacks and contexts of the exceptions that were frozen before the previous call.
 
     A failed task or future holds its exception, and the traceback's frames often hold the task. asyncio, aiohttp and
     every `await` of a stored future make such cycles.
@@ -83,7 +83,7 @@ def drop_tracebacks() -> None:
     _old_errors[:] = _new_errors
     del _new_errors[: len(_old_errors)]  # A collection in another thread may have added more.
     for number in range(len(errors)):
-        errors[number].__traceback__ = None
+        errors[number].__traceback__ = errors[number].__context__ = None
     for number in range(len(errors)):
         if sys.getrefcount(errors[number]) > sys.getrefcount(unheld[0]):  # Whoever holds it may raise it again.
             _old_errors.append(errors[number])

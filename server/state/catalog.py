@@ -85,6 +85,8 @@ class Catalog(CatalogTables):
             return self
         if namespace != ANY_NAMESPACE:
             return self._part(namespace)
+        if self.peer:  # A peer's catalog may be dropped, so it must be in no reference cycle.
+            return AllNamespaces(self._journal, self._indexes, self)
         if self._all_namespaces is None:
             self._all_namespaces = AllNamespaces(self._journal, self._indexes, self)
         return self._all_namespaces

@@ -81,7 +81,7 @@ class CatalogTables:
         self, journal: Journal, indexes: Indexes, namespace: str = "", root: "CatalogTables | None" = None
     ) -> None:
         self.namespace = namespace
-        self._root: CatalogTables = root or self
+        self._other_root = root
         self._journal = journal
         self._indexes = PrefixedIndexes(journal, indexes, namespace_prefix(namespace)) if namespace else indexes
         self._connect_indexes = Indexes(journal)
@@ -131,6 +131,11 @@ class CatalogTables:
         self._checks_by_instance = index_checks(lambda row: (instance_key(row.node, row.service_id),))
         self._checks_by_status = index_checks(lambda row: (row.status.lower(),))
         self.checks_by_session = index_checks(lambda row: (name,) if (name := row.definition.session_name) else ())
+
+    @property
+    def _root(self) -> "CatalogTables":
+        """The tables of the default namespace; not an attribute, which would make them a reference cycle."""
+        return self._other_root or self
 
     def _track(self, watch: Watch | None, *tracked: Topic) -> None:
         if watch is not None:

@@ -96,7 +96,7 @@ def test_a_deliberate_cycle_is_found(cluster):
 
 def test_reads(cluster):
     stranger = cluster.teams["staging"].secret
-    options = ("", "", "cached", "cached", "stale", "consistent", "filter=a==", "dc=nowhere")
+    options = ("", "", "cached", "cached", "stale", "consistent", "filter=a==", "dc=nowhere", "peer=nobody")
     for (path, target), agent in itertools.product(list_targets(cluster, "GET"), cluster.agents):
         is_slow = any(word in path for word in (*STREAMS, "/snapshot", "/host", "/openapi", "/keyring"))
         for option in ("",) if is_slow else options:
