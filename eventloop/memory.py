@@ -55,6 +55,11 @@ def freeze_startup_objects() -> None:
     gc.enable()
 
 
+def is_freezing() -> bool:
+    """Return whether this program freezes the survivors of collections."""
+    return _freeze_survivors in gc.callbacks
+
+
 def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
     global _collection_started
     if not (generation := info["generation"]):
@@ -148,8 +153,10 @@ def dismantle(parts: list[Any], is_part: Callable[[Any], bool]) -> None:
     """Free a structure with cycles, by removing the attributes of all parts that can be reached from these.
 
     The search goes through parts, dictionaries, lists and sets. On a loop it begins after `DISMANTLE_DELAY`, and takes
-    many iterations.
+    many iterations. In a program that freezes nothing, it is left to the collector.
     """
+    if not is_freezing():
+        return
     steps = _dismantle(parts, is_part)
     try:
         loop = asyncio.get_running_loop()

@@ -109,6 +109,7 @@ def add_route() -> None:
     cache.MAX_ENTRIES = 32  # So that entries are evicted.
     expiry.INTERVAL = 3.0
     memory.DISMANTLE_DELAY = 0
+    memory.is_freezing = lambda: True
     memory.freeze_startup_objects = take_cycles
     memory.collect_young_periodically = never
 
