@@ -18,13 +18,17 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
+import msgspec
+
 from agent.config.settings import RateLimit
 from eventloop.change_counter import ChangeCounter
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError
+from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.store.clock_cache import Admission
 from model.structs.base import Query, index_of
+from model.targets import describe_target
 from model.token_bucket import TokenBucket
 from rpc.long_poll import Done, LongPoll, PollSettings
 from rpc.replies import bare_query, key_of, size_of
@@ -111,6 +115,7 @@ class _Entry:
         self.long_poll: LongPoll[None] | None = None
         self.refused: RpcError | None = None
         """Why the entry is no longer followed: the caller may no longer read it."""
+        self.is_closed = False
         self.changes = ChangeCounter()
 
     @property
@@ -134,6 +139,8 @@ class _Entry:
         followed.is_valid, followed.value, followed.encoded = False, None, {}
 
     def close(self) -> None:
+        self.is_closed = True
+        self.changes.advance()
         self.invalidate()
         if self.long_poll is not None:
             self.long_poll.close()
@@ -223,13 +230,19 @@ class Cache:
                 entry = self._follow(key, method, bare_args, await self._call(method, bare_args))
         if args.min_query_index and entry.index == args.min_query_index:
             hit = False
-            seconds = args.max_query_time / 1e9 if args.max_query_time > 0 else default_wait
+            seconds = min(args.max_query_time / 1e9 if args.max_query_time > 0 else default_wait, max_wait)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(seconds, max_wait)):
-                    while entry.index == args.min_query_index and entry.refused is None:
+                async with asyncio.timeout(seconds) as scope:
+                    while entry.index == args.min_query_index and not entry.is_closed:
                         await entry.changes.wait()
             if entry.refused is not None:
                 raise copy.copy(entry.refused)
+            if entry.index == args.min_query_index and entry.is_closed:
+                # Nobody follows it any more. Following it again could evict the next one that is awaited.
+                left = max(1, round(((scope.when() or 0.0) - asyncio.get_running_loop().time()) * SECOND))
+                waiting = msgspec.structs.replace(bare_args, min_query_index=entry.index, max_query_time=left)
+                reply = await self._call(method, waiting)
+                return CacheResult(reply if index_of(reply) >= entry.index else entry.reply, False, 0.0)
             entry.used = self._clock()
         elif args.min_query_index:
             hit = False
@@ -370,7 +383,13 @@ class Cache:
         poll_settings = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
         caller = _RateLimitedCaller(self._call, bucket, self._clock)
         entry.long_poll = LongPoll(
-            caller, method, lambda: args, on_reply, f"a kept {method}", on_failure, poll_settings
+            caller,
+            method,
+            lambda: args,
+            on_reply,
+            f"{method} {describe_target(args)}".strip(),
+            on_failure,
+            poll_settings,
         )
         on_reply(reply)
         entry.long_poll.start(entry.index)

@@ -34,10 +34,6 @@ class DurationError(ValueError):
     """An invalid duration; the message is Go's."""
 
 
-def _invalid(text: str) -> DurationError:
-    return DurationError(f"time: invalid duration {_quote(text)}")
-
-
 def parse_duration(text: str) -> int:
     """Return the nanoseconds of a string such as `300ms` or `-1.5h`; raises DurationError."""
     remaining = text

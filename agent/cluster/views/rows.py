@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 
 from agent.cluster.views.blocks import Block, EncodedRows, Instances
 from model.catalog_rows import flatten, is_passing, matches_meta, matches_tags, requested_tags
-from model.codec.wire import Wire, WireError, unpack
+from model.codec.typed_reader import unpack_typed
+from model.codec.wire import Wire, WireError
 from model.filter import FilterError, compile_filter
 from model.go.json import encode_json
 from model.namespaces import NAMESPACES_IN_JSON
@@ -224,7 +225,7 @@ class View:
             self.size -= MEMORY_FACTOR * len(old.json)
         row = None
         if packed is not None:
-            value = unpack(_ROW_TYPES[method], packed)
+            value = unpack_typed(_ROW_TYPES[method], packed)
             if isinstance(value, CheckServiceNode) and (value.node is None or value.service is None):
                 raise WireError("an instance lacks its node or its service")
             row = self.rows[key] = Row(value, has_namespaces)

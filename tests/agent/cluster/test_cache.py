@@ -8,6 +8,7 @@ import pytest
 from agent.cluster.cache import KEEP_PLAIN, Cache, CacheControl
 from model.errors import NoLeader, RpcError
 from model.structs.base import Meta, Query
+from tests.support.waiting import DEADLINE, until_async
 
 
 class Reply(Meta, frozen=True):
@@ -49,6 +50,14 @@ async def cache(servers: Servers) -> Any:
     made = Cache(servers.call, lambda: servers.now)
     yield made
     made.close()
+
+
+async def test_a_waiting_read_outlives_its_entry(cache: Cache, servers: Servers) -> None:
+    waiting = asyncio.create_task(cache.fresh("Q", Query(min_query_index=5), 600.0, 600.0))
+    await until_async(lambda: len(servers.calls) == 2)
+    cache.close()  # As when a token of the agent is set.
+    servers.change()
+    assert (await asyncio.wait_for(waiting, DEADLINE)).reply.index == 6
 
 
 async def test_plain_entries_respect_the_callers_max_age(cache: Cache, servers: Servers) -> None:
