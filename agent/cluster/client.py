@@ -103,7 +103,7 @@ class Client:
         self.dialer = Dialer(config.bind if config.bind.startswith("127.") else "", config.security)
         self.pool = Pool(self.dialer)
         self._stale = StaleReads(self.router, self.pool.call, config.hold_timeout, config.remember)
-        self.record_reply = self._stale.record_reply
+        self.store_reply = self._stale.store_reply
         self.views = ViewReads(self)
         tags = client_tags(config.node_id, config.datacenter, config.build, config.reconnect)
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)

@@ -68,7 +68,12 @@ class StaleReads:
     def record_reply(self, method: str, args: Query, reply: Any) -> None:
         """Store the reply to a read that was made elsewhere."""
         if self.last is not None:
-            self.last.put(key_of(method, bare_query(args)), _LastReply(reply), size_of(reply))
+            self.store_reply(key_of(method, bare_query(args)), reply, size_of(reply))
+
+    def store_reply(self, key: bytes, reply: Any, size: int) -> None:
+        """The same, given the key of the read and the bytes of the reply."""
+        if self.last is not None:
+            self.last.put(key, _LastReply(reply), size)
 
     def _find_last_reply(self, method: str, args: Query) -> Any:
         """Return the last reply, marked with its age and without a known leader; None when there is none."""

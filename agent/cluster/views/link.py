@@ -173,6 +173,7 @@ class Link:
         if view is None or view.index != index or criteria not in view.selections:
             self._sync(waiter)
         else:
+            view.selections[criteria].used_at = waiter.started
             waiter.mark = self._request.mark
             self._start_timer(waiter)
             if self._mark_timer is None:
@@ -209,8 +210,10 @@ class Link:
         return min(seconds, settings.max_query_time)
 
     def _start_timer(self, waiter: Waiter) -> None:
-        if waiter.timer is None:
-            seconds = self._seconds_to_wait(waiter) * (1 + random.random() / 16)  # The jitter of a server.
+        """Give a read a timer if its wait may end before the next sweep; most are answered long before that."""
+        seconds = self._seconds_to_wait(waiter)
+        if waiter.timer is None and waiter.started + seconds < self._loop.time() + KEEP + LIVENESS_DELAY:
+            seconds *= 1 + random.random() / 16  # The jitter of a server.
             waiter.timer = self._loop.call_at(waiter.started + seconds, self._on_due, waiter)
 
     def _on_due(self, waiter: Waiter) -> None:
@@ -280,7 +283,7 @@ class Link:
 
     async def _supervise(self, stream: Stream, should_end: Callable[[], bool]) -> None:
         """Give up a server that does not send the round which it owes, and drop what is no longer used."""
-        sweep_at = self._loop.time() + KEEP / 2
+        swept_at = self._loop.time()
         while True:
             await asyncio.sleep(LIVENESS_DELAY / 2)
             now = self._loop.time()
@@ -288,22 +291,27 @@ class Link:
                 raise ConnectionResetError("the server sends no changes")
             if self._is_owed_round and now - self._heard_at > LIVENESS_DELAY:
                 stream.session.check_liveness()
-            if now >= sweep_at:
-                sweep_at = now + KEEP / 2
-                self._sweep(now - KEEP)
+            if now >= swept_at + KEEP / 2:
+                swept_at = now
+                await self._sweep(now - KEEP)
                 if should_end() or not (self._subscriptions or self._refused):
                     return
 
-    def _sweep(self, since: float) -> None:
+    async def _sweep(self, since: float) -> None:
+        slices = Slices()
         self._refused = {subject: ended for subject, ended in self._refused.items() if ended > since}
         for subscription in list(self._subscriptions.values()):
-            if not subscription.waiters and subscription.used_at < since:
+            if not subscription.waiters and subscription.used_at < since and subscription.number in self._by_number:
                 self._unsubscribe(subscription)
+            for waiter in list(subscription.waiters):
+                if waiter.done is not None:
+                    self._start_timer(waiter)
+                    if subscription.view is not None and waiter.criteria in subscription.view.selections:
+                        subscription.view.selections[waiter.criteria].used_at = self._loop.time()
+                if slices.is_over:
+                    await slices.pause()
         for view in self._views.values():
-            awaited = {waiter.criteria for item in view.subscriptions.values() for waiter in item.waiters}
-            for criteria in view.selections.keys() - awaited:
-                if view.selections[criteria].used_at < since:
-                    del view.selections[criteria]
+            view.selections = {criteria: kept for criteria, kept in view.selections.items() if kept.used_at >= since}
 
     def _unsubscribe(self, subscription: _Subscription) -> None:
         del self._subscriptions[subscription.subject], self._by_number[subscription.number]
@@ -436,4 +444,5 @@ class Link:
                     selection.put(key, row)
                     if slices.is_over:
                         await slices.pause()
+                selection.used_at = self._loop.time()
                 view.selections[criteria] = selection

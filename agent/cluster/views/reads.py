@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NoReturn, Protocol, cast
 
 from agent.cluster.views.link import KEEP, Detour, Link, Subject, Waiter
-from agent.cluster.views.rows import VIEW_METHODS, Criteria
+from agent.cluster.views.rows import ROW_FIELDS, VIEW_METHODS, Criteria
 from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
 from eventloop.tasks import Tasks
 from model.codec.wire import WireError, pack
@@ -19,7 +19,19 @@ from model.structs.base import Meta, Query
 from rpc import views
 from rpc.caller import Finish
 from rpc.pool import Pool
-from rpc.replies import AT_FOLLOWER, FORWARD, CachedQuery, Done, Encoder, ReadRoute, T, WouldBlock
+from rpc.replies import (
+    AT_FOLLOWER,
+    FORWARD,
+    ROW_BYTES,
+    CachedQuery,
+    Done,
+    Encoder,
+    ReadRoute,
+    T,
+    WouldBlock,
+    bare_query,
+    key_of,
+)
 from rpc.router import Router
 
 log = logging.getLogger("lictor.client")
@@ -49,7 +61,7 @@ class Calls(Protocol):
     def has_views(self, address: str) -> bool:
         """Return whether the server at `ip:port` is new enough."""
 
-    def record_reply(self, method: str, args: Query, reply: Any) -> None:
+    def store_reply(self, key: bytes, reply: Any, size: int) -> None:
         """Keep a reply for the time when no server can be reached."""
 
     def take_detour(self, detour: Detour, method: str, args: Query, finish: Finish | None) -> Coroutine[Any, Any, Any]:
@@ -59,13 +71,13 @@ class Calls(Protocol):
 class ViewQuery:
     """A read that a view can answer. Implements the part of `rpc.replies.CachedQuery` that AT_FOLLOWER needs."""
 
-    __slots__ = ("_calls", "args", "criteria", "method", "subject")
+    __slots__ = ("_calls", "_key", "criteria", "method", "subject")
     home = ""
 
     def __init__(self, calls: Calls, method: str, args: Query, subject: Subject) -> None:
         self._calls = calls
         self.method = method
-        self.args = args
+        self._key = key_of(method, bare_query(args))
         self.subject = subject
         self.criteria = Criteria.of(method, args)
 
@@ -73,6 +85,11 @@ class ViewQuery:
     def is_cacheable(self) -> bool:
         """Whether it may be answered without a call at this moment."""
         return not self._calls.is_limited
+
+    def remember(self, reply: Meta) -> None:
+        """Keep a reply for the time when no server can be reached."""
+        rows = getattr(reply, ROW_FIELDS[self.method])
+        self._calls.store_reply(self._key, reply, ROW_BYTES + (2 * rows.json_size if rows else 0))
 
     def _refuse(self, *args: Any) -> NoReturn:
         raise WouldBlock
@@ -164,7 +181,7 @@ class ViewReads:
         finally:
             waiter.cancel()
         if not isinstance(outcome, Detour):
-            self._calls.record_reply(method, args, outcome)
+            query.remember(outcome)
         return outcome
 
     def wait_at_follower(
@@ -183,7 +200,7 @@ class ViewReads:
             return
         encoded = self._encoded.get(encoder)
         if encoded is None:
-            self._calls.record_reply(query.method, query.args, outcome)
+            query.remember(outcome)
             try:
                 encoded = self._encoded[encoder] = run_within_budget(lambda: encoder.encode(outcome))[0]
             except (BudgetExceeded, Exception):  # A task does the slow work elsewhere, or reports the error.

@@ -30,6 +30,8 @@ from rpc.views import CHECKS, INSTANCES, KEYS, Update
 CATALOG_INSTANCES = "Catalog.ServiceNodes"
 VIEW_METHODS = {INSTANCES: INSTANCES, CATALOG_INSTANCES: INSTANCES, CHECKS: CHECKS, KEYS: KEYS}
 """For each read that a view can answer, the method of its subscription."""
+ROW_FIELDS = {INSTANCES: "nodes", CATALOG_INSTANCES: "service_nodes", CHECKS: "health_checks", KEYS: "entries"}
+"""Where their replies have the rows."""
 _ROW_TYPES: dict[str, type[Wire]] = {
     INSTANCES: CheckServiceNode,
     CATALOG_INSTANCES: ServiceNode,

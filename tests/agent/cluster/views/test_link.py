@@ -145,9 +145,13 @@ async def test_the_first_read_of_a_watcher_begins_its_view(pair: Pair) -> None:
     assert (pair.rows_sent, pair.calls) == (10, [HEALTH])
 
 
-async def test_a_wait_ends_with_the_same_index_and_no_rows(pair: Pair) -> None:
+@pytest.mark.parametrize("keep", [link.KEEP, 0.02])
+async def test_a_wait_ends_with_the_same_index_and_no_rows(pair: Pair, monkeypatch, keep: float) -> None:
+    monkeypatch.setattr(link, "LIVENESS_DELAY", 0.02)
+    await pair.watch(HEALTH, **WEB)
+    monkeypatch.setattr(link, "KEEP", keep)  # With a short one, the read gets its timer from a sweep.
     index = (await pair.read(HEALTH, **WEB)).index
-    reply = await pair.read(HEALTH, **WEB, min_query_index=index, max_query_time=SECOND // 100)
+    reply = await pair.read(HEALTH, **WEB, min_query_index=index, max_query_time=SECOND // 10)
     assert (reply.index, len(reply.nodes), pair.rows_sent, pair.calls) == (index, 10, 10, [])
 
 
@@ -209,10 +213,10 @@ async def test_reads_that_a_server_counts_are_calls(pair: Pair, monkeypatch: pyt
 
 
 async def test_what_nobody_reads_is_dropped_at_both_ends(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "KEEP", 0.0)
     monkeypatch.setattr(link, "LIVENESS_DELAY", 0.02)
     await pair.watch(HEALTH, **WEB)
     await pair.read("Health.ChecksInState", state="any")
+    monkeypatch.setattr(link, "KEEP", 0.0)
     await until_async(lambda: len(pair.streams.sources) == len(pair.client.views._link._views) == 1)
     assert pair.client.views.subscriptions == pair.streams.sources.subscriptions == 1
     pair.tasks[0].cancel()
