@@ -154,9 +154,10 @@ class Sources:
 
     def find(self, subject: Subject, store: Store) -> Source | None:
         """Return the source of a subject, which the caller must follow at once; None if there is no room for it."""
-        source = self._sources.get((store, subject.identity))
+        identity = store, subject.identity
+        source = self._sources.get(identity)
         if source is None and self.size < MAX_ROWS:
-            source = self._sources[store, subject.identity] = Source(self, subject, store)
+            source = self._sources[identity] = Source(self, subject, store)
         return source
 
     def unfollow(self, source: Source, follower: Follower) -> None:
