@@ -19,7 +19,6 @@ import msgspec
 
 from agent.cluster.views.rows import Criteria, Selection, View
 from eventloop.fairness import Slices
-from eventloop.memory import release_gradually
 from eventloop.tasks import race
 from model.codec.wire import WireError
 from model.filter import FilterError
@@ -332,9 +331,7 @@ class Link:
             self._bytes -= view.size
             for subscription in list(view.subscriptions.values()):
                 self._attach(subscription, None)
-            rows = list(view.rows.values())
             view.clear()
-            release_gradually(rows)
 
     # Rounds
 

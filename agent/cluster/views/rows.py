@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from agent.cluster.views.blocks import Block, EncodedRows, Instances
+from eventloop.memory import AT_ONCE, release_gradually
 from model.catalog_rows import flatten, is_passing, matches_meta, matches_tags, requested_tags
 from model.codec.typed_reader import unpack_typed
 from model.codec.wire import Wire, WireError
@@ -210,6 +211,8 @@ class View:
 
     def clear(self) -> None:
         """Drop all rows."""
+        if len(self.rows) > AT_ONCE:
+            release_gradually(list(self.rows.values()))
         self.rows, self.selections, self.size = {}, {}, 0
 
     def give_up(self) -> None:

@@ -89,7 +89,7 @@ class _Stream:
         self._client = client
         self.is_due = asyncio.Event()
         self.is_suspended = False
-        self.subscriber = Subscriber(streams.context, streams.sources, self.is_due.set)
+        self.subscriber = Subscriber(streams.context, streams.sources, self.is_due.set, client)
         self._subscribe: dict[int, Subscribe] = {}
         self._unsubscribe: list[int] = []
         self._sync: list[int] = []

@@ -107,8 +107,9 @@ class _View:
 class Subscriber:
     """The subscriptions of one agent. `wake` is called when there is something to collect, also during a command."""
 
-    def __init__(self, context: Context, sources: Sources, wake: Callable[[], None]) -> None:
+    def __init__(self, context: Context, sources: Sources, wake: Callable[[], None], address: str = "") -> None:
         self._context = context
+        self._address = address
         self._sources = sources
         self._wake = wake
         self._store = context.fsm.store
@@ -211,7 +212,7 @@ class Subscriber:
     def _find_scope(self, method: str, args: Query) -> tuple[str, Authorizer] | None:
         """Return the namespace of a read and its rights there; None if it has to be a call."""
         context = self._context
-        if not context.acl.is_local(args.token):
+        if not context.acl.is_local(args.token) or self._address in context.request_limits.slow_addresses:
             return None
         try:
             namespace, authz = scope(context, args, args.namespace)

@@ -205,9 +205,10 @@ async def test_a_read_beyond_a_limit_is_a_call(pair: Pair, monkeypatch, module, 
     assert pair.calls == [HEALTH]
 
 
-async def test_reads_that_a_server_counts_are_calls(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("name", "limit"), [("must_count_read", lambda *_: True), ("slow_addresses", {"127.0.0.1"})])
+async def test_reads_that_a_server_counts_are_calls(pair: Pair, monkeypatch, name: str, limit) -> None:
     await pair.read(HEALTH, **WEB)
-    monkeypatch.setattr(pair.server.request_limits, "must_count_read", lambda *_: True)
+    monkeypatch.setattr(pair.server.request_limits, name, limit)
     await pair.read(HEALTH, **WEB)
     assert pair.calls == [HEALTH]
 
