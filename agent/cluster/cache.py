@@ -23,7 +23,7 @@ import msgspec
 from agent.config.settings import RateLimit
 from eventloop.change_counter import ChangeCounter
 from model.codec.wire import Wire
-from model.errors import AccessDenied, RpcError
+from model.errors import AccessDenied, NamespacesDisabled, RpcError
 from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.store.clock_cache import Admission
@@ -371,7 +371,7 @@ class Cache:
         def on_failure(error: Exception) -> None:
             _FETCH_ERROR.add()
             entry.invalidate()  # Until the next reply, reads that must be current go to the servers.
-            if isinstance(error, AccessDenied):
+            if isinstance(error, AccessDenied | NamespacesDisabled):  # A restore may disable them.
                 if self._entries.get(key) is entry:
                     self._drop(key)  # Later callers get the error, as do those that wait.
                 entry.refuse(copy.copy(error))

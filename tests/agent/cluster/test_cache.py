@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from agent.cluster.cache import KEEP_PLAIN, Cache, CacheControl
-from model.errors import NoLeader, RpcError
+from model.errors import NamespacesDisabled, NoLeader, RpcError
 from model.structs.base import Meta, Query
 from tests.support.waiting import DEADLINE, until_async
 
@@ -58,6 +58,16 @@ async def test_a_waiting_read_outlives_its_entry(cache: Cache, servers: Servers)
     cache.close()  # As when a token of the agent is set.
     servers.change()
     assert (await asyncio.wait_for(waiting, DEADLINE)).reply.index == 6
+
+
+async def test_a_waiting_read_is_told_that_its_namespace_is_gone() -> None:
+    async def call(method: str, args: Query) -> Reply:
+        if args.min_query_index:
+            raise NamespacesDisabled("the state was restored")
+        return Reply(index=5)
+
+    with pytest.raises(NamespacesDisabled):
+        await asyncio.wait_for(Cache(call, float).fresh("Q", Query(min_query_index=5), 600.0, 600.0), DEADLINE)
 
 
 async def test_plain_entries_respect_the_callers_max_age(cache: Cache, servers: Servers) -> None:

@@ -122,7 +122,7 @@ MUTANTS = {
         "age", Reader._confirm_leadership, "await run_read_barrier(self._context)", "pass", "keys", "wake_alone"
     ),
     "follower-stays-behind": Mutant(
-        "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys"
+        "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys", "lose"
     ),
     "view-answers-without-a-mark": Mutant(
         "age", _Stream.send_rounds, "(collected, mark)", "(collected, mark + 9)", "keys", "cut_client"
