@@ -4,8 +4,8 @@ A call on a stream of its own wakes several tasks, and starts several timers, at
 hands each message straight to its call, so the writes of one packet are proposed together and share a flush of the log.
 The receiving server handles them like all other calls.
 
-The stream begins with `GREETING` in both directions; an earlier release closes it instead. Then each message is its
-length (u32, big-endian) and a msgpack array: `Call` one way, `Reply` the other, in any order.
+The stream begins with `GREETING` in both directions; an earlier release closes it instead. Then it carries the frames
+of `rpc.framing`: `Call` one way, `Reply` the other, in any order.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,6 +21,7 @@ from eventloop.fairness import checkpoint, expect_jobs
 from eventloop.tasks import Tasks
 from model.codec.wire import Wire, WireError, pack
 from model.errors import NoLeader, classify
+from rpc.framing import FrameReader, encode_frame
 from rpc.messages import MAX_CLIENT, ForwardingInfo
 from rpc.session import Session, Stream
 
@@ -37,8 +38,6 @@ MAX_ARGS = 16 << 10
 """Limits for calls without a reply, and for the bytes of one. Other calls get a stream of their own."""
 MAX_MESSAGE = 2 * MAX_ARGS
 CHECKS_PER_TIMEOUT = 4
-_LENGTH = 4
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class Call(msgspec.Struct, array_like=True, gc=False):
@@ -67,50 +66,9 @@ class Reply(msgspec.Struct, array_like=True, gc=False):
     body: bytes
 
 
-M = TypeVar("M", Call, Reply)
-
-
-def encode_message(message: Call | Reply) -> bytes:
-    """Return a message as it is sent."""
-    data = _encode(message)
-    return len(data).to_bytes(_LENGTH, "big") + data
-
-
 def error_reply(number: int, text: str) -> Reply:
     """Return the reply for an error; a very long text is cut."""
     return Reply(number, True, text.encode("utf-8", "surrogateescape")[:MAX_ARGS])
-
-
-class MessageReader(Generic[M]):
-    """Splits bytes into messages of one kind."""
-
-    def __init__(self, kind: type[M]) -> None:
-        self._decode: Callable[[bytes], M] = msgspec.msgpack.Decoder(kind).decode
-        self._rest = bytearray()
-
-    def feed(self, data: bytes) -> list[M]:
-        """Return the messages that are complete now. Raises WireError."""
-        buffer: Any = data
-        if self._rest:
-            self._rest += data
-            buffer = self._rest
-        messages, start = [], 0
-        while (begin := start + _LENGTH) <= len(buffer):
-            length = int.from_bytes(buffer[start:begin], "big")
-            if length > MAX_MESSAGE:
-                raise WireError(f"a message is larger than {MAX_MESSAGE} bytes")
-            if begin + length > len(buffer):
-                break
-            start = begin + length
-            try:
-                messages.append(self._decode(buffer[begin:start]))
-            except (msgspec.DecodeError, ValueError, RecursionError) as error:
-                raise WireError(f"invalid message: {error}") from None
-        if buffer is self._rest:
-            del buffer[:start]
-        elif start < len(data):
-            self._rest += data[start:]
-        return messages
 
 
 class Pipeline:
@@ -122,7 +80,7 @@ class Pipeline:
         self._loop = asyncio.get_running_loop()
         self._stream: Stream | None = None
         """None until the server has accepted it, and after its end."""
-        self._replies = MessageReader(Reply)
+        self._replies = FrameReader(Reply, MAX_MESSAGE)
         self._last_number = 0
         self._pending: dict[int, tuple[asyncio.Future[bytes], float]] = {}
         """By number, the calls without a reply and when they were sent; also those that nobody waits for any more."""
@@ -143,7 +101,7 @@ class Pipeline:
         if len(encoded) > MAX_ARGS:
             return None
         self._last_number = number = self._last_number + 1
-        if not self._stream.try_write(encode_message(Call(number, method, encoded, *passed))):
+        if not self._stream.try_write(encode_frame(Call(number, method, encoded, *passed))):
             return None
         future: asyncio.Future[bytes] = self._loop.create_future()
         self._pending[number] = future, time.monotonic()
@@ -220,7 +178,7 @@ class PipelineServer:
         """Serve a stream whose greeting was read, unless its session has one. A call that has begun is carried out."""
         if stream.session in self._calls:
             return
-        messages = MessageReader(Call)
+        messages = FrameReader(Call, MAX_MESSAGE)
 
         def on_data(data: bytes) -> None:
             expect_jobs()
@@ -246,7 +204,7 @@ class PipelineServer:
     async def _answer(self, stream: Stream, call: Call, client: str, is_late: bool) -> None:
         await checkpoint(is_urgent=True)  # Thousands of agents may write at once.
         reply = error_reply(call.number, NoLeader.TEXT) if is_late else await self._handle(call, client)
-        message = encode_message(reply)
+        message = encode_frame(reply)
         try:
             while not stream.try_write(message):
                 await stream.wait_for_window()

@@ -1,18 +1,15 @@
 """The stream on which a server keeps a client agent's views up to date; `docs/decisions/views.md` has the reasons.
 
-The agent calls `METHOD`. After the reply, the stream carries frames in both directions: four bytes of length, then a
-`Request` or a `Message` in msgpack. Fields that the other side does not know are ignored.
+The agent calls `METHOD`. After the reply, the stream carries the frames of `rpc.framing` in both directions:
+`Request` one way, `Message` the other. Fields that the other side does not know are ignored.
 
 A *subscription* is a read with a token. The server attaches it to a *view*, which all subscriptions of the stream share
 that may see all of its rows. The server works in *rounds*: the messages of one bring each changed view to a state that
 is as good as the leader's, and was read after the request with the round's *mark* had arrived.
 """
 
-from typing import Generic, TypeVar
-
 import msgspec
 
-from model.codec.wire import WireError
 from model.namespaces import ANY_NAMESPACE
 from model.structs.base import Query
 from model.structs.catalog_rpc import ChecksInStateRequest, ServiceSpecificRequest
@@ -27,8 +24,6 @@ MAX_ARGUMENTS = 4096
 """Bytes of a subscription's method and arguments."""
 MAX_REQUEST = 512 << 10
 SUBSCRIPTIONS_PER_REQUEST = 64
-
-T = TypeVar("T")
 
 
 class Subscribe(msgspec.Struct, array_like=True):
@@ -116,45 +111,6 @@ def subject_of(args: Query, datacenter: str) -> Query | None:
             return None
         return ChecksInStateRequest(token=token, namespace=namespace, state=args.state)
     return KeyRequest(token=token, namespace=namespace, key=args.key) if isinstance(args, KeyRequest) else None
-
-
-_encode = msgspec.msgpack.Encoder().encode
-
-
-def encode_frame(value: Request | Message) -> bytes:
-    """Return a value with its length."""
-    body = _encode(value)
-    return len(body).to_bytes(4) + body
-
-
-class FrameReader(Generic[T]):
-    """Splits a stream of bytes into values of one type, each of at most `limit` bytes."""
-
-    def __init__(self, kind: type[T], limit: int) -> None:
-        self._decode = msgspec.msgpack.Decoder(kind).decode
-        self._limit = limit
-        self._buffer = bytearray()
-
-    def feed(self, data: bytes) -> None:
-        """Add bytes."""
-        self._buffer += data
-
-    def next_value(self) -> T | None:
-        """Return the next value; None while it is incomplete. Raises WireError."""
-        buffer = self._buffer
-        if len(buffer) < 4:
-            return None
-        end = 4 + int.from_bytes(buffer[:4])
-        if end > self._limit:
-            raise WireError(f"a frame is larger than {self._limit} bytes")
-        if len(buffer) < end:
-            return None
-        body = buffer[4:end]
-        del buffer[:end]
-        try:
-            return self._decode(body)
-        except (ValueError, RecursionError) as error:
-            raise WireError(f"not a frame of views: {error}") from None
 
 
 def encode_key(parts: tuple[str, ...]) -> bytes:

@@ -11,9 +11,10 @@ from model.errors import NoLeader, PermissionDenied
 from model.load import USAGE
 from model.structs.kv import DirEntry, KVSRequest
 from rpc import pipeline, pool, session
+from rpc.framing import FrameReader, encode_frame
 from rpc.listener import Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
-from rpc.pipeline import GREETING, Call, MessageReader, Reply, encode_message
+from rpc.pipeline import GREETING, MAX_MESSAGE, Call, Reply
 from rpc.pool import Pool
 from rpc.session import Session, Stream
 from tests.support.waiting import until_async
@@ -178,10 +179,10 @@ async def test_a_stopping_server_finishes_its_writes_and_refuses_later_ones(link
 
 
 async def test_other_methods_and_invalid_arguments_are_refused(link: Link, caplog: pytest.LogCaptureFixture) -> None:
-    stream, reader, replies = await link.open_raw(), MessageReader(Reply), list[Reply]()
+    stream, reader, replies = await link.open_raw(), FrameReader(Reply, MAX_MESSAGE), list[Reply]()
     calls = (("ACL.TokenSet", b"\x80"), ("KVS.Apply", b"\x01"), ("KVS.Apply", pack_builtins({"Novelty": 1})))
     for number, (method, args) in enumerate(calls):
-        await stream.write(encode_message(Call(number, method, args, *NOT_FORWARDED)))
+        await stream.write(encode_frame(Call(number, method, args, *NOT_FORWARDED)))
     while len(replies) < len(calls):
         replies += reader.feed(await stream.read())
     assert [reply.is_error for reply in replies] == [True, True, False]
@@ -193,7 +194,7 @@ async def test_other_methods_and_invalid_arguments_are_refused(link: Link, caplo
     [
         b"\xff\xff\xff\xff",
         b"\x00\x00\x00\x01\x90",
-        encode_message(Call(1, "KVS.Apply", pack(request("k")), *NOT_FORWARDED)) * 9,
+        encode_frame(Call(1, "KVS.Apply", pack(request("k")), *NOT_FORWARDED)) * 9,
     ],
     ids=["too large", "invalid", "too many"],
 )
@@ -216,8 +217,8 @@ async def test_a_session_has_one_pipeline(link: Link) -> None:
 
 def test_messages_may_arrive_in_any_pieces() -> None:
     replies = [Reply(number, False, bytes(number)) for number in range(5)]
-    data = b"".join(map(encode_message, replies))
+    data = b"".join(map(encode_frame, replies))
     for size in range(1, len(data)):
-        reader = MessageReader(Reply)
+        reader = FrameReader(Reply, MAX_MESSAGE)
         pieces = (data[start : start + size] for start in range(0, len(data), size))
         assert [reply for piece in pieces for reply in reader.feed(piece)] == replies

@@ -24,19 +24,11 @@ from model.codec.wire import WireError
 from model.filter import FilterError
 from model.go.durations import SECOND
 from model.structs.base import Meta
+from rpc.framing import FrameReader, encode_frame
 from rpc.messages import MAX_MESSAGE
 from rpc.pool import LIVENESS_DELAY
 from rpc.session import Stream
-from rpc.views import (
-    MAX_SUBSCRIPTIONS,
-    SUBSCRIPTIONS_PER_REQUEST,
-    FrameReader,
-    Message,
-    Request,
-    Settings,
-    Subscribe,
-    encode_frame,
-)
+from rpc.views import MAX_SUBSCRIPTIONS, SUBSCRIPTIONS_PER_REQUEST, Message, Request, Settings, Subscribe
 
 MARK_DELAY = 0.25
 """Seconds after a read begins to wait until a mark is sent for it, and for all others of that time."""
@@ -339,8 +331,7 @@ class Link:
         """Apply the server's messages, until one calls for a new stream. Raises OSError, WireError."""
         frames = FrameReader(Message, MAX_MESSAGE)
         while data := await stream.read_urgently():
-            frames.feed(data)
-            while (message := frames.next_value()) is not None:
+            for message in frames.feed(data):
                 if message.settings is not None:
                     if self._views and message.settings.has_namespaces != self._settings.has_namespaces:
                         return  # The JSON of all rows changes.

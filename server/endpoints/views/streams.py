@@ -16,7 +16,8 @@ from model.codec.wire import WireError, pack, unpack
 from model.methods import METHODS
 from model.structs.base import Query
 from rpc import views
-from rpc.views import FrameReader, Message, Request, Settings, Subscribe, Update, encode_frame, encode_key
+from rpc.framing import FrameReader, encode_frame
+from rpc.views import Message, Request, Settings, Subscribe, Update, encode_key
 from server.endpoints.views.sources import Sources
 from server.endpoints.views.subscriber import Restored, Round, Subscriber
 from server.query.dispatch import Dispatcher
@@ -101,8 +102,7 @@ class _Stream:
         """Queue requests until the stream ends. Raises OSError, WireError."""
         frames = FrameReader(Request, views.MAX_REQUEST)
         while data := await read():
-            frames.feed(data)
-            while (request := frames.next_value()) is not None:
+            for request in frames.feed(data):
                 self._queue(request)
 
     def _queue(self, request: Request) -> None:

@@ -11,8 +11,9 @@ from agent.cluster.client import Client, ClientConfig
 from model.methods import METHODS
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.kv import DirEntry
+from rpc.framing import FrameReader
 from rpc.listener import Listener
-from rpc.views import FrameReader, Message
+from rpc.views import Message
 from server.endpoints.views.streams import ViewStreams
 from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
@@ -44,8 +45,7 @@ class Pair:
 
         async def record(data: bytes) -> None:
             await self.is_open.wait()
-            frames.feed(data)
-            self.messages.append(frames.next_value())
+            self.messages += frames.feed(data)
             await write(data)
 
         await self.streams.serve(read, record, client)

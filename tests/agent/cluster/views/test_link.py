@@ -13,6 +13,7 @@ from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.structs.catalog import ServiceConnect
 from rpc import views
+from rpc.framing import encode_frame
 from server.endpoints.views import sources, streams
 from tests.agent.cluster.views.pair import Pair, connected
 from tests.server.endpoints.acl_server import ROOT
@@ -230,8 +231,8 @@ async def test_what_nobody_reads_is_dropped_at_both_ends(pair: Pair, monkeypatch
     [
         b"\xff\xff\xff\xff",
         b"\0\0\0\1\xc1",
-        views.encode_frame(views.Request(1, [views.Subscribe(1, HEALTH, bytes(views.MAX_ARGUMENTS))])),
-        views.encode_frame(views.Request(1, sync=[1] * (streams.MAX_QUEUED + 1))),
+        encode_frame(views.Request(1, [views.Subscribe(1, HEALTH, bytes(views.MAX_ARGUMENTS))])),
+        encode_frame(views.Request(1, sync=[1] * (streams.MAX_QUEUED + 1))),
     ],
     ids=["large", "not msgpack", "long arguments", "too many"],
 )
@@ -249,7 +250,7 @@ async def test_a_subscription_with_unknown_criteria_is_refused(pair: Pair) -> No
         views.Subscribe(2, "ACL.TokenList", b""),
         views.Subscribe(3, HEALTH, b"?"),
     ]
-    await stream.write(views.encode_frame(views.Request(1, asked)))
+    await stream.write(encode_frame(views.Request(1, asked)))
     await stream.read()
     assert (pair.messages[0].ended, pair.rows_sent) == ([1, 2, 3], 0)
 
