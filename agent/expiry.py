@@ -1,6 +1,6 @@
 """Frees what the agent's caches hold unused.
 
-Each cache has a limit, but names and tokens that come and go would fill it over hours, with entries that nobody reads.
+Each cache has a limit, but names and tokens that come and go would fill it over hours, with unused entries.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from agent.agent import Agent
 from eventloop.fairness import checkpoint
 
 INTERVAL = 240.0
-"""Seconds between two sweeps; an entry goes when nobody has used it since the previous one."""
+"""Seconds between two sweeps; an entry is dropped if it has not been used since the previous one."""
 
 
 async def expire_periodically(agent: Agent) -> None:

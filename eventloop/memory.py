@@ -90,7 +90,7 @@ def drop_tracebacks() -> None:
     for number in range(len(errors)):
         errors[number].__traceback__ = errors[number].__context__ = None
     for number in range(len(errors)):
-        if sys.getrefcount(errors[number]) > sys.getrefcount(unheld[0]):  # Whoever holds it may raise it again.
+        if sys.getrefcount(errors[number]) > sys.getrefcount(unheld[0]):  # Its holder may raise it again.
             _old_errors.append(errors[number])
 
 

@@ -83,7 +83,7 @@ class Pipeline:
         self._replies = FrameReader(Reply, MAX_MESSAGE)
         self._last_number = 0
         self._pending: dict[int, tuple[asyncio.Future[bytes], float]] = {}
-        """By number, the calls without a reply and when they were sent; also those that nobody waits for any more."""
+        """By number, the calls without a reply and when they were sent; including abandoned ones."""
         self._timer: asyncio.TimerHandle | None = None
         session.spawn("pipelining writes", self._run())
 

@@ -238,7 +238,7 @@ class Cache:
             if entry.refused is not None:
                 raise copy.copy(entry.refused)
             if entry.index == args.min_query_index and entry.is_closed:
-                # Nobody follows it any more. Following it again could evict the next one that is awaited.
+                # It is no longer followed. Following it again could evict the next one that is awaited.
                 left = max(1, round(((scope.when() or 0.0) - asyncio.get_running_loop().time()) * SECOND))
                 waiting = msgspec.structs.replace(bare_args, min_query_index=entry.index, max_query_time=left)
                 reply = await self._call(method, waiting)

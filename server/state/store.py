@@ -38,7 +38,7 @@ class Store:
     that its commands reach the log and its records the snapshots. `clock` returns seconds; it is only used for lock
     delays, which are not replicated.
 
-    No part refers to the store itself, so it is dropped as soon as nobody uses it.
+    No part refers to the store itself, so it is dropped as soon as it is unused.
     """
 
     is_dismantled_when_dropped = False

@@ -49,7 +49,7 @@ def plain(value: Any) -> str:
     return repr(value)
 
 
-def test_a_replaced_state_is_freed_without_the_collector_once_nobody_uses_it(monkeypatch) -> None:
+def test_a_replaced_state_is_freed_without_the_collector_once_it_is_unused(monkeypatch) -> None:
     monkeypatch.setattr("eventloop.memory.is_freezing", lambda: True)
     with tarfile.open(VECTORS / "full.snap") as archive:
         member = archive.extractfile("state.bin")

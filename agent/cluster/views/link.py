@@ -34,7 +34,7 @@ MARK_DELAY = 0.25
 """Seconds after a read begins to wait until a mark is sent for it, and for all others of that time."""
 KEEP = 60.0
 """Seconds for which a subscription or selection is kept without a read, and a refusal is remembered."""
-PATIENCE = 10.0
+ROUND_TIMEOUT = 10.0
 """Seconds without any message after which a server that owes a round is given up."""
 MAX_BYTES = 256 << 20
 """The approximate memory of all views. One that would exceed it is dropped, and its reads are made as calls."""
@@ -278,7 +278,7 @@ class Link:
         while True:
             await asyncio.sleep(LIVENESS_DELAY / 2)
             now = self._loop.time()
-            if self._is_owed_round and now - self._heard_at > PATIENCE:
+            if self._is_owed_round and now - self._heard_at > ROUND_TIMEOUT:
                 raise ConnectionResetError("the server sends no changes")
             if self._is_owed_round and now - self._heard_at > LIVENESS_DELAY:
                 stream.session.check_liveness()

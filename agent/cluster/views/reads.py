@@ -41,7 +41,7 @@ MAX_FILTER = 1000
 ATTEMPTS = 32
 """Loop iterations that may work on a large response before it is left to a child process."""
 RETRY = 1.0
-"""Seconds after a lost stream, or a look at a server that has no views, until the next attempt."""
+"""Seconds after a lost stream, or after finding a server without views, until the next attempt."""
 RETRY_REFUSED = 60.0
 MOVE_AFTER = 900.0
 """Seconds, and up to as many again, after which the views move to the server that calls go to."""

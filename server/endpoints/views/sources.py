@@ -1,6 +1,6 @@
 """The rows of a subject, kept up to date once for all agents and tokens.
 
-A command only notes which keys it has touched. Whoever needs the rows next reads those, in slices.
+A command only notes which keys it has touched. The next refresh reads their rows, in slices.
 """
 
 from collections.abc import Hashable, Iterator

@@ -214,7 +214,7 @@ async def test_reads_that_a_server_counts_are_calls(pair: Pair, monkeypatch, nam
     assert pair.calls == [HEALTH]
 
 
-async def test_what_nobody_reads_is_dropped_at_both_ends(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unused_views_are_dropped_at_both_ends(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "LIVENESS_DELAY", 0.02)
     await pair.watch(HEALTH, **WEB)
     await pair.read("Health.ChecksInState", state="any")
