@@ -5,7 +5,7 @@
     messages   calls on a stream: header and body values
     listener   the server's port: the first byte of a connection selects the protocol
     pool       connections to servers, and calls over them
-    framing    typed messages with their lengths, for the next two
+    frames     typed messages with their lengths, for the next two
     pipeline   frequent writes, many at once on one stream
     views      the stream on which a server sends a client agent the changes of its views
     router     the choice of a server for a client, and retries

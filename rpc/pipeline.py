@@ -5,7 +5,7 @@ hands each message straight to its call, so the writes of one packet are propose
 The receiving server handles them like all other calls.
 
 The stream begins with `GREETING` in both directions; an earlier release closes it instead. Then it carries the frames
-of `rpc.framing`: `Call` one way, `Reply` the other, in any order.
+of `rpc.frames`: `Call` one way, `Reply` the other, in any order.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from eventloop.fairness import checkpoint, expect_jobs
 from eventloop.tasks import Tasks
 from model.codec.wire import Wire, WireError, pack
 from model.errors import NoLeader, classify
-from rpc.framing import FrameReader, encode_frame
+from rpc.frames import FrameReader, encode_frame
 from rpc.messages import MAX_CLIENT, ForwardingInfo
 from rpc.session import Session, Stream
 

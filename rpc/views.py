@@ -1,6 +1,6 @@
 """The stream on which a server keeps a client agent's views up to date; `docs/decisions/views.md` has the reasons.
 
-The agent calls `METHOD`. After the reply, the stream carries the frames of `rpc.framing` in both directions:
+The agent calls `METHOD`. After the reply, the stream carries the frames of `rpc.frames` in both directions:
 `Request` one way, `Message` the other. Fields that the other side does not know are ignored.
 
 A *subscription* is a read with a token. The server attaches it to a *view*, which all subscriptions of the stream share

@@ -11,7 +11,7 @@ from model.errors import NoLeader, PermissionDenied
 from model.load import USAGE
 from model.structs.kv import DirEntry, KVSRequest
 from rpc import pipeline, pool, session
-from rpc.framing import FrameReader, encode_frame
+from rpc.frames import FrameReader, encode_frame
 from rpc.listener import Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from rpc.pipeline import GREETING, MAX_MESSAGE, Call, Reply

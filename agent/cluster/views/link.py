@@ -24,7 +24,7 @@ from model.codec.wire import WireError
 from model.filter import FilterError
 from model.go.durations import SECOND
 from model.structs.base import Meta
-from rpc.framing import FrameReader, encode_frame
+from rpc.frames import FrameReader, encode_frame
 from rpc.messages import MAX_MESSAGE
 from rpc.pool import LIVENESS_DELAY
 from rpc.session import Stream

@@ -16,7 +16,7 @@ from model.codec.wire import WireError, pack, unpack
 from model.methods import METHODS
 from model.structs.base import Query
 from rpc import views
-from rpc.framing import FrameReader, encode_frame
+from rpc.frames import FrameReader, encode_frame
 from rpc.views import Message, Request, Settings, Subscribe, Update, encode_key
 from server.endpoints.views.sources import Sources
 from server.endpoints.views.subscriber import Restored, Round, Subscriber

@@ -11,7 +11,7 @@ from agent.cluster.client import Client, ClientConfig
 from model.methods import METHODS
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.kv import DirEntry
-from rpc.framing import FrameReader
+from rpc.frames import FrameReader
 from rpc.listener import Listener
 from rpc.views import Message
 from server.endpoints.views.streams import ViewStreams

@@ -13,7 +13,7 @@ from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.structs.catalog import ServiceConnect
 from rpc import views
-from rpc.framing import encode_frame
+from rpc.frames import encode_frame
 from server.endpoints.views import sources, streams
 from tests.agent.cluster.views.pair import Pair, connected
 from tests.server.endpoints.acl_server import ROOT
