@@ -14,7 +14,7 @@ from mesh.identity.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
 from tests.support.consul.binary import ConsulServer
 from tests.support.netns import Host, Network
-from tests.support.process import Agent, free_ports
+from tests.support.process import Agent
 from tests.support.servers import ServerInNamespace
 from tests.support.tools import lacking
 
@@ -73,7 +73,7 @@ class Datacenter:
         words = (
             *("connect", "envoy", "-gateway=mesh", "-register", "-expose-servers", f"-proxy-id={host.name}"),
             *(f"-address={host.address}:{PORT}", f"-wan-address={host.address}:{PORT}", "--"),
-            *("--log-level", "warn", "--concurrency", "1", "--base-id", str(free_ports(1)[0])),
+            *("--log-level", "warn", "--concurrency", "1", "--disable-hot-restart"),
         )
         self._envoys[host.name] = self.run(host, host.name, *words)
 

@@ -84,7 +84,7 @@ class Mesh(ExitStack):
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         command, env = self.agent.command(*words, PATH=path)
         log = self.enter_context((self._folder / f"{ident}.log").open("ab"))
-        process = subprocess.Popen([*command, "--base-id", str(admin)], env=env, stdout=log, stderr=log)
+        process = subprocess.Popen([*command, "--disable-hot-restart"], env=env, stdout=log, stderr=log)
         self.callback(_end, process)
         return process
 

@@ -31,7 +31,7 @@ def test_troubleshoot_diagnoses_a_local_envoy(tmp_path: Path) -> None:
     with dev_agent(tmp_path, services=[web], ports=ports) as agent:
         envoy = ("connect", "envoy", "-sidecar-for=web", f"-admin-bind=127.0.0.1:{admin}")
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        with agent.running(*envoy, "--", "--log-level", "off", "--base-id", str(admin), PATH=path):
+        with agent.running(*envoy, "--", "--log-level", "off", "--disable-hot-restart", PATH=path):
             endpoint = f"-envoy-admin-endpoint=127.0.0.1:{admin}"
             agent.until(lambda: "\n  db\n" in agent.cli("troubleshoot", "upstreams", endpoint).stdout)
             shown = agent.cli("troubleshoot", "proxy", endpoint, "-upstream-envoy-id=db").stdout
