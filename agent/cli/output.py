@@ -2,14 +2,20 @@
 
 import sys
 
-from agent.cli.terminal import printable
+from agent.cli.terminal import printable, visible_length
 
 
 def format_columns(rows: list[list[str]]) -> list[str]:
     """Align rows in columns, separated by two spaces. Control characters in the cells are escaped."""
     rows = [list(map(printable, row)) for row in rows]
-    widths = [max(len(row[i]) for row in rows if i < len(row)) for i in range(max(map(len, rows), default=0))]
-    return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip() for row in rows]
+    widths = [
+        max(visible_length(row[i]) for row in rows if i < len(row)) for i in range(max(map(len, rows), default=0))
+    ]
+    return ["  ".join(map(_pad, row, widths)).rstrip() for row in rows]
+
+
+def _pad(cell: str, width: int) -> str:
+    return cell + " " * (width - visible_length(cell))
 
 
 def fail(text: str) -> int:
