@@ -9,7 +9,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
-    """Adds files to the wheel that are generated, or located elsewhere in the tree."""
+    """Adds files to the wheel that are generated."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Called by hatchling before it builds."""
@@ -22,10 +22,6 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
         shared |= {SYSTEM_PATHS[shell]: script for shell, script in SCRIPTS.items()}
         self._made = tempfile.TemporaryDirectory()
         build_data["shared_data"].update(self._write(shared))
-        if version != "editable":
-            command = Path(self.root, "lictor.py").read_text()
-            package = {f"lictor/{name}.py": command for name in ("__init__", "__main__")}
-            build_data["force_include"].update(self._write(package))
 
     def _write(self, files: dict[str, str]) -> dict[str, str]:
         """Write texts to temporary files; returns the destination in the wheel for each path."""
