@@ -21,6 +21,7 @@ RELEASES = {
     "dfc10b0": "0.4.0",
     "e3535cd": "0.5.0",
     "4dfbfb2": "0.6.0",
+    "64c2644": "0.7.0",
 }
 """Versions by commit, oldest first. When making a release, add it here and raise the version."""
 
