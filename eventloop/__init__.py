@@ -12,6 +12,7 @@
     reserved_ports  free ports that are bound before their listeners start
     threads         threads for calls that may block for a long time, and that nothing else waits for
     resolver        looks up host names, each independently of the others
+    launcher        the command that runs one of lictor's modules in a new process, wherever lictor is installed
     programs        runs script checks, watch handlers and remote commands
     early_signals   holds signals until the loop handles them
     tasks           the owner of every task: it logs failures, restarts background work, and ends them

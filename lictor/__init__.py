@@ -25,11 +25,16 @@ else:
         raise AttributeError(f"module 'lictor' has no attribute {name!r}")
 
 
+def _find_root() -> str:
+    """Return the directory that contains the other packages."""
+    here = os.path.dirname(os.path.abspath(__file__))
+    return here if os.path.isfile(f"{here}/agent/__init__.py") else os.path.dirname(here)
+
+
 def main() -> int:
     """Run the command given on the command line, and return the exit code."""
-    here = os.path.dirname(os.path.abspath(__file__))
     # First on the path, so that our `server` and `model` win over any other packages with these names.
-    sys.path.insert(0, here if os.path.isfile(f"{here}/agent/__init__.py") else os.path.dirname(here))
+    sys.path.insert(0, _find_root())
     from agent.cli.main import main as run
 
     return run()

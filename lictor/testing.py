@@ -3,15 +3,16 @@
 import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
 
+from lictor import _find_root
 from lictor._client import Client, RequestError
 
 __all__ = ["Agent", "AgentError"]
@@ -53,10 +54,12 @@ class Agent:
             defaults = {"node_name": f"test-{os.urandom(4).hex()}", "ports": dict.fromkeys(_PORTS, 0)}
             (directory / "defaults.json").write_text(json.dumps(defaults))
             (directory / "extra.json").write_text(self._config)
-            launcher = Path(__file__).with_name("_test_agent.py")
+            files = (f"-config-file={directory / name}" for name in ("defaults.json", "extra.json"))
+            # Loaded by its path, because this program may have an `eventloop` of its own.
+            compose_command = runpy.run_path(f"{_find_root()}/eventloop/launcher.py")["compose_command"]
             with (directory / "log").open("wb") as log:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-P", "-X", "utf8", launcher, str(self._owner), directory],
+                    compose_command("agent.cli.temporary_agent", self._owner, directory, "agent", "-dev", *files),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

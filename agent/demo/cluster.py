@@ -25,6 +25,7 @@ from dnslib import DNSRecord
 from agent.demo.shop import start_shop
 from agent.demo.traffic import TrafficDemo
 from agent.proxies.envoy_binary import advise_installation, find_envoy
+from eventloop.launcher import COMMAND_LINE, compose_command
 from eventloop.tasks import Tasks
 from http_client.blocking import send
 from http_client.request import Request
@@ -91,11 +92,11 @@ class Demo:
 
     def lictor(self, name: str, *words: str) -> None:
         """Start one of lictor's commands."""
-        self.spawn(name, [sys.executable, "-P", "-m", "lictor", *words])
+        self.spawn(name, compose_command(COMMAND_LINE, *words))
 
     def start_service(self, name: str, port: int, *options: str) -> None:
         """Start the program of a service; see `agent.demo.service`."""
-        self.spawn(name, [sys.executable, "-P", "-m", "agent.demo.service", name, str(port), *options])
+        self.spawn(name, compose_command("agent.demo.service", name, port, *options))
 
     def start_envoy(self, service_id: str, admin_port: int) -> None:
         """Start Envoy as the sidecar of an instance."""

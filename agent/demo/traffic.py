@@ -2,10 +2,10 @@
 
 import asyncio
 import subprocess
-import sys
 from collections import Counter
 from typing import Any, Protocol
 
+from eventloop.launcher import COMMAND_LINE, compose_command
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
@@ -114,7 +114,7 @@ class TrafficDemo:
         for path in (*variants, "/catalogue"):
             screen.fact(f"GET {path:<12} {self._send_request(path)[0]}")
         words = ["explain", f"-http-addr={self._demo.address}", "-path=/admin", "shop", "store"]
-        command = [sys.executable, "-P", "-m", "lictor", *words]
+        command = compose_command(COMMAND_LINE, *words)
         result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
         screen.fact(f"lictor explain -path=/admin shop store\n{(result.stdout or result.stderr).strip()}")
 

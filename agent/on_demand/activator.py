@@ -1,4 +1,4 @@
-"""The activator's process: `python -m agent.on_demand.activator DIRECTORY DESCRIPTOR SECONDS`.
+"""The activator's process; its arguments are DIRECTORY, DESCRIPTOR and SECONDS.
 
 DESCRIPTOR is the listening socket for its agent, whose file is in DIRECTORY. The process ends once it has had neither
 an agent nor a call for SECONDS, or that file is gone.

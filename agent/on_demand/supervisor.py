@@ -7,7 +7,6 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,6 +32,7 @@ from agent.on_demand.messages import (
 from agent.proxies.snapshots import ProxySnapshots
 from agent.services.registrations import Registrations
 from eventloop.backoff import Backoff
+from eventloop.launcher import compose_command
 from eventloop.open_files import limit_restorer
 from eventloop.tasks import Tasks, race
 from model.go.errors import system_text
@@ -134,9 +134,9 @@ class OnDemandSupervisor:
         with socket.socket(socket.AF_UNIX) as listener, (self._directory / "activator.log").open("ab") as output:
             listener.bind(path)
             listener.listen()
-            arguments = map(str, (self._directory, listener.fileno(), 0 if self._is_temporary else LINGER))
+            linger = 0 if self._is_temporary else LINGER
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "agent.on_demand.activator", *arguments],
+                compose_command("agent.on_demand.activator", self._directory, listener.fileno(), linger),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import random
 import socket
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -19,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
+from eventloop.launcher import compose_command
 from eventloop.tasks import Tasks
 from rpc.dial import Dialer
 from rpc.security import TlsRules
@@ -143,15 +142,7 @@ class SubprocessEngine:
         with engine_end, engine_socket:
             numbers = engine_end.fileno(), engine_socket.fileno()
             self._process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-P",
-                *("-X", f"utf8={sys.flags.utf8_mode}"),  # Both processes must spell the data directory alike.
-                "-m",
-                "server.raft.process",
-                *map(str, numbers),
-                pass_fds=numbers,
-                stdin=asyncio.subprocess.DEVNULL,
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+                *compose_command("server.raft.process", *numbers), pass_fds=numbers, stdin=asyncio.subprocess.DEVNULL
             )
         self._started_at = time.monotonic()
         pipe = link.SocketPipe(link.EngineEvent, self._on_exit)

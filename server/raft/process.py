@@ -1,6 +1,6 @@
-"""The process of a server's Raft engine: `python -m server.raft.process LINK HANDED`.
+"""The process of a server's Raft engine; its arguments are the descriptors of two sockets.
 
-Two sockets come from the server that starts it: one for messages (`server.raft.link`), and one on which
+They come from the server that starts it: one for messages (`server.raft.link`), and one on which
 peers' connections are handed over. The process exits with the server: when the link closes, for whatever reason.
 """
 

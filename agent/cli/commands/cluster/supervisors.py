@@ -13,6 +13,7 @@ from typing import Protocol
 
 from agent.cli.commands.cluster.host import SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR, Host
 from agent.cli.errors import CommandError
+from eventloop.launcher import COMMAND_LINE, compose_command
 from model.durable_files import write_atomically
 
 STOP_TIMEOUT = 40.0
@@ -70,10 +71,10 @@ def choose_supervisor(host: Host) -> Supervisor:
     return SystemdUnit(host) if is_system and has_systemd else BackgroundProcess(host)
 
 
-def _compose_command(host: Host) -> list[str]:
-    # -P: the working directory must not shadow modules.
+def _compose_agent_command(host: Host, fallback: list[str]) -> list[str]:
+    """Return the agent's command. It uses the script `lictor` if that is running, which names the process."""
     script = Path(sys.argv[0]).absolute()
-    program = [str(script)] if script.name == "lictor" and script.is_file() else [sys.executable, "-P", "-m", "lictor"]
+    program = [str(script)] if script.name == "lictor" and script.is_file() else fallback
     return [*program, "agent", f"-config-dir={host.config_dir}"]
 
 
@@ -89,7 +90,9 @@ class SystemdUnit:
 
     def start(self) -> None:
         if self._show("LoadState") == "not-found":
-            words = (re.sub(r'(["\\])', r"\\\1", word).replace("%", "%%") for word in _compose_command(self._host))
+            # The unit outlives this release, so it names no internal module.
+            agent = _compose_agent_command(self._host, [sys.executable, "-P", "-m", "lictor"])
+            words = (re.sub(r'(["\\])', r"\\\1", word).replace("%", "%%") for word in agent)
             command = " ".join(f'"{word}"' if " " in word else word for word in words)
             write_atomically(_UNIT_FILE, _UNIT_TEXT.format(command=command).encode(), 0o644)
             _run("systemctl", "daemon-reload")
@@ -137,7 +140,7 @@ class BackgroundProcess:
         options = (f"-pid-file={self._pid_file}", f"-log-file={self._logs / 'agent.log'}", "-log-rotate-max-files=7")
         with (self._logs / "stderr.log").open("wb") as errors:
             self._process = subprocess.Popen(
-                [*_compose_command(self._host), *options],
+                [*_compose_agent_command(self._host, compose_command(COMMAND_LINE)), *options],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=errors,

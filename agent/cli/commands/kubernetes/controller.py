@@ -13,6 +13,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
+from eventloop.launcher import COMMAND_LINE, compose_command
 from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiConfig
 from mesh import naming
@@ -224,4 +225,5 @@ def server(flags: Flags) -> int:
 
 def _exec_lictor(words: list[str]) -> NoReturn:
     """Replace this process with another lictor command."""
-    os.execv(sys.executable, [sys.executable, "-P", "-m", "lictor", *words])
+    command = compose_command(COMMAND_LINE, *words)
+    os.execv(command[0], command)

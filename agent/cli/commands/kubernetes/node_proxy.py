@@ -18,6 +18,7 @@ from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, curr
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from eventloop.launcher import COMMAND_LINE, compose_command
 from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiError
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
@@ -73,7 +74,7 @@ def _drop_privileges() -> None:
     setpriv = shutil.which("setpriv")
     if setpriv is None:
         raise CommandError("setpriv is missing: install util-linux")
-    os.execv(setpriv, [setpriv, *user, *rights, sys.executable, "-P", "-m", "lictor", *sys.argv[1:]])
+    os.execv(setpriv, [setpriv, *user, *rights, *compose_command(COMMAND_LINE, *sys.argv[1:])])
 
 
 async def _serve(flags: Flags, node: str, state: Path) -> int:

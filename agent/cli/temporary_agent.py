@@ -1,4 +1,7 @@
-"""The process of a `lictor.testing.Agent`: `python _test_agent.py PARENT_PID DIRECTORY`. It ends with its parent."""
+"""The process of a `lictor.testing.Agent`, which ends with its parent.
+
+Its arguments are the parent's PID, a directory to delete if the parent is gone, and those of the command `lictor`.
+"""
 
 import os
 import shutil
@@ -6,6 +9,8 @@ import signal
 import sys
 import threading
 import time
+
+from agent.cli.main import main
 
 
 def _exit_with_parent(parent: int, directory: str) -> None:
@@ -18,9 +23,6 @@ def _exit_with_parent(parent: int, directory: str) -> None:
 
 
 if __name__ == "__main__":
-    from lictor import main
-
     threading.Thread(target=_exit_with_parent, args=(int(sys.argv[1]), sys.argv[2]), daemon=True).start()
-    files = [f"-config-file={sys.argv[2]}/{name}.json" for name in ("defaults", "extra")]
-    sys.argv = ["lictor", "agent", "-dev", *files]
+    del sys.argv[1:3]
     sys.exit(main())
