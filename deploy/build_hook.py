@@ -1,4 +1,4 @@
-"""Adds manual pages and shell completion to the wheel, generated from the table of commands at build time."""
+"""Adds the manual to the wheel, and manual pages and shell completion generated from the table of commands."""
 
 import sys
 import tempfile
@@ -7,13 +7,15 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
+MANUAL = ("docs", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")
+"""Help texts and errors refer to these pages, so they lie beside the packages as they do in a checkout."""
+
 
 class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
-    """Adds files to the wheel that are generated."""
+    """Adds the files that belong to no package."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Called by hatchling before it builds."""
-        # A build environment has none of lictor's dependencies; the table of commands needs none.
         sys.path.insert(0, self.root)
         from agent.cli.manual import generate_pages
         from agent.cli.shell_completion import SCRIPTS, SYSTEM_PATHS
@@ -22,6 +24,8 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
         shared |= {SYSTEM_PATHS[shell]: script for shell, script in SCRIPTS.items()}
         self._made = tempfile.TemporaryDirectory()
         build_data["shared_data"].update(self._write(shared))
+        if version != "editable":
+            build_data["force_include"].update({name: f"lictor/{name}" for name in MANUAL})
 
     def _write(self, files: dict[str, str]) -> dict[str, str]:
         """Write texts to temporary files; returns the destination in the wheel for each path."""

@@ -1,6 +1,7 @@
 """Formats the help texts of `-h` for a command, a group of commands, or all of them."""
 
 from agent.cli.command import Command, Flag
+from eventloop.launcher import ROOT
 
 WIDTH = 78
 TOPICS = {
@@ -104,4 +105,5 @@ def format_overview(summaries: dict[str, str]) -> str:
     for title, names in TOPICS.items():
         lines += ["", f"  {title}", *(f"    {name:<14} {remaining.pop(name)}" for name in names if name in remaining)]
     lines += ["", "  Servers and operations", *(f"    {name:<14} {summary}" for name, summary in remaining.items())]
-    return "\n".join([*lines, "", "`lictor help COMMAND` describes a command."]) + "\n"
+    lines += ["", "`lictor help COMMAND` describes a command.", f"The manual is in {ROOT}/docs."]
+    return "\n".join(lines) + "\n"

@@ -12,6 +12,7 @@ import pytest
 
 from agent.cli.shell_completion import SCRIPTS
 from agent.config.version import PACKAGES, VERSION
+from deploy.build_hook import MANUAL
 from deploy.wheel import build
 from tests.support.consul.archives import extract
 from tests.support.process import Agent
@@ -40,8 +41,9 @@ def test_the_wheel_holds_the_program_and_nothing_else(built: tuple[Path, Path]) 
     meta, data = f"lictor-{VERSION}.dist-info", f"lictor-{VERSION}.data"
     assert {name.split("/")[0] for name in names} == {"lictor", meta, data}
     inside = {name.split("/")[1] for name in names if name.startswith("lictor/")}
-    assert inside == {*PACKAGES, *(file.name for file in (ROOT / "lictor").glob("*.*"))}
-    listed = subprocess.run(["git", "ls-files", *PACKAGES], cwd=ROOT, capture_output=True, text=True, check=False)
+    shipped = (*PACKAGES, *MANUAL)
+    assert inside == {*shipped, *(file.name for file in (ROOT / "lictor").glob("*.*"))}
+    listed = subprocess.run(["git", "ls-files", *shipped], cwd=ROOT, capture_output=True, text=True, check=False)
     assert listed.returncode or {f"lictor/{name}" for name in listed.stdout.split()} <= names
 
 
