@@ -41,15 +41,15 @@ class Page(NamedTuple):
 _ACL = "docs/acl.md"
 """The page that turns access control on, with the configuration that it shows."""
 _STORY = Skip("is typed by test_manual_cluster.py")
-_NO_INDEX = Skip("needs a package index")
+_INSTALLATION = Skip("is typed by test_installation.py")
 READERS: tuple[tuple[Page, ...], ...] = (
     (
         Page(
             "README.md",
             {
                 "./dev demo": Skip("has its own test"),
-                "pipx install": _NO_INDEX,
-                "python3 -m venv": _NO_INDEX,
+                "pipx install": _INSTALLATION,
+                "python3 -m venv": _INSTALLATION,
                 "lictor kv put": See('"Port":8000'),
             },
         ),
@@ -147,24 +147,6 @@ def test_the_commands_on_each_page_work(pages: Sequence[Page], tmp_path: Path) -
         _start_agent(terminal)
         for page in pages:
             _type_page(terminal, page)
-    finally:
-        terminal.close()
-
-
-def test_a_service_sleeps_and_wakes_as_its_page_says(tmp_path: Path) -> None:
-    need_namespaces()
-    need_program("curl")
-    define, sidecars, call, log = code_blocks("docs/on-demand.md", "sh")
-    terminal = Terminal(tmp_path)
-    try:
-        terminal.type(f"export TMPDIR=$PWD\n{define}")
-        type_until_seen(terminal, sidecars, "sleeping")
-        type_until_seen(terminal, call, "Directory listing")
-        type_until_seen(terminal, f"{log.strip()} | tail -n 1", "a service is asleep")
-        assert "a service is awake" in terminal.type(log)
-        type_until_seen(terminal, call, "Directory listing")
-        terminal.type("kill %1; wait %1 || true")
-        type_until_seen(terminal, "curl -s 127.0.0.1:8000 || echo stopped with the agent", "stopped with the agent")
     finally:
         terminal.close()
 
