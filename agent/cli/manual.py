@@ -1,7 +1,7 @@
 """Generates the manual pages from the table of commands: `python -m agent.cli.manual DIRECTORY`.
 
 `lictor.1` is the overview; each top-level command and group has its own page, which `man lictor kv` finds. Packages
-generate them at build time, so this module needs only the standard library.
+generate them at build time.
 """
 
 import re
@@ -26,6 +26,7 @@ flags. Durations look like 300ms, 1.5h or 2m30s.
 _FILES = {
     "/etc/lictor.d": "Configuration files (.hcl, .json) of the agent that Debian's package runs.",
     "/var/lib/lictor": "Data of that agent: its ID, its services and, on a server, the cluster's state.",
+    "docs/": "The manual, to which these pages refer. `lictor -h` prints its directory.",
 }
 
 
