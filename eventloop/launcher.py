@@ -31,8 +31,24 @@ def compose_command(module: str, *arguments: object) -> list[str]:
     return [sys.executable, *options, _FILE, module, *map(str, arguments)]
 
 
+def restore_locale_variable() -> None:
+    """Undo Python's change of `LC_CTYPE` in the C locale (PEP 538), which child processes would inherit."""
+    if not sys.flags.utf8_mode or os.environ.get("LC_CTYPE") not in ("C.UTF-8", "C.utf8", "UTF-8"):
+        return
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            initial = dict(variable.partition(b"=")[::2] for variable in file.read().split(b"\0"))
+    except OSError:
+        return
+    if b"LC_CTYPE" in initial:
+        os.environb[b"LC_CTYPE"] = initial[b"LC_CTYPE"]
+    else:
+        del os.environ["LC_CTYPE"]
+
+
 if __name__ == "__main__":
     import runpy
 
+    restore_locale_variable()
     sys.path.insert(0, ROOT)
     runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)

@@ -5,6 +5,7 @@ import signal
 import sys
 
 from eventloop import early_signals
+from eventloop.launcher import restore_locale_variable
 from model.go.errors import go_text
 
 
@@ -13,7 +14,7 @@ def main() -> int:
     _restart_in_utf8_mode()
     if sys.argv[1:2] == ["agent"]:  # Configuration management reloads right after a restart.
         early_signals.hold(signal.SIGHUP, signal.SIGUSR1)
-    _restore_locale_variable()
+    restore_locale_variable()
     # Python would turn an interrupt during its imports into a traceback.
     interrupt = signal.signal(signal.SIGINT, signal.SIG_DFL)
     from agent.cli.run import run
@@ -51,21 +52,6 @@ def main() -> int:
 def _flush_logs() -> None:
     if (logs := sys.modules.get("agent.telemetry.logs")) is not None:  # Most commands never load it.
         logs.flush_logs()
-
-
-def _restore_locale_variable() -> None:
-    """Undo Python's change of `LC_CTYPE` in the C locale (PEP 538), which child processes would inherit."""
-    if not sys.flags.utf8_mode or os.environ.get("LC_CTYPE") not in ("C.UTF-8", "C.utf8", "UTF-8"):
-        return
-    try:
-        with open("/proc/self/environ", "rb") as file:
-            initial = dict(variable.partition(b"=")[::2] for variable in file.read().split(b"\0"))
-    except OSError:
-        return
-    if b"LC_CTYPE" in initial:
-        os.environb[b"LC_CTYPE"] = initial[b"LC_CTYPE"]
-    else:
-        del os.environ["LC_CTYPE"]
 
 
 def _restart_in_utf8_mode() -> None:

@@ -15,19 +15,19 @@ from eventloop import launcher
 from tests.support.tools import ROOT
 
 PARENT = """
-import os, sys
+import json, os, sys
 sys.path.insert(0, sys.argv[1])
 from eventloop.launcher import compose_command
-os.execv(sys.executable, compose_command("agent.child", "-word", 7))
+os.execve(sys.executable, compose_command("agent.child", "-word", 7), json.loads(sys.argv[2]))
 """
 CHILD = """
 import json, os, sys
 flags = {name: getattr(sys.flags, name) for name in ("ignore_environment", "no_user_site", "utf8_mode")}
-print(json.dumps({"name": __name__, "arguments": sys.argv[1:], "path": os.environ["PYTHONPATH"], "flags": flags}))
+print(json.dumps({"name": __name__, "arguments": sys.argv[1:], "variables": dict(os.environ), "flags": flags}))
 """
 
 
-def run_child(folder, *options):
+def run_child(folder, *options, **variables):
     """Start a child from the layout of a wheel, with other packages `agent` on the path and in the working folder."""
     root = folder / "site-packages/lictor"
     for package in (root / "agent", root / "eventloop", root.parent / "agent", folder / "agent"):
@@ -35,24 +35,29 @@ def run_child(folder, *options):
         (package / "__init__.py").touch()
     shutil.copy(launcher.__file__, root / "eventloop")
     (root / "agent/child.py").write_text(CHILD)
-    environment = {"PYTHONPATH": str(root.parent), "LC_ALL": "C.UTF-8"}
-    command = [sys.executable, *options, "-c", PARENT, root]
+    environment = {"PYTHONPATH": str(root.parent), **variables}
+    command = [sys.executable, *options, "-c", PARENT, root, json.dumps(environment)]
     return json.loads(subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE, check=True).stdout)
 
 
 def test_a_child_runs_its_parents_code_with_an_unchanged_environment(tmp_path):
     child = run_child(tmp_path)
     assert (child["name"], child["arguments"]) == ("__main__", ["-word", "7"])
-    assert child["path"] == str(tmp_path / "site-packages")
-    assert not any(child["flags"].values())
+    assert child["variables"] == {"PYTHONPATH": str(tmp_path / "site-packages")}
 
 
 @pytest.mark.parametrize(
     ("option", "flags"),
-    [("-E", {"ignore_environment"}), ("-I", {"ignore_environment", "no_user_site"}), ("-Xutf8", {"utf8_mode"})],
+    [
+        ("-B", set()),
+        ("-E", {"ignore_environment"}),
+        ("-I", {"ignore_environment", "no_user_site"}),
+        ("-Xutf8", {"utf8_mode"}),
+    ],
 )
 def test_a_child_gets_the_options_that_affect_imports_and_file_names(tmp_path, option, flags):
-    assert {name for name, value in run_child(tmp_path, option)["flags"].items() if value} == flags
+    child = run_child(tmp_path, option, LC_ALL="C.UTF-8")
+    assert {name for name, value in child["flags"].items() if value} == flags
 
 
 WAYS_TO_START_PYTHON = re.compile(
@@ -66,7 +71,7 @@ EXCEPTIONS = {
     # The text of a systemd unit, with the documented `python -m lictor`.
     "agent/cli/commands/cluster/supervisors.py": ["sys.executable", '"-m"'],
     # It looks for Envoy beside the interpreter, and prints advice.
-    "agent/proxies/envoy_binary.py": ["sys.executable", '"python3 -m pip --python {sys.executable} install"'],
+    "agent/proxies/envoy_binary.py": ["sys.executable", '"python3"', '"-m"', "sys.executable"],
 }
 
 
