@@ -39,6 +39,7 @@ man lictor kv | grep 'lictor kv put'
 unit=/usr/lib/systemd/system/lictor.service
 ! command -v systemd-analyze >/dev/null || systemd-analyze verify --man=no $unit 2>&1 | grep lictor || true
 echo "== running"
+setpriv --reuid lictor --regid lictor --clear-groups lictor demo --once
 echo 'server = true  bootstrap = true  bind_addr = "127.0.0.1"' > /etc/lictor.d/own.hcl
 setpriv --reuid lictor --regid lictor --clear-groups lictor agent -config-dir=/etc/lictor.d > /tmp/agent.log 2>&1 &
 agent=$!
