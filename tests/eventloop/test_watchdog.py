@@ -1,6 +1,7 @@
 """The watchdog names the code that blocks the event loop."""
 
 import asyncio
+import gc
 import time
 from collections.abc import Iterator
 
@@ -13,11 +14,13 @@ from model.go import durations
 @pytest.fixture(autouse=True)
 def watched() -> Iterator[list[Stall]]:
     reports: list[Stall] = []
+    gc.disable()  # A full collection takes as long as a stall, and no signal is handled meanwhile.
     WATCHDOG.start()
     WATCHDOG.listeners.append(reports.append)
     yield reports
     WATCHDOG.listeners.remove(reports.append)
     WATCHDOG.stop()
+    gc.enable()
 
 
 def busy(seconds: float) -> int:
@@ -32,7 +35,8 @@ def busy(seconds: float) -> int:
 
 async def test_the_function_that_blocks_the_loop_is_named(watched: list[Stall]) -> None:
     WORK.set("GET /v1/kv/")
-    busy(0.2)
+    for _ in range(40):  # One leap of the CPU clock must not use up all the time.
+        busy(0.005)
     deadline = time.monotonic() + 60
     while not watched:
         assert time.monotonic() < deadline
