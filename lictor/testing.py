@@ -1,15 +1,16 @@
 """A real agent for tests. See docs/python.md."""
 
+import importlib.util
 import json
 import os
 import re
-import runpy
 import shutil
 import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Self
 
 from lictor import _find_root
@@ -20,6 +21,16 @@ __all__ = ["Agent", "AgentError"]
 _STOP_TIMEOUT = 10.0
 _PORTS = ("server", "http", "dns", "serf_lan", "serf_wan", "grpc", "grpc_tls")
 _IGNORED_VARIABLES = ("CONSUL_", "LICTOR_", "NOTIFY_SOCKET", "WATCHDOG_", "COMP_LINE")
+
+
+def _load_launcher() -> ModuleType:
+    """Load `eventloop.launcher` by its path, because the calling program may have an `eventloop` of its own."""
+    spec = importlib.util.spec_from_file_location("launcher", f"{_find_root()}/eventloop/launcher.py")
+    assert spec is not None
+    assert spec.loader is not None
+    launcher = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(launcher)
+    return launcher
 
 
 class AgentError(Exception):
@@ -55,11 +66,10 @@ class Agent:
             (directory / "defaults.json").write_text(json.dumps(defaults))
             (directory / "extra.json").write_text(self._config)
             files = (f"-config-file={directory / name}" for name in ("defaults.json", "extra.json"))
-            # Loaded by its path, because this program may have an `eventloop` of its own.
-            compose_command = runpy.run_path(f"{_find_root()}/eventloop/launcher.py")["compose_command"]
+            arguments = (self._owner, directory, "agent", "-dev", *files)
             with (directory / "log").open("wb") as log:
                 self._process = subprocess.Popen(
-                    compose_command("agent.cli.temporary_agent", self._owner, directory, "agent", "-dev", *files),
+                    _load_launcher().compose_command("agent.cli.temporary_agent", *arguments),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

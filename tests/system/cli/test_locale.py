@@ -80,3 +80,13 @@ def test_a_data_directory_in_the_encoding_of_the_locale_is_still_found(
     assert locate_data_dir(configured) == configured
     os.mkdir(earlier)
     assert locate_data_dir(configured) == earlier
+
+
+def test_the_agent_for_tests_runs_scripts_with_any_characters(latin1: dict[str, str], tmp_path: Path) -> None:
+    output = tmp_path / "output"
+    check = {"name": "euro", "args": ["/bin/sh", "-c", f'printf "€" > {output}.new; mv {output}.new {output}']}
+    config = {"enable_local_script_checks": True, "checks": [{**check, "interval": "1s"}]}
+    program = f"import lictor, os, time\nwith lictor.testing.Agent({config!a}):\n"
+    program += f"    while not os.path.exists({str(output)!a}): time.sleep(0.05)"
+    subprocess.run([sys.executable, "-c", program], env=latin1, timeout=120, check=True)
+    assert output.read_bytes() == "€".encode()
