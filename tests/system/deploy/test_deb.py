@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from deploy import deb
+from tests.support.terminal import code_blocks
 from tests.support.tools import lacking, need_program, need_root
 from tests.system.deploy.conftest import RELEASE
 
@@ -40,6 +41,12 @@ unit=/usr/lib/systemd/system/lictor.service
 ! command -v systemd-analyze >/dev/null || systemd-analyze verify --man=no $unit 2>&1 | grep lictor || true
 echo "== running"
 setpriv --reuid lictor --regid lictor --clear-groups lictor demo --once
+(cd /tmp && setpriv --reuid lictor --regid lictor --clear-groups timeout 120 bash -e <<'GUIDE'
+cd "$(mktemp -d)"
+{sleeping_service}
+kill $(jobs -p); wait
+GUIDE
+)
 echo 'server = true  bootstrap = true  bind_addr = "127.0.0.1"' > /etc/lictor.d/own.hcl
 setpriv --reuid lictor --regid lictor --clear-groups lictor agent -config-dir=/etc/lictor.d > /tmp/agent.log 2>&1 &
 agent=$!
@@ -83,11 +90,13 @@ def packages(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 @pytest.mark.timeout(900)
 def test_the_package_installs_runs_and_purges_cleanly(packages: list[Path], tmp_path: Path) -> None:
     need_root()
+    need_program("curl")
     system = subprocess.run(["/usr/bin/python3", "-V"], capture_output=True, text=True, check=False).stdout.split()
     if not system or system[1].split(".")[:2] != [str(part) for part in sys.version_info[:2]]:
         lacking("needs the same version of Python in /usr/bin as the tests run with")
     names = " ".join(path.name.partition("_")[0] for path in packages)
-    life = LIFE.format(packages=" ".join(f"/packages/{path.name}" for path in packages), names=names)
+    files = " ".join(f"/packages/{path.name}" for path in packages)
+    life = LIFE.format(packages=files, names=names, sleeping_service="".join(code_blocks("docs/on-demand.md", "sh")))
     alone = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     done = subprocess.run(
         [*alone, "sh", "-c", ASIDE, "sh", str(tmp_path), str(packages[0].parent), life],
@@ -102,6 +111,7 @@ def test_the_package_installs_runs_and_purges_cleanly(packages: list[Path], tmp_
     )
     assert "Configuration is valid!" in installed and "lictor kv put [options]" in installed
     assert "lictor.service" not in installed, "systemd has something to say about the unit"
+    assert "Directory listing" in running and "a service is awake" in running
     assert running.endswith("\nave")
     assert again.endswith("\n# mine"), "the operator's configuration is kept"
     assert "cannot access '/usr/lib/lictor'" in removed and "snapshots" in removed, "only a purge removes data"
