@@ -4,7 +4,6 @@ The user is not root, builds are isolated, and the dependencies are the newest t
 """
 
 import os
-import pwd
 import shlex
 import shutil
 import subprocess
@@ -23,6 +22,9 @@ from tests.support.tools import ROOT, is_root, lacking, need_namespaces, need_pr
 pytestmark = [pytest.mark.xdist_group("installations"), pytest.mark.timeout(900)]
 
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
+AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
+AS_NOBODY_IN_SANDBOX = ("unshare", "--map-user=65534", "--map-group=65534")
+"""The sandbox's only user is root, for whom `cluster init` would choose the system's directories."""
 REGISTRY_SETTINGS = ("PIP_", "UV_", "SSL_", "REQUESTS_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 """The beginnings of the variables with which a machine reaches its package index."""
 
@@ -34,13 +36,8 @@ class User:
         self.home = home
         self.checkout = home / "checkout"
         self._cache = cache
-
-    def _compose_shell(self, *variables: str) -> list[str]:
-        nobody = pwd.getpwnam("nobody")
-        switch = ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
-        path = f"PATH={self.home}/.local/bin:{self.home}/.local/lictor/bin:{SYSTEM_PATH}"
-        environment = ["env", "-i", f"HOME={self.home}", f"TMPDIR={self.home}", "LANG=C.UTF-8", path, *variables]
-        return [*(switch if is_root() else ()), *environment, "bash", "-e"]
+        path = f"{home}/.local/bin:{home}/.local/lictor/bin:{SYSTEM_PATH}"
+        self._environment = {"HOME": str(home), "TMPDIR": str(home), "LANG": "C.UTF-8", "PATH": path}
 
     def install(self, commands: str) -> None:
         """Run commands in a copy of the checkout, which is then deleted."""
@@ -53,19 +50,21 @@ class User:
                 (self.checkout / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, self.checkout / name)
         if is_root():
-            subprocess.run(["chown", "-R", "nobody:", self.home, self._cache], check=True)
-        settings = (
-            f"{name}={value}" for name, value in os.environ.items() if name.upper().startswith(REGISTRY_SETTINGS)
-        )
-        shell = self._compose_shell(f"XDG_CACHE_HOME={self._cache}", *settings)
-        done = run_outside([*shell, "-c", commands], cwd=self.checkout, capture_output=True, text=True, timeout=800)
+            subprocess.run(["chown", "-R", "65534:65534", self.home, self._cache], check=True)
+        settings = {name: value for name, value in os.environ.items() if name.upper().startswith(REGISTRY_SETTINGS)}
+        environment = {**settings, **self._environment, "XDG_CACHE_HOME": str(self._cache)}
+        shell = [*(AS_NOBODY if is_root() else ()), "bash", "-ec", commands]
+        done = run_outside(shell, cwd=self.checkout, env=environment, capture_output=True, text=True, timeout=800)
         assert done.returncode == 0, done.stdout + done.stderr
         shutil.rmtree(self.checkout)
 
     def open_terminal(self) -> closing[Terminal]:
         """Return a shell of this user, in a network of its own."""
         terminal = Terminal(self.home)
-        terminal.type(shlex.join(self._compose_shell()))
+        variables = (f"{name}={value}" for name, value in self._environment.items())
+        terminal.type(
+            shlex.join([*(AS_NOBODY if is_root() else AS_NOBODY_IN_SANDBOX), "env", "-i", *variables, "bash", "-e"])
+        )
         return closing(terminal)
 
 
