@@ -13,13 +13,17 @@ SYSTEMCTL = r"""#!/bin/sh
 for unit; do :; done
 name=${unit#*@}; name=${name%.service}
 run() { env -i PATH="$PATH" HOME=/nonexistent sh -ac "
-    $(sed -n 's/^Environment=//p' unit); . ./envoy-$name.env
+    $(sed -n 's/^Environment=//p' unit); . ./envoy-$name.env; echo \$\$ >$name.$1
     exec $(sed -n "s/%i/$name/; s#^$1=-*/usr/bin/##p" unit)"; }
 case $1 in
 cat) cat unit ;;
 is-active) test -e $name.log ;;
 enable) test -e $name.log || { exec >$name.log 2>&1; run ExecStart & } ;;
-restart) echo restarted >>$name.log ;;
+restart)
+    exec >>$name.log 2>&1
+    while kill $(cat $name.ExecStart); do sleep 0.2; done
+    echo restarted
+    run ExecStart & ;;
 stop) run ExecStop ;;
 esac
 """
