@@ -28,11 +28,16 @@ class ClientTimeouts(NamedTuple):
 
 
 class ConnectionLimiter:
-    """The open connections of each client address. `limit` may change at any time; 0 means unlimited."""
+    """The open connections of each client address. `limit` may change at any time; 0 means unlimited.
+
+    A client that is gone looks like one that has only stopped sending, so its connections stay for a moment. Up to
+    `limit` of these do not count, or a program that restarts would be refused for the connections that it has closed.
+    """
 
     def __init__(self, limit: int = MAX_CONNECTIONS_PER_CLIENT) -> None:
         self.limit = limit
         self._open: Counter[str] = Counter()
+        self._half_closed: Counter[str] = Counter()
 
     def acquire(self, address: str) -> bool:
         """Count a connection; return whether it is within the limit. Clients without an address (unix) do not count."""
@@ -43,7 +48,7 @@ class ConnectionLimiter:
 
     def within(self, address: str) -> bool:
         """Return whether a client is within its limit."""
-        return not (self.limit and address) or self._open[address] <= self.limit
+        return not (self.limit and address) or self._count_toward_limit(address) <= self.limit
 
     def release(self, address: str) -> None:
         """Stop counting a connection that has ended."""
@@ -52,13 +57,26 @@ class ConnectionLimiter:
             if self._open[address] <= 0:
                 del self._open[address]
 
+    def add_half_closed(self, address: str) -> None:
+        """Note that a client has stopped sending on one of its connections."""
+        self._half_closed[address] += 1
+
+    def remove_half_closed(self, address: str) -> None:
+        """Note that a half-closed connection has ended; it must be released, too."""
+        self._half_closed[address] -= 1
+        if not self._half_closed[address]:
+            del self._half_closed[address]
+
     def count(self, address: str) -> int:
         """Return the number of a client's connections."""
         return self._open[address]
 
     def is_flooding(self, address: str) -> bool:
         """Return whether a client has so many connections that not even an error response is worth the effort."""
-        return bool(self.limit and address) and self._open[address] > 2 * self.limit
+        return bool(self.limit and address) and self._count_toward_limit(address) > 2 * self.limit
+
+    def _count_toward_limit(self, address: str) -> int:
+        return self._open[address] - min(self._half_closed.get(address, 0), self.limit)
 
 
 class BufferLimiter:

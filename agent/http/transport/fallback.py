@@ -47,18 +47,34 @@ class Connection(web.RequestHandler):
     `malformed`: the body that was being read cannot continue; aiohttp itself would leave its reader waiting.
     """
 
-    __slots__ = ("_body", "_in_head", "malformed")
+    __slots__ = ("_body", "_in_head", "_is_half_closed", "_response_count", "malformed")
 
     def __init__(self, manager: web.Server, **settings: Any) -> None:
         super().__init__(manager, **settings)
         self.malformed = False
         self._body: StreamReader | None = None
         self._in_head = False
+        self._is_half_closed = False
+        self._response_count = 0
 
     @property
     def is_idle(self) -> bool:
-        """Whether all responses are written and the connection is waiting for the next request."""
-        return self._waiter is not None and not self._waiter.done()
+        """Whether the responses to all requests are written."""
+        return self._response_count == self._request_count
+
+    def eof_received(self) -> None:
+        """Note that no more requests follow."""
+        self._is_half_closed = True
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        """Write a response, and close the connection if it is the last one."""
+        result = await super().finish_response(request, resp, start_time)
+        self._response_count += 1
+        if self._is_half_closed and self.is_idle:
+            self.close()
+        return result
 
     def data_received(self, data: bytes) -> None:
         """Parse head by head: the parser drops all requests of a chunk if it fails later in that chunk."""

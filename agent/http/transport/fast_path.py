@@ -274,11 +274,15 @@ class HttpConnection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Handle the client's EOF. It may be gone or waiting for its responses, so these get a grace period."""
-        self._is_half_closed = True
         if self._is_idle():
             return False
-        self._set_deadline(self._connections.times.half_closed)
-        self._schedule_check(self._connections.times.half_closed)
+        if not self._is_half_closed:
+            self._is_half_closed = True
+            self._connections.clients.add_half_closed(self.remote)
+            if self.state is HANDED_OVER:
+                self._fallback.eof_received()
+            self._set_deadline(self._connections.times.half_closed)
+            self._schedule_check(self._connections.times.half_closed)
         return True
 
     def pause_writing(self) -> None:
@@ -301,6 +305,8 @@ class HttpConnection(asyncio.Protocol):
         """Clean up after a disconnect. A blocking read is cancelled; a write runs to completion."""
         if not self._counted:
             self._connections.clients.release(self.remote)
+        if self._is_half_closed:
+            self._connections.clients.remove_half_closed(self.remote)
         self._untrack()
         if self._held and self.state is BODY:
             self._release_body()

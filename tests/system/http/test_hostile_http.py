@@ -380,7 +380,7 @@ def test_all_requests_sent_before_a_half_close_are_answered(
 
 
 def test_a_closed_connection_frees_its_slot_with_either_parser(agent: Agent) -> None:
-    for _ in range(250):  # A client may have 200 at a time.
+    for _ in range(1000):  # More than twice the client's limit.
         assert agent.request("OPTIONS", "/v1/status/leader")[0] == 200
 
 

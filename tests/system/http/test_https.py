@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import http.server
 import json
@@ -169,6 +170,18 @@ def test_excess_connections_get_429_over_https_too(secured: Secured) -> None:
         assert ask(connection, "GET", "/v1/status/leader")[0] == 200
         connection.close()
     secured.agent.until(lambda: ask(secured.connect(), "GET", "/v1/status/leader")[0] == 200)
+
+
+def test_abandoned_blocking_reads_do_not_keep_their_client_out(secured: Secured) -> None:
+    abandoned = [secured.connect() for _ in range(8)]
+    for connection in abandoned:
+        connection.request("GET", "/v1/kv/absent?index=1000000")
+        connection.sock.setblocking(False)
+        with contextlib.suppress(ssl.SSLWantReadError):
+            connection.sock.unwrap()  # Sends close_notify, and does not wait for the agent's.
+    held = [secured.connect() for _ in range(8)]
+    assert [ask(connection, "GET", "/v1/status/leader")[0] for connection in held] == [200] * 8
+    assert ask(secured.connect(), "GET", "/v1/status/leader")[0] == 429
 
 
 def test_limits_change_with_a_reload(secured: Secured) -> None:
