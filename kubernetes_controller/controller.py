@@ -44,7 +44,7 @@ from kubernetes_controller.other_meshes.coverage import Coverage
 from kubernetes_controller.other_meshes.defaults import keep_defaults, write_defaults
 from kubernetes_controller.other_meshes.monitor import SwitchMonitor
 from kubernetes_controller.other_meshes.switches import running_meshes
-from kubernetes_controller.ownership import Ownership, owned_by
+from kubernetes_controller.ownership import ClusterRoleOwner, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
 from kubernetes_controller.pods.access_control import Reviewer, allow_logins, extend_anonymous_dns, is_acl_enabled
 from kubernetes_controller.pods.account_policies import AccountPolicies
@@ -292,6 +292,7 @@ class Controller:
                 self._api,
                 self._injection,
                 services,
+                self._accounts,
                 self._labels,
                 meshed,
                 lambda: entries.trigger(),
@@ -394,12 +395,10 @@ class Controller:
             lambda name: not method or name in (namespace, ISTIO_ROOT, *self._list_trusted()),
         )
         tasks.keep("keeping peerings up to date", peerings.run)
-        ownership = Ownership(self._api, services, self._accounts, NAME, self._settings.show_in)
-        tasks.keep("setting the owners of created objects", ownership.run)
         if self._settings.show_in:
-            importer = ServiceImporter(
-                self._api, self._cluster, self._sources.services, self._settings.show_in, options.tag
-            )
+            owner = ClusterRoleOwner(self._api, NAME)
+            importer = ServiceImporter(self._api, self._cluster, services, self._settings.show_in, options.tag, owner)
+            tasks.keep("setting the owners of imported Services", importer.adopt_orphans)
             tasks.keep("importing the catalog's services into Kubernetes", importer.run)
         try:
             # Listeners may accept routes by namespace labels, and must react immediately when those change.

@@ -1,22 +1,18 @@
-"""Sets owner references on the objects that the controller creates, so that Kubernetes removes them on uninstall.
+"""The owners of the objects that the controller creates, with which Kubernetes removes them on uninstall.
 
 Helm leaves the namespace behind, and manifests are rarely deleted with the flags that they were applied with.
+An object gets its owner in the request that creates it: during an uninstall, the controller creates again what
+Kubernetes has just removed, and may lose its permissions before a second request.
 """
 
 import logging
 
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.informer import Informer, Key
-from kubernetes_controller.client.objects import Service, ServiceAccount
-from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.gateways import deployments
-from kubernetes_controller.services.importer import LABEL, ROLE
+from kubernetes_controller.client.objects import ServiceAccount
 
 log = logging.getLogger("lictor.kubernetes")
 
-_RBAC = "rbac.authorization.k8s.io/v1"
-_RIGHTS = "", ROLE
-"""The key for the Role and its binding, alongside the keys of Services."""
+RBAC = "rbac.authorization.k8s.io/v1"
 Owners = list[dict[str, str]]
 
 
@@ -27,66 +23,39 @@ def owned_by(account: ServiceAccount | None) -> Owners:
     return [{"apiVersion": "v1", "kind": "ServiceAccount", "name": account.metadata.name, "uid": account.metadata.uid}]
 
 
-class Ownership:
-    """Gateways are owned by their service account, and our objects in the namespace `show_in` by our ClusterRole."""
+class ClusterRoleOwner:
+    """Our ClusterRole, as the owner of objects in other namespaces."""
 
-    def __init__(
-        self,
-        api: KubernetesApi,
-        services: Informer[Service],
-        accounts: Informer[ServiceAccount],
-        role: str,
-        show_in: str,
-    ) -> None:
+    def __init__(self, api: KubernetesApi, name: str) -> None:
         self._api = api
-        self._services = services
-        self._accounts = accounts
-        self._role = role
-        self._show_in = show_in
-        self._home = api.access.namespace
-        self._queue = WorkQueue[Key]("setting the owner of", self._adopt)
+        self._name = name
+        self._owners: Owners = []
 
-    async def run(self) -> None:
-        """Set owners until cancelled."""
-        if self._show_in:
-            self._queue.add(_RIGHTS)
-        with self._services.subscribe(self._service_changed):
-            await self._queue.run()
+    async def fetch_references(self) -> Owners:
+        """Return the references to the role as it was last seen; empty if it never was. Raises KubernetesError.
 
-    def _service_changed(self, before: Service | None, after: Service | None) -> None:
-        if (
-            after is not None
-            and not after.metadata.owner_references
-            and (self._is_gateway(after) or self._is_alias(after))
-        ):
-            self._queue.add(after.metadata.key)
-
-    def _is_gateway(self, service: Service) -> bool:
-        """Return whether a Service belongs to a Gateway whose Deployment is in the same namespace."""
-        return service.metadata.namespace == self._home and deployments.APPLIED in service.metadata.annotations
-
-    def _is_alias(self, service: Service) -> bool:
-        return service.metadata.namespace == self._show_in and service.metadata.labels.get(LABEL) == "true"
-
-    async def _adopt(self, key: Key) -> None:
+        Kubernetes removes an object whose owner is already gone, too.
+        """
         try:
-            if key == _RIGHTS:
-                base = f"/apis/{_RBAC}/namespaces/{self._show_in}"
-                await self._set(await self._owned_by_role(), f"{base}/roles/{ROLE}", f"{base}/rolebindings/{ROLE}")
-            elif (service := self._services.get(key)) is not None and self._is_gateway(service):
-                owners = owned_by(self._accounts.get((self._home, deployments.ACCOUNT)))
-                await self._set(owners, *deployments.object_paths(service))
-            elif service is not None and self._is_alias(service):
-                await self._set(await self._owned_by_role(), f"/api/v1/namespaces/{key[0]}/services/{key[1]}")
+            uid = (await self._api.get(f"/apis/{RBAC}/clusterroles/{self._name}"))["metadata"]["uid"]
+            self._owners = [{"apiVersion": RBAC, "kind": "ClusterRole", "name": self._name, "uid": uid}]
         except KubernetesError as error:
-            if error.status not in (403, 404):  # The RBAC rules may be older, or third-party.
+            if not _is_denied_or_missing(error):
+                raise
+            if not self._owners:
+                log.info("an object will stay when lictor is removed: error=%s", error)
+        return self._owners
+
+    async def adopt(self, path: str) -> None:
+        """Make the role the owner of an object that something else has created. Raises KubernetesError."""
+        try:
+            if owners := await self.fetch_references():
+                await self._api.merge(path, {"metadata": {"ownerReferences": owners}})
+        except KubernetesError as error:
+            if not _is_denied_or_missing(error):
                 raise
             log.info("an object will stay when lictor is removed: error=%s", error)
 
-    async def _owned_by_role(self) -> Owners:
-        role = await self._api.get(f"/apis/{_RBAC}/clusterroles/{self._role}")
-        return [{"apiVersion": _RBAC, "kind": "ClusterRole", "name": self._role, "uid": role["metadata"]["uid"]}]
 
-    async def _set(self, owners: Owners, *paths: str) -> None:
-        for path in paths if owners else ():
-            await self._api.merge(path, {"metadata": {"ownerReferences": owners}})
+def _is_denied_or_missing(error: KubernetesError) -> bool:
+    return error.status in (403, 404)  # The RBAC rules may be older, or third-party.

@@ -16,6 +16,7 @@ from kubernetes_controller.gateways.attachment import AttachedGateway
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_label
 from kubernetes_controller.gateways.istio import is_istio_gateway
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
+from kubernetes_controller.ownership import Owners
 from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.injection import (
     METRICS_FLAG,
@@ -27,7 +28,7 @@ from kubernetes_controller.pods.injection import (
 )
 
 ACCOUNT = "lictor-gateway"
-"""The service account of all gateways."""
+"""The service account of all gateways, and the owner of their Deployments and Services."""
 APPLIED = "lictor.io/applied"
 """An annotation of our Services: the digest of the applied objects."""
 ALIAS = "lictor.io/alias-of"
@@ -39,7 +40,7 @@ DRAIN = 5
 """Seconds for which a terminating gateway keeps serving, so that callers have time to notice."""
 
 
-def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -> list[dict[str, Any]]:
+def compose_objects(gateway: AttachedGateway, injection: Injection, home: str, owners: Owners) -> list[dict[str, Any]]:
     """Return the Deployment and the Service of a Gateway; the Service comes last and has the digest of both."""
     namespace, name = gateway.key
     object_name = gateway_object_name(namespace, name)
@@ -52,7 +53,13 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
     labels = {**_gateway_labels(gateway), **selector}
     user_annotations = _user_metadata(infrastructure.annotations)
     annotations = {**user_annotations, GATEWAY_ANNOTATION: f"{namespace}/{name}"}
-    metadata = {"name": object_name, "namespace": home, "labels": labels, "annotations": annotations}
+    metadata = {
+        "name": object_name,
+        "namespace": home,
+        "labels": labels,
+        "annotations": annotations,
+        "ownerReferences": owners,
+    }
     pod_annotations = {**SCRAPE_ANNOTATIONS, **user_annotations} if injection.defaults.metrics else user_annotations
     deployment = {
         "apiVersion": "apps/v1",

@@ -13,7 +13,7 @@ import msgspec
 
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer, Objects
-from kubernetes_controller.client.objects import Resource, Service
+from kubernetes_controller.client.objects import Resource, Service, ServiceAccount
 from kubernetes_controller.gateways import deployments, statuses, translation
 from kubernetes_controller.gateways.attachment import (
     GATEWAY,
@@ -41,6 +41,7 @@ from kubernetes_controller.gateways.objects import (
 )
 from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
 from kubernetes_controller.gateways.references import ReferenceGrants
+from kubernetes_controller.ownership import owned_by
 from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.pods.workloads import RunningGateway
 from kubernetes_controller.services.mesh_services import MeshServices
@@ -228,6 +229,7 @@ class GatewayController:
         api: KubernetesApi,
         injection: Injection,
         services: Informer[Service],
+        accounts: Informer[ServiceAccount],
         labels_of: Callable[[str], Mapping[str, str]],
         mesh_services: MeshServices,
         on_change: Callable[[], None],
@@ -239,6 +241,7 @@ class GatewayController:
         self._api = api
         self._injection = injection
         self._services = services
+        self._accounts = accounts
         self._on_change = on_change
         self._home = api.access.namespace
         self.backends = Backends(self._home, mesh_services, on_change)
@@ -248,8 +251,12 @@ class GatewayController:
 
     async def run(self) -> None:
         """Watch the objects that Gateways depend on besides their documents, until cancelled."""
-        with self._services.subscribe(lambda *_: self._on_change()):
+        with self._services.subscribe(lambda *_: self._on_change()), self._accounts.subscribe(self._account_changed):
             await self.certificates.run(self._on_change)
+
+    def _account_changed(self, before: ServiceAccount | None, after: ServiceAccount | None) -> None:
+        if after is not None and after.metadata.key == (self._home, deployments.ACCOUNT):
+            self._on_change()
 
     async def wait_until_synced(self) -> None:
         """Wait until the certificates are known."""
@@ -341,8 +348,11 @@ class GatewayController:
             log.warning("cannot apply the alias of a gateway: name=%s/%s error=%s", *gateway.key, error)
 
     async def _deploy(self, name: str, gateway: AttachedGateway) -> str:
-        """Apply the Deployment and the Service of a Gateway; returns the error if the API server rejects them."""
-        documents = deployments.compose_objects(gateway, self._injection, self._home)
+        """Apply the Deployment and the Service of a Gateway; returns the reason if they cannot be applied."""
+        owners = owned_by(self._accounts.get((self._home, deployments.ACCOUNT)))
+        if not owners:
+            return f"the service account {self._home}/{deployments.ACCOUNT} is missing: apply lictor's manifests again"
+        documents = deployments.compose_objects(gateway, self._injection, self._home, owners)
         present = self._services.get((self._home, name))
         digest = documents[-1]["metadata"]["annotations"][deployments.APPLIED]
         if present is not None and present.metadata.annotations.get(deployments.APPLIED) == digest:

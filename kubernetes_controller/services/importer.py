@@ -16,6 +16,8 @@ from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Service
+from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.ownership import RBAC, ClusterRoleOwner
 from kubernetes_controller.services.registrations import SYNTHETIC
 
 log = logging.getLogger("lictor.kubernetes")
@@ -39,12 +41,19 @@ class ServiceImporter:
     """Keeps the aliases in one namespace."""
 
     def __init__(
-        self, api: KubernetesApi, cluster: AsyncApiClient, services: Informer[Service], namespace: str, tag: str
+        self,
+        api: KubernetesApi,
+        cluster: AsyncApiClient,
+        services: Informer[Service],
+        namespace: str,
+        tag: str,
+        owner: ClusterRoleOwner,
     ) -> None:
         self._api = api
         self._cluster = cluster
         self._services = services
         self._namespace = namespace
+        self._owner = owner
         # Exclude proxies, Pods, and services registered by the catalog sync.
         tagged = f"{json.dumps(tag)} in ServiceTags"
         self._filter = f'ServiceKind == "" and NodeMeta["{SYNTHETIC}"] != "true" and not {tagged}'
@@ -65,6 +74,22 @@ class ServiceImporter:
                 index = 0
                 await asyncio.sleep(RETRY_INTERVAL)
 
+    async def adopt_orphans(self) -> None:
+        """Set the owner of the Role, its binding, and aliases without one, such as consul-k8s', until cancelled."""
+        paths = WorkQueue[str]("setting the owner of", self._owner.adopt)
+        for plural in ("roles", "rolebindings"):
+            paths.add(f"/apis/{RBAC}/namespaces/{self._namespace}/{plural}/{ROLE}")
+
+        def on_change(before: Service | None, after: Service | None) -> None:
+            if after is not None and self._is_alias(after) and not after.metadata.owner_references:
+                paths.add(f"{self._path}/{after.metadata.name}")
+
+        with self._services.subscribe(on_change):
+            await paths.run()
+
+    def _is_alias(self, service: Service) -> bool:
+        return service.metadata.namespace == self._namespace and service.metadata.labels.get(LABEL) == "true"
+
     async def _sync(self, hosts: Mapping[str, str]) -> None:
         present = {
             service.metadata.name: service
@@ -72,18 +97,19 @@ class ServiceImporter:
             if service.metadata.namespace == self._namespace
         }
         for name, service in present.items():
-            if service.metadata.labels.get(LABEL) == "true" and name not in hosts:
+            if self._is_alias(service) and name not in hosts:
                 await self._api.delete(f"{self._path}/{name}")
         for name, host in hosts.items():
             existing = present.get(name)
             if existing is None:
                 await self._create(name, host)
-            elif existing.metadata.labels.get(LABEL) == "true" and existing.spec.external_name != host:
+            elif self._is_alias(existing) and existing.spec.external_name != host:
                 await self._api.merge(f"{self._path}/{name}", {"spec": {"externalName": host}})
 
     async def _create(self, name: str, host: str) -> None:
+        owners = await self._owner.fetch_references()
         body: dict[str, Any] = {
-            "metadata": {"name": name, "labels": {LABEL: "true"}},
+            "metadata": {"name": name, "labels": {LABEL: "true"}, "ownerReferences": owners},
             "spec": {"type": "ExternalName", "externalName": host},
         }
         try:

@@ -22,7 +22,7 @@ from mesh.documents.translation import TRANSLATORS
 from mesh.naming import service_label
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, metadata_key
 from model.go.json import to_json
-from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api
+from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api, installed_accounts
 from tests.kubernetes_controller.services.samples import proxy
 from tests.mesh.documents.fake_cluster import Written
 
@@ -57,7 +57,9 @@ class SimulatedCluster:
         gateways = None
         if has_gateways:
             api = cast(Any, self._api)
-            gateways = GatewayController(api, INJECTION, self._services, lambda name: {}, self._meshed, lambda: None)
+            gateways = GatewayController(
+                api, INJECTION, self._services, installed_accounts(api), lambda name: {}, self._meshed, lambda: None
+            )
             cast(Any, gateways.backends).require_ports = lambda ports: asyncio.sleep(0)
         self._sync = ConfigEntrySync(
             self._documents,

@@ -3,10 +3,20 @@
 from typing import Any
 
 from kubernetes_controller.client.api import KubernetesError
+from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.kubeconfig import Access
+from kubernetes_controller.client.objects import Metadata, ServiceAccount
 from kubernetes_controller.pods.injection import Injection
 
 INJECTION = Injection(image="lictor", servers="s")
+ACCOUNT = ServiceAccount(Metadata(name="lictor-gateway", namespace="lictor", uid="account-1"))
+
+
+def installed_accounts(api: Any) -> Informer[ServiceAccount]:
+    """The service accounts of an installation with gateways."""
+    accounts = Informer(api, "", ServiceAccount)
+    accounts._store(ACCOUNT.metadata.key, ACCOUNT)
+    return accounts
 
 
 class Api:
@@ -16,6 +26,7 @@ class Api:
 
     def __init__(self) -> None:
         self.applied: list[str] = []
+        self.bodies: list[dict[str, Any]] = []
         self.deleted: list[str] = []
         self.statuses: dict[str, Any] = {}
 
@@ -23,6 +34,7 @@ class Api:
         if "bad" in body["metadata"]["labels"]:
             raise KubernetesError(422, "Invalid", "bad is no label")
         self.applied.append(path)
+        self.bodies.append(body)
 
     async def delete(self, path: str) -> None:
         self.deleted.append(path)

@@ -19,7 +19,7 @@ from mesh.documents.state import StoredDocument, Submission
 from mesh.documents.translation import read_reference
 from mesh.identity.agent_ca import create_authority
 from model.go.json import to_json
-from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api
+from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api, installed_accounts
 from tests.kubernetes_controller.services.samples import proxy
 from tests.mesh.documents.fake_cluster import Written
 
@@ -64,7 +64,9 @@ class Synced:
         self._written: Written = after._written if after is not None else Written()
         api = cast(Any, self.api)
         services, meshed = Informer(api, "", Service), MeshServices(lambda: None)
-        gateways = GatewayController(api, INJECTION, services, lambda name: {}, meshed, lambda: None)
+        gateways = GatewayController(
+            api, INJECTION, services, installed_accounts(api), lambda name: {}, meshed, lambda: None
+        )
         resources = Informer(api, "", Resource)
         stores: dict[str, tuple[Informer[Any], Any]] = {
             "Service": (services, Service),

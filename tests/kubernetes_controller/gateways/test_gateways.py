@@ -12,7 +12,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kubernetes_controller.client.api import KubernetesApi
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Ingress, LoadBalancer, Metadata, Resource, Service, ServiceStatus
+from kubernetes_controller.client.objects import (
+    Ingress,
+    LoadBalancer,
+    Metadata,
+    Resource,
+    Service,
+    ServiceAccount,
+    ServiceStatus,
+)
 from kubernetes_controller.gateways import deployments
 from kubernetes_controller.gateways.attachment import parse_gateway
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
@@ -24,7 +32,7 @@ from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import create_authority
-from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api
+from tests.kubernetes_controller.gateways.fake_api import ACCOUNT, INJECTION, Api, installed_accounts
 
 GROUP = "gateway.networking.k8s.io"
 
@@ -52,7 +60,9 @@ def running(api: Api, *names: str) -> GatewayController:
             name=gateway_object_name("shop", name), namespace="lictor", annotations={GATEWAY_ANNOTATION: f"shop/{name}"}
         )
         services._store(about.key, Service(about))
-    return GatewayController(real, INJECTION, services, lambda name: {}, MeshServices(lambda: None), lambda: None)
+    return GatewayController(
+        real, INJECTION, services, installed_accounts(api), lambda name: {}, MeshServices(lambda: None), lambda: None
+    )
 
 
 def settle(found: GatewayController, *documents: Resource) -> None:
@@ -97,7 +107,7 @@ def test_a_gateway_cannot_set_consul_annotations_in_our_namespace() -> None:
     said = {"consul.hashicorp.com/service-sync": "true", "consul.hashicorp.com/service-name": "victim", "cloud/lb": "x"}
     wanted = gateway("edge", infrastructure={"annotations": said, "labels": said})
     for one in deployments.compose_objects(
-        parse_gateway(wanted, ReferenceGrants(()), lambda key: ""), INJECTION, "lictor"
+        parse_gateway(wanted, ReferenceGrants(()), lambda key: ""), INJECTION, "lictor", []
     ):
         for found in (one["metadata"]["annotations"], one["metadata"]["labels"]):
             assert "cloud/lb" in found and not any(key.startswith("consul.") for key in found)
@@ -123,7 +133,7 @@ def test_a_gateway_has_the_address_that_it_asks_for(api: Api) -> None:
     assert reason(addresses=[{"type": "IPAddress"}]) == "AddressNotAssigned", "any will do"
     assert reason(addresses=[{"type": "Hostname", "value": "a.b"}]) == "UnsupportedAddress"
     parsed = parse_gateway(wanted, ReferenceGrants(()), lambda key: "")
-    deployment, service = deployments.compose_objects(parsed, INJECTION, "lictor")
+    deployment, service = deployments.compose_objects(parsed, INJECTION, "lictor", [])
     assert service["spec"]["loadBalancerIP"] == "192.0.2.1"
     assert deployment["spec"]["template"]["metadata"]["labels"][deployments.GATEWAY_NAME] == "edge"
 
@@ -208,6 +218,33 @@ def test_a_gateway_reports_why_the_cluster_rejected_it(api: Api) -> None:
 def test_a_gateways_service_is_applied_before_its_deployment(api: Api) -> None:
     settle(running(api), gateway("a"))
     assert [path.split("/")[-2] for path in api.applied[:3]] == ["services", "deployments", "services"]
+
+
+def test_every_write_of_a_gateways_objects_names_their_owner(api: Api) -> None:
+    settle(running(api), gateway("edge"))
+    owner = {"apiVersion": "v1", "kind": "ServiceAccount", "name": "lictor-gateway", "uid": "account-1"}
+    ours = [body["metadata"] for body in api.bodies if body["metadata"]["namespace"] == "lictor"]
+    assert [metadata["ownerReferences"] for metadata in ours] == [[owner]] * 3
+
+
+async def test_a_gateway_waits_for_its_service_account(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An uninstall deletes that account, and with it the gateways, which must not come back."""
+    services, accounts, changed = Informer(api, "", Service), Informer(api, "", ServiceAccount), asyncio.Event()
+    gateways = GatewayController(api, INJECTION, services, accounts, lambda _: {}, MeshServices(list), changed.set)
+    binding = gateways.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), gateway("edge")])
+    await gateways.apply(binding, {}, [])
+    assert not api.applied
+    assert "lictor/lictor-gateway is missing" in api.statuses["edge"]["conditions"][1]["message"]
+
+    async def create_account(on_change: object) -> None:
+        changed.clear()
+        accounts._store(ACCOUNT.metadata.key, ACCOUNT)
+
+    monkeypatch.setattr(gateways.certificates, "run", create_account)  # While the controller runs.
+    await gateways.run()
+    assert changed.is_set()
+    await gateways.apply(binding, {}, [])
+    assert api.applied
 
 
 def test_routes_of_two_kinds_may_have_one_name() -> None:

@@ -1,0 +1,93 @@
+"""Imported Services have an owner, so that none outlives an uninstall."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from kubernetes_controller.client.api import KubernetesError
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Service
+from kubernetes_controller.ownership import ClusterRoleOwner
+from kubernetes_controller.services.importer import ServiceImporter
+from tests.support.waiting import until_async
+
+
+class Cluster:
+    """The API server and the catalog. `role` is the UID of the ClusterRole, or the status with which a read fails."""
+
+    def __init__(self):
+        self.role = "role-1"
+        self.catalogs, self.created, self.adopted = asyncio.Queue(), asyncio.Queue(), {}
+        self.services = Informer(self, "", Service)
+        self.services.synced.set()
+        self.importer = ServiceImporter(self, self, self.services, "shop", "k8s", ClusterRoleOwner(self, "ours"))
+
+    async def blocking_get(self, path, index, wait, **options):
+        return await self.catalogs.get(), index + 1
+
+    async def get(self, path):
+        assert path == "/apis/rbac.authorization.k8s.io/v1/clusterroles/ours"
+        if isinstance(self.role, int):
+            raise KubernetesError(self.role, "", "no role")
+        return {"metadata": {"uid": self.role}}
+
+    async def create(self, path, body):
+        self.created.put_nowait(body)
+
+    async def merge(self, path, body):
+        self.adopted[path.partition("/namespaces/")[2]] = list_owners(body)
+
+    async def import_service(self):
+        """Return the owners with which the alias of a new service is created."""
+        self.catalogs.put_nowait({"db": []})
+        return list_owners(await asyncio.wait_for(self.created.get(), 60))
+
+
+def list_owners(body):
+    return [(owner["kind"], owner["uid"]) for owner in body["metadata"]["ownerReferences"]]
+
+
+@pytest.fixture
+async def start():
+    tasks = []
+    yield lambda *coroutines: tasks.extend(map(asyncio.create_task, coroutines))
+    for task in tasks:
+        task.cancel()
+    await asyncio.wait(tasks)
+
+
+@pytest.mark.parametrize(
+    ("role", "uid"), [("role-1", "role-1"), ("role-2", "role-2"), (403, "role-1"), (404, "role-1")]
+)
+async def test_an_alias_is_created_with_the_owner_that_was_last_seen(start, role, uid):
+    cluster = Cluster()
+    start(cluster.importer.run(), cluster.importer.adopt_orphans())
+    await until_async(lambda: len(cluster.adopted) == 2)
+    cluster.role = role
+    assert await cluster.import_service() == [("ClusterRole", uid)]
+
+
+async def test_services_are_imported_without_the_permission_to_read_the_role(start):
+    cluster = Cluster()
+    cluster.role = 403
+    start(cluster.importer.adopt_orphans(), cluster.importer.run())
+    assert await cluster.import_service() == []
+    assert not cluster.adopted
+
+
+async def test_only_the_role_its_binding_and_aliases_without_an_owner_are_adopted(start):
+    cluster = Cluster()
+    alias = {"namespace": "shop", "labels": {"consul": "true"}}
+    for metadata in (
+        {**alias, "name": "unrelated", "labels": {}},
+        {**alias, "name": "elsewhere", "namespace": "lab"},
+        {**alias, "name": "owned", "ownerReferences": [{"kind": "Other"}]},
+        {**alias, "name": "orphan"},
+    ):
+        service = msgspec.convert({"metadata": metadata}, Service)
+        cluster.services._store(service.metadata.key, service)
+    start(cluster.importer.adopt_orphans())
+    await until_async(lambda: len(cluster.adopted) >= 3)
+    paths = ("shop/roles/lictor-services", "shop/rolebindings/lictor-services", "shop/services/orphan")
+    assert cluster.adopted == {path: [("ClusterRole", "role-1")] for path in paths}
