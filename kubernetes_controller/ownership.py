@@ -1,7 +1,7 @@
 """The owners of the objects that the controller creates, with which Kubernetes removes them on uninstall.
 
 Helm leaves the namespace behind, and manifests are rarely deleted with the flags that they were applied with.
-An object gets its owner in the request that creates it: during an uninstall, the controller creates again what
+An object gets its owner in the request that creates it: during an uninstall, the controller recreates what
 Kubernetes has just removed, and may lose its permissions before a second request.
 """
 
@@ -12,7 +12,7 @@ from kubernetes_controller.client.objects import ServiceAccount
 
 log = logging.getLogger("lictor.kubernetes")
 
-RBAC = "rbac.authorization.k8s.io/v1"
+RBAC_V1 = "rbac.authorization.k8s.io/v1"
 Owners = list[dict[str, str]]
 
 
@@ -37,8 +37,8 @@ class ClusterRoleOwner:
         Kubernetes removes an object whose owner is already gone, too.
         """
         try:
-            uid = (await self._api.get(f"/apis/{RBAC}/clusterroles/{self._name}"))["metadata"]["uid"]
-            self._owners = [{"apiVersion": RBAC, "kind": "ClusterRole", "name": self._name, "uid": uid}]
+            uid = (await self._api.get(f"/apis/{RBAC_V1}/clusterroles/{self._name}"))["metadata"]["uid"]
+            self._owners = [{"apiVersion": RBAC_V1, "kind": "ClusterRole", "name": self._name, "uid": uid}]
         except KubernetesError as error:
             if not _is_denied_or_missing(error):
                 raise

@@ -17,7 +17,7 @@ from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.ownership import RBAC, ClusterRoleOwner
+from kubernetes_controller.ownership import RBAC_V1, ClusterRoleOwner
 from kubernetes_controller.services.registrations import SYNTHETIC
 
 log = logging.getLogger("lictor.kubernetes")
@@ -76,16 +76,25 @@ class ServiceImporter:
 
     async def adopt_orphans(self) -> None:
         """Set the owner of the Role, its binding, and aliases without one, such as consul-k8s', until cancelled."""
-        paths = WorkQueue[str]("setting the owner of", self._owner.adopt)
-        for plural in ("roles", "rolebindings"):
-            paths.add(f"/apis/{RBAC}/namespaces/{self._namespace}/{plural}/{ROLE}")
+        queue = WorkQueue[tuple[str, str]]("setting the owner of", lambda key: self._adopt(*key))
+        queue.add(("roles", ROLE))
+        queue.add(("rolebindings", ROLE))
 
         def on_change(before: Service | None, after: Service | None) -> None:
-            if after is not None and self._is_alias(after) and not after.metadata.owner_references:
-                paths.add(f"{self._path}/{after.metadata.name}")
+            if after is not None and self._is_orphan(after):
+                queue.add(("services", after.metadata.name))
 
         with self._services.subscribe(on_change):
-            await paths.run()
+            await queue.run()
+
+    async def _adopt(self, plural: str, name: str) -> None:
+        if plural != "services":
+            await self._owner.adopt(f"/apis/{RBAC_V1}/namespaces/{self._namespace}/{plural}/{name}")
+        elif self._is_orphan(self._services.get((self._namespace, name))):  # It may have been replaced meanwhile.
+            await self._owner.adopt(f"{self._path}/{name}")
+
+    def _is_orphan(self, service: Service | None) -> bool:
+        return service is not None and self._is_alias(service) and not service.metadata.owner_references
 
     def _is_alias(self, service: Service) -> bool:
         return service.metadata.namespace == self._namespace and service.metadata.labels.get(LABEL) == "true"

@@ -12,6 +12,8 @@ from kubernetes_controller.ownership import ClusterRoleOwner
 from kubernetes_controller.services.importer import ServiceImporter
 from tests.support.waiting import until_async
 
+ALIAS = {"namespace": "shop", "labels": {"consul": "true"}}
+
 
 class Cluster:
     """The API server and the catalog. `role` is the UID of the ClusterRole, or the status with which a read fails."""
@@ -37,6 +39,10 @@ class Cluster:
 
     async def merge(self, path, body):
         self.adopted[path.partition("/namespaces/")[2]] = list_owners(body)
+
+    def store_service(self, metadata):
+        service = msgspec.convert({"metadata": metadata}, Service)
+        self.services._store(service.metadata.key, service)
 
     async def import_service(self):
         """Return the owners with which the alias of a new service is created."""
@@ -78,16 +84,26 @@ async def test_services_are_imported_without_the_permission_to_read_the_role(sta
 
 async def test_only_the_role_its_binding_and_aliases_without_an_owner_are_adopted(start):
     cluster = Cluster()
-    alias = {"namespace": "shop", "labels": {"consul": "true"}}
     for metadata in (
-        {**alias, "name": "unrelated", "labels": {}},
-        {**alias, "name": "elsewhere", "namespace": "lab"},
-        {**alias, "name": "owned", "ownerReferences": [{"kind": "Other"}]},
-        {**alias, "name": "orphan"},
+        {**ALIAS, "name": "unrelated", "labels": {}},
+        {**ALIAS, "name": "elsewhere", "namespace": "lab"},
+        {**ALIAS, "name": "owned", "ownerReferences": [{"kind": "Other"}]},
+        {**ALIAS, "name": "orphan"},
     ):
-        service = msgspec.convert({"metadata": metadata}, Service)
-        cluster.services._store(service.metadata.key, service)
+        cluster.store_service(metadata)
     start(cluster.importer.adopt_orphans())
     await until_async(lambda: len(cluster.adopted) >= 3)
     paths = ("shop/roles/lictor-services", "shop/rolebindings/lictor-services", "shop/services/orphan")
     assert cluster.adopted == {path: [("ClusterRole", "role-1")] for path in paths}
+
+
+async def test_a_service_that_replaces_a_queued_alias_is_not_adopted(start):
+    """An uninstall would delete it."""
+    cluster = Cluster()
+    start(cluster.importer.adopt_orphans())
+    await until_async(lambda: len(cluster.adopted) == 2)
+    cluster.store_service({**ALIAS, "name": "db"})
+    cluster.store_service({**ALIAS, "name": "db", "labels": {}, "resourceVersion": "2"})
+    cluster.store_service({**ALIAS, "name": "later"})
+    await until_async(lambda: "shop/services/later" in cluster.adopted)
+    assert "shop/services/db" not in cluster.adopted
