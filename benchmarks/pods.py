@@ -6,7 +6,6 @@ do.
 
 import asyncio
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -18,6 +17,7 @@ import pytest
 from dnslib import DNSRecord
 
 from benchmarks.support.measure import Figure, percentile, precise_cpu_seconds, resident_bytes
+from eventloop.launcher import COMMAND_LINE, compose_command
 from kubernetes_controller.client.api import KubernetesApi
 from kubernetes_controller.client.kubeconfig import find_access
 from kubernetes_controller.client.objects import EndpointSlice
@@ -110,7 +110,7 @@ async def _until(pod: _Pod, there: bool) -> None:
 def _lictor(folder: Path, *words: str) -> Iterator[int]:
     """Run one of lictor's processes; yields its PID."""
     with (folder / f"{words[0]}.log").open("w") as log:
-        process = subprocess.Popen([sys.executable, "-m", "agent.cli.main", *words], stdout=log, stderr=log)
+        process = subprocess.Popen(compose_command(COMMAND_LINE, *words), stdout=log, stderr=log)
     try:
         yield process.pid
     finally:

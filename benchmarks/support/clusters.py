@@ -15,7 +15,6 @@ import resource
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -23,6 +22,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from benchmarks.support.measure import free_ports
+from eventloop.launcher import COMMAND_LINE, compose_command
 
 START_SECONDS = 60.0
 MAX_CONNECTIONS = min(1_000_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] - 100)
@@ -173,7 +173,7 @@ class LictorCluster(Cluster):
             }
             (self.folder / f"{member}.json").write_text(json.dumps(config))
 
-    program: tuple[str, ...] = (sys.executable, "-m", "agent.cli.main")
+    program: tuple[str, ...] = tuple(compose_command(COMMAND_LINE))
     """The command prefix that runs lictor."""
 
     def command(self, member: int) -> list[str]:

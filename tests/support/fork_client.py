@@ -23,7 +23,8 @@ from pathlib import Path
 from subprocess import CompletedProcess, Popen, TimeoutExpired
 from tempfile import TemporaryFile
 
-ROOT = Path(__file__).parents[2]
+from tests.support.process import script_command
+
 STAND_IN = Path(__file__).with_name("stand_in.py")
 _turns = itertools.cycle((0, 1))
 
@@ -125,8 +126,8 @@ def _preload(_: int) -> socket.socket:
     """Start a process that imports everything, and ends with this one."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
-        command = (sys.executable, "-m", "tests.support.fork_server", str(theirs.fileno()))
-        process = Popen(command, pass_fds=[theirs.fileno()], start_new_session=True, cwd=ROOT)
+        command = (*script_command(Path(__file__).with_name("fork_server.py")), str(theirs.fileno()))
+        process = Popen(command, pass_fds=[theirs.fileno()], start_new_session=True)
 
     @atexit.register
     def stop() -> None:

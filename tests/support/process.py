@@ -18,14 +18,25 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from eventloop import launcher
 from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from tests.support.fork_client import Process
 
+LICTOR = str(Path(sys.executable).with_name("lictor"))
+"""The command under test. In system tests it is installed from the wheel."""
 _PORTS = (*range(12_000, 19_000), *range(22_000, 27_000), *range(27_100, 30_000))
 """Below the ports of outgoing connections and Kubernetes' node ports, and apart from the defaults of proxies."""
 _given: set[int] = set()
+
+
+def script_command(script: Path) -> tuple[str, ...]:
+    """Return the command for a script that imports the modules under test; its child processes inherit no path."""
+    code = (
+        f"import runpy, sys; sys.path.insert(0, {launcher.ROOT!r}); runpy.run_path(sys.argv.pop(1), {{}}, '__main__')"
+    )
+    return (sys.executable, "-P", "-c", code, str(script))
 
 
 def free_ports(count: int) -> list[int]:
@@ -70,7 +81,7 @@ def _is_free(port: int) -> bool:
 class Agent:
     """A running agent."""
 
-    program = (sys.executable, "-m", "agent.cli.main")
+    program = (LICTOR,)
     """The command run as `lictor`; it can be replaced with another installation before the start."""
     preloaded = True
     """Whether the process is forked from one that has imported its modules, unless it has a program of its own."""

@@ -33,7 +33,7 @@ class Terminal:
             stderr=subprocess.STDOUT,
             text=True,
             cwd=folder,
-            env={"PATH": path, "HOME": str(folder), "PYTHONPATH": str(ROOT), "LANG": "C.UTF-8"},
+            env={"PATH": path, "HOME": str(folder), "LANG": "C.UTF-8"},
         )
         self._count = 0
         self.type("ip link set lo up")

@@ -3,12 +3,11 @@
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support.process import Agent
+from tests.support.process import LICTOR, Agent
 
 GUIDE = Path(__file__).parents[3] / "docs" / "acl.md"
 
@@ -25,14 +24,12 @@ def test_the_guides_commands_work(tmp_path: Path) -> None:
     agent = Agent(tmp_path / "agent", [f"-config-file={tmp_path / 'acl.hcl'}"], settings)
     # `env` cannot run shell functions.
     (tmp_path / "bin").mkdir()
-    (tmp_path / "bin" / "lictor").write_text(f'#!/bin/sh\nexec "{sys.executable}" -m agent.cli.main "$@"\n')
-    (tmp_path / "bin" / "lictor").chmod(0o755)
+    (tmp_path / "bin" / "lictor").symlink_to(LICTOR)
     work = tmp_path / "work"
     work.mkdir()
     env = {key: value for key, value in os.environ.items() if not key.startswith("CONSUL_")}
     env |= {
         "PATH": f"{tmp_path / 'bin'}:{env['PATH']}",
-        "PYTHONPATH": os.getcwd(),
         "CONSUL_HTTP_ADDR": f"127.0.0.1:{agent.ports['http']}",
         "DATA_DIR": str(data),
     }

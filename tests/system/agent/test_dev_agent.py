@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from dnslib import DNSRecord
 
-from tests.support.process import Agent, dev_agent, free_ports
+from tests.support.process import LICTOR, Agent, dev_agent, free_ports
 
 pytestmark = [pytest.mark.usefixtures("imports_at_start")]
 
@@ -213,11 +213,10 @@ def test_startup_errors_are_one_readable_line(tmp_path: Path, agent: Agent) -> N
 
 def test_validate_accepts_good_files_and_explains_bad_ones(tmp_path: Path) -> None:
     import os
-    import sys
 
     def validate(text: str, name: str = "a.json") -> subprocess.CompletedProcess[str]:
         (tmp_path / name).write_text(text)
-        command = [sys.executable, "-m", "agent.cli.main", "validate", str(tmp_path / name)]
+        command = [LICTOR, "validate", str(tmp_path / name)]
         return subprocess.run(command, capture_output=True, text=True, env=dict(os.environ), timeout=60, check=False)
 
     assert validate(json.dumps({"datacenter": "dc1", "data_dir": "/tmp/x"})).returncode == 0

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from eventloop import launcher
 from tests.support.process import Agent
 
 
@@ -69,5 +70,7 @@ for number in range(900):
     logging.getLogger("lictor").info("line %d", number)
 raise RuntimeError
 """
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    result = subprocess.run(
+        [sys.executable, "-c", program], cwd=launcher.ROOT, capture_output=True, text=True, timeout=60, check=False
+    )
     assert [line.split()[-1] for line in result.stdout.splitlines()] == [str(number) for number in range(900)]

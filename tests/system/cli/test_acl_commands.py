@@ -1,7 +1,6 @@
 """`acl …` and every other command against a real default-deny agent, with and without tokens."""
 
 import json
-import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -56,7 +55,7 @@ def lictor(
 ) -> subprocess.CompletedProcess[str]:
     command, env = agent.command(*words)
     env = {key: value for key, value in env.items() if not key.startswith("CONSUL_HTTP_TOKEN")}
-    env |= {"PYTHONPATH": os.getcwd(), **more}
+    env |= more
     if preloaded:
         return run(words, env, agent.folder, stdin)
     return subprocess.run(

@@ -1,7 +1,6 @@
 """`login -aws-auto-bearer-token`: a real agent, and a fake AWS that checks every signature."""
 
 import json
-import os
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -147,7 +146,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory, aws: str) -> Iterator[Agent]
 
 def login(agent: Agent, aws: str, *words: str, key: str = "AKIAROLE") -> subprocess.CompletedProcess[str]:
     command, env = agent.command("login", f"-aws-sts-endpoint={aws}/", *words)
-    env |= {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": KEYS[key][0], "PYTHONPATH": os.getcwd()}
+    env |= {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": KEYS[key][0]}
     return subprocess.run(command, env=env, cwd=agent.folder, capture_output=True, text=True, timeout=60, check=False)
 
 

@@ -1,7 +1,6 @@
 """Every command once: the real process against a real agent, its exit code and what it writes."""
 
 import json
-import os
 import re
 import signal
 import subprocess
@@ -39,7 +38,6 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 def lictor(agent: Agent, *words: str, **more: str) -> subprocess.CompletedProcess[bytes]:
     command, env = agent.command(*words, **more)
-    env["PYTHONPATH"] = os.getcwd()
     return subprocess.run(command, env=env, cwd=agent.folder, capture_output=True, timeout=60, check=False)
 
 

@@ -1,9 +1,9 @@
 """Tab completion: from the command table, from the agent, and in real shells."""
 
 import os
+import shlex
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,7 +11,7 @@ import pytest
 
 from agent.cli import completion
 from agent.cli.shell_completion import SCRIPTS
-from tests.support.process import Agent, dev_agent
+from tests.support.process import Agent, dev_agent, script_command
 
 HOSTILE = "app/t wo;$(touch owned)"
 
@@ -86,10 +86,10 @@ def shell_environment(agent: Agent, tmp_path: Path) -> dict[str, str]:
     program = folder / "program.py"
     imports = ("import sys", "from agent.cli import completion, main")
     program.write_text("\n".join((*imports, "completion.REQUEST_TIMEOUT = 60", "sys.exit(main.main())")))
-    command.write_text(f'#!/bin/sh\nexec "{sys.executable}" "{program}" "$@"\n')
+    command.write_text(f'#!/bin/sh\nexec {shlex.join(script_command(program))} "$@"\n')
     command.chmod(0o755)
     return {
-        **os.environ, "PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": os.getcwd(), "HOME": str(tmp_path),
+        **os.environ, "PATH": f"{folder}:{os.environ['PATH']}", "HOME": str(tmp_path),
         "CONSUL_HTTP_ADDR": f"127.0.0.1:{agent.ports['http']}",
     }  # fmt: skip
 

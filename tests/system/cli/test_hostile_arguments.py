@@ -111,7 +111,6 @@ def test_random_arguments_never_crash_a_long_running_command(agent: Agent, name:
         "PATH": "/nowhere",
         "SHELL": "/nowhere",
     }
-    env["PYTHONPATH"] = os.pathsep.join(sys.path)
     for case in range(4):
         words = words_for(name, random.Random(case))
         if name in ("agent", "demo"):

@@ -25,7 +25,7 @@ def latin1(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
         command = ["localedef", "-i", "de_DE", "-f", "ISO-8859-1", str(directory / "latin1")]
         subprocess.run(command, capture_output=True, timeout=60, check=False)
     name = "latin1" if (directory / "latin1" / "LC_CTYPE").exists() else "C"
-    return {**os.environ, "LOCPATH": str(directory), "LC_ALL": name, "PYTHONUTF8": "0", "PYTHONPATH": str(ROOT)}
+    return {**os.environ, "LOCPATH": str(directory), "LC_ALL": name, "PYTHONUTF8": "0"}
 
 
 @pytest.fixture(scope="module")

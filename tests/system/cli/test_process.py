@@ -3,24 +3,25 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from eventloop import launcher
+from tests.support.process import LICTOR
+
 HEAVY = ("aiohttp", "asyncio", "cryptography", "http.client", "json", "msgspec", "pyhcl", "socket", "ssl", "uvloop")
-ROOT = Path(__file__).parents[3]
 
 
 def run(command: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
     """Run a shell command line in which $LICTOR is the command."""
-    env = {**os.environ, "LICTOR": f"{sys.executable} -m agent.cli.main", "PYTHONPATH": str(ROOT), **environment}
+    env = {**os.environ, "LICTOR": LICTOR, **environment}
     return subprocess.run(["/bin/sh", "-c", command], env=env, capture_output=True, timeout=60, check=False)
 
 
 @pytest.mark.parametrize("words", [["version"], ["kv", "get", "-h"], ["kv"], ["nosuch"]])
 def test_offline_commands_import_little(words: list[str]) -> None:
     script = (
-        "import sys; sys.argv[1:] = sys.argv[2:]; from agent.cli.main import main; main();"
+        "import sys; sys.argv[1:] = sys.argv[2:]; from lictor import main; main();"
         f"print(sorted(set(sys.modules) & set({HEAVY!r})), file=sys.stderr)"
     )
     done = subprocess.run(
@@ -30,9 +31,7 @@ def test_offline_commands_import_little(words: list[str]) -> None:
 
 
 def test_completion_of_commands_imports_little() -> None:
-    done = run(
-        f"{sys.executable} -X importtime -m agent.cli.main lictor k lictor", COMP_LINE="lictor k", COMP_POINT="8"
-    )
+    done = run(f"{sys.executable} -X importtime {LICTOR} lictor k lictor", COMP_LINE="lictor k", COMP_POINT="8")
     assert done.stdout == b"keygen\nkeyring\nkubernetes\nkv\n"
     imported = {line.rpartition(b"|")[2].strip().decode() for line in done.stderr.splitlines()}
     assert not imported & set(HEAVY)
@@ -61,7 +60,8 @@ def test_non_utf8_names_are_percent_encoded() -> None:
 
 
 def test_a_client_agent_does_not_import_server_modules() -> None:
-    done = run(f"{sys.executable} -X importtime -c 'import agent.cli.commands.agent.start, agent.lifecycle'")
+    modules = "agent.cli.commands.agent.start, agent.lifecycle"
+    done = run(f"cd {launcher.ROOT}; {sys.executable} -X importtime -c 'import {modules}'")
     imported = {line.rpartition(b"|")[2].strip().decode() for line in done.stderr.splitlines()}
     assert "agent.agent" in imported
     assert not imported & {"server.endpoints", "server.raft.storage.log", "server.state.store"}

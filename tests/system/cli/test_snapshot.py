@@ -5,7 +5,6 @@ import os
 import re
 import socket
 import subprocess
-import sys
 import tarfile
 import threading
 from collections.abc import Iterator
@@ -14,8 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.config.version import CONSUL_VERSION
-from tests.support.process import Agent, dev_agent
-from tests.support.tools import ROOT
+from tests.support.process import LICTOR, Agent, dev_agent
 
 
 @pytest.fixture(scope="module")
@@ -149,7 +147,7 @@ def test_an_interrupted_save_leaves_no_file(tmp_path: Path) -> None:
 
         serving = threading.Thread(target=break_off)
         serving.start()
-        words = [sys.executable, "-m", "agent.cli.main", "snapshot", "save", f"-http-addr={host}:{port}", "a.snap"]
-        done = subprocess.run(words, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT)}, check=False)
+        words = [LICTOR, "snapshot", "save", f"-http-addr={host}:{port}", "a.snap"]
+        done = subprocess.run(words, cwd=tmp_path, check=False)
         serving.join()
     assert done.returncode == 1 and list(tmp_path.iterdir()) == []

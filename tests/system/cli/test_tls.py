@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import socket
 import stat
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
-from tests.support.process import Agent, dev_agent, free_ports
+from tests.support.process import LICTOR, Agent, dev_agent, free_ports
 
 
 def lictor(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "agent.cli.main", *words]
-    env = {**os.environ, "PYTHONPATH": os.getcwd()}
-    return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=60, check=False)
+    command = [LICTOR, *words]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
 
 
 def certificate(path: Path) -> x509.Certificate:

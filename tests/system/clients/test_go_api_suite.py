@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.fork_client import preloaded_command
 from tests.support.netns import ports_of_its_own
+from tests.support.runner.retries import report_retry
 from tests.system.clients.fetch import run
 from tests.system.clients.go_build import API_SUITE, build, copy_module
 
@@ -86,10 +87,13 @@ def check_suite(binary: Path, here: Path, known_failures: Collection[str], *opti
         ended, said = outcomes(binary, here, f"-test.parallel={at_once}", "-test.timeout=590s", *options)
         if "panic: " not in said:
             break
+        report_retry([binary.name], said[said.index("panic: ") :][:3000])
     assert "panic: " not in said, said[said.index("panic: ") :][:3000]
     again = {name for name, outcome in ended.items() if outcome == "FAIL" and name not in known_failures}
     for _ in range(3):  # An agent has two seconds to respond, which a busy machine may miss.
         if again:
+            (here / f"said{_}").write_text(said)
+            report_retry(again, str(here))
             ended_again, said = outcomes(binary, here, select(again), "-test.parallel=1", "-test.timeout=590s")
             again = {name for name, outcome in ended_again.items() if outcome == "FAIL"}
     assert again == set(), said[-8000:]
@@ -98,7 +102,7 @@ def check_suite(binary: Path, here: Path, known_failures: Collection[str], *opti
 
 
 @pytest.mark.timeout(1500)
-@pytest.mark.xdist_group("kubernetes")  # Both are heavy, so never run them together.
+@pytest.mark.xdist_group("go suites")
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     binary = build(API_SUITE, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
@@ -111,7 +115,7 @@ def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
 
 
 @pytest.mark.timeout(1500)
-@pytest.mark.xdist_group("kubernetes")
+@pytest.mark.xdist_group("go suites")
 def test_the_enterprise_suite_passes_with_namespaces(tmp_path: Path) -> None:
     """Runs only the tests that mention namespaces or partitions; the others expect what they do without the tag."""
     source = copy_module(API_SUITE, MODULE, tmp_path / "module")

@@ -19,8 +19,7 @@ from typing import Any
 import pytest
 
 from tests.support.netns import Island
-from tests.support.process import Agent
-from tests.support.tools import ROOT as CHECKOUT
+from tests.support.process import LICTOR, Agent
 from tests.support.tools import lacking, need_program
 from tests.support.waiting import until
 
@@ -129,8 +128,7 @@ class Host:
         commands = folder / "bin"
         commands.mkdir()
         consul = commands / "consul"
-        consul.write_text(f'#!/bin/sh\nPYTHONPATH={CHECKOUT} exec {sys.executable} -m agent.cli.main "$@"\n')
-        consul.chmod(0o755)
+        consul.symlink_to(LICTOR)
         self.environment = {
             **os.environ,
             "PATH": f"{commands}:{os.environ['PATH']}",

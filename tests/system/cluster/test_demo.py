@@ -1,17 +1,16 @@
 """The demo's tour works from beginning to end."""
 
 import subprocess
-import sys
 
 import pytest
 
-from tests.support.process import free_ports
+from tests.support.process import LICTOR, free_ports
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.xdist_group("demo")
 def test_the_tour_succeeds() -> None:
-    command = [sys.executable, "-m", "agent.cli.main", "demo", "-once", f"-http-port={free_ports(1)[0]}"]
+    command = [LICTOR, "demo", "-once", f"-http-port={free_ports(1)[0]}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     for words in ("the leader is", "api answers: 'api got: hello from web'", "refused", "is dead", "The UI is at"):

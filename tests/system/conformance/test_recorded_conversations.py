@@ -19,6 +19,7 @@ import pytest
 
 from tests.support.fork_client import preloaded_command
 from tests.support.netns import ports_of_its_own
+from tests.support.runner.retries import report_retry
 from tests.support.tools import ROOT
 
 BASELINE = Path(__file__).with_name("baseline.json")
@@ -46,6 +47,7 @@ def test_family_is_no_worse_than_its_baseline(family: str, tmp_path: Path) -> No
         if not played.returncode:
             return ""
         if again and (worse := _WORSE.findall(played.stdout)):
+            report_retry(worse, played.stdout[-6000:])
             return play(worse, again=False)
         return played.stdout[-6000:] + played.stderr[-2000:]
 

@@ -4,11 +4,10 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
-from tests.support.process import free_ports
+from tests.support.process import LICTOR, free_ports
 from tests.support.tools import ROOT, need_program
 
 PROBE = 'curl "http://127.0.0.1:$1/v1/status/leader" 2>/dev/null | grep -E \'".+"\''
@@ -20,8 +19,7 @@ def test_server_of_the_chart_becomes_ready(tmp_path: Path) -> None:
     for folder in (programs, config, data):
         folder.mkdir()
     consul = programs / "consul"
-    consul.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m agent.cli.main "$@"\n')
-    consul.chmod(0o755)
+    consul.symlink_to(LICTOR)
     http, grpc, gossip, server = free_ports(4)
     off = {"dns": -1, "serf_wan": -1, "grpc_tls": -1}
     (config / "server.json").write_text(
@@ -41,7 +39,7 @@ def test_server_of_the_chart_becomes_ready(tmp_path: Path) -> None:
     (config / "acl-config.json").write_text('{"acl": {"enabled": true, "default_policy": "deny"}}')
     (config / "central-config.json").write_text('{"enable_central_service_config": true}')
     words = ["consul", "agent", "-advertise=127.0.0.1", f"-config-dir={config}", f"-data-dir={data}", "-server"]
-    environment = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}
+    environment = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}"}
     with (tmp_path / "log").open("wb") as log:
         process = subprocess.Popen([ROOT / "deploy/docker-entrypoint.sh", *words], env=environment, stdout=log)
     try:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,7 +23,7 @@ from model.methods import METHODS
 from model.structs.base import Query
 from rpc.pool import Pool
 from server.query.registry import READS
-from tests.support.process import Agent
+from tests.support.process import Agent, script_command
 from tests.system.http.large_state import archive
 from tests.system.http.stalling_agent import REPORTS, STALL
 
@@ -76,7 +75,7 @@ _ENDLESS = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/snapshot")
 def observed_agent(folder: Path, state: bytes) -> Iterator[Agent]:
     """A dev agent with the routes of `stalling_agent.py`."""
     agent = Agent(folder, ["-dev"], {})
-    agent.program = (sys.executable, "-m", "tests.system.http.stalling_agent")
+    agent.program = script_command(Path(__file__).with_name("stalling_agent.py"))
     agent.start()
     try:
         agent.ready()

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from typing import Any
 
 from tests.support.kubernetes.control_plane import ControlPlane
+from tests.support.process import LICTOR
 
-LICTOR = [sys.executable, "-m", "agent.cli.main"]
 VM = "10.244.200.1"
 
 
 def manifests(*values: str) -> str:
     return subprocess.run(
-        [*LICTOR, "kubernetes", "manifests", *values], capture_output=True, text=True, check=True
+        [LICTOR, "kubernetes", "manifests", *values], capture_output=True, text=True, check=True
     ).stdout
 
 

@@ -6,13 +6,13 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
-from pathlib import Path
 
 import pytest
 
 from tests.support.kubernetes.app import APP
 from tests.support.kubernetes.control_plane import ControlPlane
-from tests.system.kubernetes.installation import LICTOR, manifests, rolled_out
+from tests.support.process import LICTOR
+from tests.system.kubernetes.installation import manifests, rolled_out
 
 pytestmark = [pytest.mark.xdist_group("applications"), pytest.mark.timeout(900)]
 
@@ -69,7 +69,7 @@ def deployment(namespace, name):
 @pytest.fixture(scope="module")
 def kubernetes(tmp_path_factory):
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
-    images = {"lictor": [str(Path(sys.executable).with_name("lictor"))], "app": [sys.executable, str(APP)]}
+    images = {"lictor": [LICTOR], "app": [sys.executable, str(APP)]}
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         found.apply("\n---\n".join(map(definition, KINDS)))
         found.apply(manifests("-servers=1", "-controllers=1", "-replace=istio", "-replace=linkerd"))
@@ -209,7 +209,7 @@ def test_a_server_of_linkerd_closes_only_its_port(kubernetes):
 def test_an_envoy_filter_is_refused_in_its_status_and_by_migrate_check(kubernetes):
     write(kubernetes, "prod", "EnvoyFilter", "configPatches: []")
     kubernetes.until(lambda: kubernetes.get("envoyfilter", "it", "-n", "prod")["status"]["conditions"], "a status", 60)
-    words = [*LICTOR, "migrate", "check", "-format=json", f"-kubeconfig={kubernetes.kubeconfig}"]
+    words = [LICTOR, "migrate", "check", "-format=json", f"-kubeconfig={kubernetes.kubeconfig}"]
     with kubernetes.inside():
         done = subprocess.run(words, capture_output=True, text=True, check=False)
     report = json.loads(done.stdout)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 from agent.config.version import VERSION
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.kubernetes.gateway_api import define, need_gateway_api
+from tests.support.process import LICTOR
 from tests.system.kubernetes.installation import entry, manifests, rolled_out
 
 REPORTS = os.environ.get("LICTOR_GATEWAY_REPORT", "")
@@ -66,7 +66,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
     """Kubernetes with lictor and the Gateway API."""
     assert PROGRAMS, "LICTOR_GATEWAY_PROGRAMS must name the folder with the programs of the suite's images"
     images = {
-        "lictor": [str(Path(sys.executable).with_name("lictor"))],
+        "lictor": [LICTOR],
         "registry.k8s.io/gateway-api/echo-basic": [str(need_gateway_api("suite") / "echo")],
         "registry.k8s.io/gateway-api/echo-advanced": ["sh", "-c", ECHO_ADVANCED, PROGRAMS],
         "registry.k8s.io/coredns": [f"{PROGRAMS}/coredns"],

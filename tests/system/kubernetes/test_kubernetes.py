@@ -33,8 +33,9 @@ from tests.support.kubernetes.control_plane import HOST, PORT, ControlPlane
 from tests.support.kubernetes.gateway_api import define
 from tests.support.kubernetes.kubelet import NODES
 from tests.support.netns import enter_named
+from tests.support.process import LICTOR
 from tests.support.tools import need_program
-from tests.system.kubernetes.installation import LICTOR, VM, condition, entry, manifests, pod_of, rolled_out
+from tests.system.kubernetes.installation import VM, condition, entry, manifests, pod_of, rolled_out
 
 pytestmark = [pytest.mark.xdist_group("kubernetes"), pytest.mark.timeout(900)]
 
@@ -48,7 +49,7 @@ VALUES = ["-servers=1", "-controllers=2", "-sync", "-show-in=default", "-gateway
 def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """Kubernetes with lictor, as the manifests install it."""
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
-    images = {"lictor": [str(Path(sys.executable).with_name("lictor"))], "app": [sys.executable, str(APP)]}
+    images = {"lictor": [LICTOR], "app": [sys.executable, str(APP)]}
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         yield found
 
@@ -197,9 +198,9 @@ def test_hosts_and_pods_call_each_other(kubernetes: ControlPlane, tmp_path: Path
     kubernetes.apply(workload("shop", "shop", proxy="node", connect_service_upstreams="web:5000,legacy:5001"))
     rolled_out(kubernetes, "deployment", "shop-1")
     commands = (
-        [*LICTOR, "agent", f"-config-file={tmp_path}/agent.json"],
+        [LICTOR, "agent", f"-config-file={tmp_path}/agent.json"],
         [sys.executable, str(APP), "8080", "hello from a host"],
-        [*LICTOR, "connect", "envoy", "-sidecar-for=legacy"],
+        [LICTOR, "connect", "envoy", "-sidecar-for=legacy"],
     )
     with contextlib.ExitStack() as stack:
         vm = stack.enter_context(kubernetes.host("vm", VM))
@@ -616,7 +617,7 @@ def leaves_nothing(kubernetes: ControlPlane) -> None:
 
 def test_helm_installs_and_removes_the_same_resources(kubernetes: ControlPlane, tmp_path: Path) -> None:
     helm = need_program("helm")
-    subprocess.run([*LICTOR, "kubernetes", "chart", str(tmp_path / "chart")], check=True)
+    subprocess.run([LICTOR, "kubernetes", "chart", str(tmp_path / "chart")], check=True)
 
     def run(*words: str) -> str:
         with kubernetes.island.inside():
@@ -644,7 +645,7 @@ def upgraded(kubernetes: ControlPlane, tmp_path_factory: pytest.TempPathFactory)
     """An installation with servers outside the cluster, whose Secret is as 0.4.0 left it; gives the API's flags."""
     tmp_path = tmp_path_factory.mktemp("server")
     for words in (["ca", "create"], ["cert", "create", "-server", f"-additional-ipaddress={VM}"]):
-        subprocess.run([*LICTOR, "tls", *words], cwd=tmp_path, check=True, capture_output=True)
+        subprocess.run([LICTOR, "tls", *words], cwd=tmp_path, check=True, capture_output=True)
     token = str(uuid.uuid4())
     files = {"ca_file": "consul-agent-ca.pem", "cert_file": "dc1-server-consul-0.pem"}
     files["key_file"] = "dc1-server-consul-0-key.pem"
@@ -662,7 +663,7 @@ def upgraded(kubernetes: ControlPlane, tmp_path_factory: pytest.TempPathFactory)
     (tmp_path / "token").write_text(token)
     with kubernetes.host("vm", VM) as vm, (tmp_path / "server.log").open("w") as log:
         with enter_named(vm):
-            command = [*DYING, *LICTOR, "agent", f"-config-file={tmp_path}/server.json"]
+            command = [*DYING, LICTOR, "agent", f"-config-file={tmp_path}/server.json"]
             server = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             kubernetes.apply('{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lictor"}}')
@@ -704,7 +705,7 @@ def test_no_call_fails_while_a_selector_changes_and_a_namespace_is_moved(
 
     def lictor(*words: str) -> str:
         with kubernetes.inside():
-            return subprocess.run([*LICTOR, *words[:2], *upgraded, *words[2:]], capture_output=True, text=True).stdout
+            return subprocess.run([LICTOR, *words[:2], *upgraded, *words[2:]], capture_output=True, text=True).stdout
 
     kubernetes.kubectl("create", "namespace", "prod")
     allowed = {"destination": {"name": "api"}, "sources": [{"name": "client", "action": "allow"}]}

@@ -11,7 +11,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +21,7 @@ import pytest
 from tests.support.kubernetes.app import ask
 from tests.support.kubernetes.control_plane import HOST, PORT, TOKEN, ControlPlane
 from tests.support.netns import enter_named
+from tests.support.process import LICTOR
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import need_program
 from tests.system.kubernetes.installation import VM, condition, entry, pod_of
@@ -88,7 +88,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clusters]:
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
     for program in ("curl", "kubectl"):
         need_program(program)
-    images = {"lictor": [str(Path(sys.executable).with_name("lictor"))]}
+    images = {"lictor": [LICTOR]}
     east, west = (
         ControlPlane(tmp_path_factory.mktemp(name), images, f"10.200.{number}")
         for number, name in enumerate(("east", "west"))

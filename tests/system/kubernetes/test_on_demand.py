@@ -12,11 +12,11 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
-from pathlib import Path
 
 import pytest
 
 from tests.support.kubernetes.control_plane import ControlPlane
+from tests.support.process import LICTOR
 from tests.support.terminal import Terminal, code_blocks
 from tests.support.tools import need_program
 from tests.system.kubernetes.installation import entry, manifests, pod_of, rolled_out
@@ -68,7 +68,7 @@ def kubernetes(tmp_path_factory):
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
     for program in ("curl", "kubectl"):
         need_program(program)
-    images = {"lictor": [str(Path(sys.executable).with_name("lictor"))], "python": [sys.executable]}
+    images = {"lictor": [LICTOR], "python": [sys.executable]}
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as plane:
         plane.apply(manifests("-servers=1", "-terminating-gateway=egress", "-gateway-replicas=1"))
         rolled_out(plane, "deployment", "lictor-controller", "lictor")

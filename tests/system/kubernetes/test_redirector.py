@@ -11,11 +11,11 @@ import pytest
 from kubernetes_controller.nodes.redirect_request import SOCKET_NAME
 from kubernetes_controller.pods.injection import USER
 from tests.support.netns import Network
+from tests.support.process import LICTOR
 from tests.support.tools import need_root
 from tests.support.waiting import until
-from tests.system.kubernetes.installation import LICTOR
 
-REDIRECTOR = ["env", "NODE_NAME=n1", *LICTOR, "kubernetes", "redirector"]
+REDIRECTOR = ["env", "NODE_NAME=n1", LICTOR, "kubernetes", "redirector"]
 CLIENT = """
 import os, socket, sys
 os.setuid(int(sys.argv[1]))
@@ -90,5 +90,5 @@ def test_a_redirector_without_its_capabilities_says_so(hosts, tmp_path):
 
 
 def test_an_invalid_exclusion_is_named(hosts):
-    done = run(hosts[1], *LICTOR, "kubernetes", "await-redirect", "-exclude-inbound-port=http")
+    done = run(hosts[1], LICTOR, "kubernetes", "await-redirect", "-exclude-inbound-port=http")
     assert done.returncode == 1 and "exclude-inbound-port" in done.stderr

@@ -4,12 +4,12 @@ import contextlib
 import json
 import sys
 from http.client import HTTPException
-from pathlib import Path
 
 import pytest
 
 from tests.support.kubernetes.app import APP, ask
 from tests.support.kubernetes.control_plane import ControlPlane
+from tests.support.process import LICTOR
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import need_program
 from tests.system.kubernetes.installation import pod_of, rolled_out
@@ -26,7 +26,7 @@ def kubernetes(tmp_path_factory):
     for program in ("curl", "kubectl"):
         need_program(program)
     images = {
-        "lictor": [str(Path(sys.executable).with_name("lictor"))],
+        "lictor": [LICTOR],
         "app": [sys.executable, str(APP), "8080", GREETING],
     }
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as plane:

@@ -10,9 +10,9 @@ import itertools
 import signal
 import socket
 import struct
-import sys
 from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 
 import grpc
 import pytest
@@ -26,6 +26,7 @@ from rpc.pool import Pool
 from tests.server.endpoints.grpc.channel import rpc_port_channel
 from tests.support.certificates import Authority
 from tests.support.netns import ports_of_its_own
+from tests.support.process import script_command
 from tests.system.http.bodies import BODIES
 from tests.system.memory.garbage_agent import GARBAGE
 from tests.system.namespaces import walk
@@ -44,7 +45,7 @@ def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("garbage")
     files = Authority(folder / "certificates").files("server", CertificateSpec("server"))
     tls = {"internal_rpc": {**files, "verify_outgoing": True}}
-    program = (sys.executable, "-m", "tests.system.memory.garbage_agent")
+    program = script_command(Path(__file__).with_name("garbage_agent.py"))
     with ports_of_its_own(), shared_cluster(folder, 139, program, tls=tls, recursors=["127.0.0.1:1"]) as made:
         yield made
 

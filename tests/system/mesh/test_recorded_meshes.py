@@ -18,6 +18,7 @@ import pytest
 
 from tests.support.fork_client import preloaded_command
 from tests.support.netns import ports_of_its_own
+from tests.support.runner.retries import report_retry
 from tests.support.tools import ROOT, is_root, lacking
 
 BASELINE = Path(__file__).with_name("baseline.json")
@@ -64,5 +65,6 @@ def test_no_mesh_is_worse_than_its_baseline(part: int, programs: str) -> None:
     names = [name for name in SCENARIOS[part::PARTS] if may_redirect() or not name.startswith("redirect/")]
     worse, said = play(programs, names)
     if worse:  # Results depend on chance and timing; a real regression fails again.
+        report_retry(worse, said)
         worse, said = play(programs, worse)
     assert not worse, said

@@ -3,7 +3,6 @@
 import contextlib
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 
@@ -11,6 +10,7 @@ import pytest
 
 from mesh.redirection import REMOVE_TABLE, Redirection, compose_script
 from tests.support.netns import Island, Network
+from tests.support.process import LICTOR
 from tests.support.tools import need_program
 
 WANTED = Redirection("4242", 20000, 15001, frozenset((22,)), frozenset((5432,)), frozenset(("10.1.0.0/16",)))
@@ -105,7 +105,7 @@ def test_open_connections_continue_and_new_ones_are_redirected(has_ipv6: bool) -
         # In each direction, one on which the client sends first, and one on which the server does.
         ways = (here, there), (there, here)
         pairs = [connect(source, target, servers[target][80])[::order] for source, target in ways for order in (1, -1)]
-        command = [sys.executable, "-m", "agent.cli.main", "connect", "redirect-traffic"]
+        command = [LICTOR, "connect", "redirect-traffic"]
         with here.inside():
             subprocess.run([*command, "-proxy-inbound-port=20000", "-proxy-uid=4242"], check=True, timeout=60)
         for pair in pairs:
@@ -131,7 +131,7 @@ CONSULS = """
 @pytest.mark.parametrize("kind", ["nft", "legacy"])
 def test_rules_of_consul_are_replaced_however_the_command_ends(island: Island, kind: str) -> None:
     iptables = need_program(f"iptables-{kind}")
-    command = [sys.executable, "-m", "agent.cli.main", "connect", "redirect-traffic"]
+    command = [LICTOR, "connect", "redirect-traffic"]
     with island.inside():
         subprocess.run(["ip", "address", "add", "10.2.0.1/32", "dev", "lo"], check=True, timeout=30)
         listening = {port: socket.create_server(("0.0.0.0", port)) for port in (15001, 15009, 80)}

@@ -6,7 +6,6 @@ The hosts have a `systemctl` that knows one unit, and the guide's paths lead to 
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.netns import Host, Network
+from tests.support.process import LICTOR
 from tests.support.tools import need_consul
 from tests.support.waiting import until
 
@@ -49,7 +49,7 @@ class Machine:
         for name in ("bin", "etc", "system", "data"):
             (folder / name).mkdir(parents=True)
         self._write("bin/systemctl", SYSTEMCTL)
-        self._write("bin/lictor", f'#!/bin/sh\nexec "{sys.executable}" -m agent.cli.main "$@"\n')
+        self._write("bin/lictor", f'#!/bin/sh\nexec "{LICTOR}" "$@"\n')
         self._write("bin/consul", f'#!/bin/sh\nexec "{need_consul()}" "$@"\n')
         (folder / "system" / "consul.service").write_text(
             f"ExecStart={need_consul()} agent -config-dir={folder}/etc/\n"
@@ -70,7 +70,7 @@ class Machine:
         for place, own in {**places, "/usr/bin/lictor": "bin/lictor"}.items():
             script = script.replace(place, f"{self.folder}/{own}")
         env = {key: value for key, value in os.environ.items() if not key.startswith("CONSUL")}
-        env |= {"PATH": f"{self.folder}/bin:{env['PATH']}", "PYTHONPATH": os.getcwd(), "MACHINE": str(self.folder)}
+        env |= {"PATH": f"{self.folder}/bin:{env['PATH']}", "MACHINE": str(self.folder)}
         with self.host.inside():
             done = subprocess.run(
                 ["/bin/sh", "-ec", script],

@@ -11,6 +11,7 @@ from agent.cli.client import create_client
 from agent.cli.commands.connect import envoy
 from agent.cli.commands.connect.envoy import exec_envoy
 from agent.cli.run import run
+from eventloop import launcher
 from tests.support.process import denying, free_ports
 
 _ENVOY = """#!{python}
@@ -31,7 +32,13 @@ def test_envoy_gets_its_configuration_and_inherits_no_child_process(tmp_path: Pa
     bootstrap = json.dumps({"node": {"id": "x" * 200_000}})  # More than a pipe holds.
     code = f"from {exec_envoy.__module__} import exec_envoy; exec_envoy({str(binary)!r}, input(), ['--mode', 'serve'])"
     done = subprocess.run(
-        [sys.executable, "-c", lack + code], input=bootstrap, capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", lack + code],
+        cwd=launcher.ROOT,
+        input=bootstrap,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=True,
     )
     assert done.stdout.splitlines() == [f"{len(bootstrap)} ['--mode', 'serve']", "has no child"]
 

@@ -1,0 +1,1 @@
+"""How `./dev test` runs pytest: with which lictor, which tests, and what it reports."""
