@@ -250,3 +250,31 @@
 - {PUT: config, body: {Kind: service-splitter, Name: ported, Splits: [{Weight: 50}, {Weight: 50, Port: admin}]}}
 - {PUT: config, body: {Kind: service-router, Name: ported, Routes: [{Match: {Port: admin}, Destination: {Port: admin, Fault: {Status: 418}, NumRetries: 1, RetryBackoff: 1s}},
     {Match: {DialedPort: 8080}, Destination: {SessionPersistence: {Header: x-cart}}}]}}
+# Since 0.7.0
+- {PUT: config, body: {Kind: sameness-group, Name: europe, IncludeLocal: true, Members: [{Peer: west}, {Peer: north}]}}
+- {PUT: config, body: {Kind: jwt-provider, Name: claims, Issuer: claims, JSONWebKeySet: {Remote: {URI: 'https://claims.invalid/keys'}}, ClaimHeaders: {x-user: sub}}}
+- {PUT: config, body: {Kind: workload-policy, Name: guard, Selector: {Labels: {app: guarded}, Expressions: [{Key: tier, Operator: In, Values: [a]}]}, JWTProviders: [claims],
+    MutualTLS: {Mode: strict}, Egress: {Hosts: [./*], OutboundPolicy: registry-only}, Authorization: {Action: deny, DryRun: true, Ports: ['8080'], Rules: [{Conditions: [
+    {Key: source.namespace, NotValues: [team]}]}]}}}
+- {PUT: config, body: {Kind: service-intentions, Name: audited, Sources: [{Name: web, Action: deny, Audit: true}, {Name: api, SamenessGroup: europe, Action: allow}]}}
+- {PUT: config, body: {Kind: api-gateway, Name: behind, ClientAddress: {TrustedHops: 2}, Listeners: [{Name: http, Port: 8446, Protocol: http}]}}
+- {PUT: config, body: {Kind: service-defaults, Name: rewritten, Protocol: http}}
+- {PUT: config, body: {Kind: service-router, Name: rewritten, Routes: [{Match: {Callers: {Labels: {app: web}}}, Destination: {RegexRewrite: {Pattern: ^/old, Substitution: /new},
+    Fault: {GRPCStatus: 14}, CORS: {OriginPatterns: ['https://.*'], ForwardPreflights: true}}}]}}
+- {PUT: config-documents, body: {Documents: [{Document: {apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: bank}, spec: {hosts: [bank.example.com],
+    resolution: DNS, ports: [{number: 443, name: tls, protocol: TLS}]}}}, {Document: {apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: queue}, spec: {
+    hosts: [queue], tcp: [{route: [{destination: {host: queue}, weight: 80}, {destination: {host: next-queue}, weight: 20}]}]}}}]}}
+- {PUT: namespace, body: {Name: team, Description: with everything, Meta: {n: '1'}, Quotas: {KeyBytes: 100000, Instances: 10, Sessions: 5}, ACLs: {PolicyDefaults: [{Name: readers}]}}}
+- {PUT: namespace, body: {Name: gone}}
+- {PUT: 'kv/app/greeting?ns=gone', body: vale}
+- {DELETE: namespace/gone}
+- {PUT: 'kv/app/greeting?ns=team', body: salve}
+- {PUT: session/create, body: {Name: team-holder, Namespace: team, Node: outside, NodeChecks: []}}
+- {PUT: 'kv/app/lock?ns=team&acquire={team-holder}', body: held}
+- {PUT: 'acl/policy?ns=team', body: {Name: readers, Rules: 'key_prefix "app/" { policy = "read" }'}}
+- {PUT: 'acl/role?ns=team', body: {Name: members, Policies: [{Name: readers}]}}
+- {PUT: 'acl/token?ns=team', body: {Description: of the team, Roles: [{Name: members}]}}
+- {PUT: acl/policy, body: {Name: across, Rules: 'namespace_prefix "te" { service_prefix "" { policy = "read" } }'}}
+- {PUT: 'agent/service/register?ns=team', at: c1, body: {ID: web-1, Name: web, Port: 8081, Check: {CheckID: team-ttl, TTL: 876000h, Status: passing}}}
+- {PUT: 'config?ns=team', body: {Kind: service-defaults, Name: web, Protocol: grpc}}
+- {PUT: 'config?ns=team', body: {Kind: service-intentions, Name: web, Sources: [{Name: web, Namespace: default, Action: allow}]}}

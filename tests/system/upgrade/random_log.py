@@ -26,6 +26,7 @@ from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest
 from model.structs.intentions import IntentionMutation, IntentionRequest, SourceIntention
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.endpoints.discovery.registration import prepare_registration
+from tests.system.upgrade.releases import RELEASES
 
 LOGS = Path(__file__).with_name("logs")
 KEPT = 60
@@ -33,7 +34,7 @@ KEPT = 60
 NAMES = ("a", "B", "b", "c", "d")
 PROTOCOLS = ("", "tcp", "http", "http", "grpc")
 COMMANDS = 80
-VERSIONS = {"69b4e61": "1.14.0"} | dict.fromkeys(("e5ce09d", "331ffd0", "6da0f63", "dfc10b0", "e3535cd"), "1.16.4")
+VERSIONS = dict.fromkeys(RELEASES, "1.16.4") | {"69b4e61": "1.14.0"}
 """The version that the servers of each release report."""
 
 

@@ -30,7 +30,7 @@ _KINDS = (
     *("proxy-defaults", "mesh", "service-defaults", "service-resolver", "service-splitter", "service-router"),
     *("ingress-gateway", "terminating-gateway", "exported-services", "service-intentions"),
     *("jwt-provider", "api-gateway", "bound-api-gateway", "http-route", "tcp-route", "inline-certificate"),
-    *("file-system-certificate", "rate-limit"),
+    *("file-system-certificate", "rate-limit", "sameness-group", "workload-policy"),
 )
 _READS = (
     *("kv/?recurse", "kv/?keys&separator=/", "kv/app/bytes?raw", "catalog/nodes", "catalog/services", "session/list"),
@@ -41,11 +41,15 @@ _READS = (
     *("config-documents", "operator/features", "operator/retention", "kv-history/app/?recurse"),
     *("operator/autopilot/configuration", "catalog/nodes?filter=Meta.rack==r4", "health/service/api?passing"),
 )
+_IN_NAMESPACE = (
+    *("kv/app/greeting", "kv/app/lock", "session/list", "catalog/services", "health/service/web", "acl/tokens"),
+    *("acl/policies", "acl/roles", "config/service-defaults", "config/service-intentions", "discovery-chain/web"),
+)
 _STALE = ("kv/?recurse", "catalog/services", "health/state/any", "config/service-intentions", "acl/tokens", "query")
 _NAMED = (
     *("web.connect.consul SRV", "api.service.consul SRV", "primary.db.service.consul SRV", "outside.node.consul A"),
     *("web.ingress.consul A", "consul.service.consul A", "web.virtual.consul A", "api.virtual.consul A"),
-    "5.92.77.127.in-addr.arpa PTR",
+    *("5.92.77.127.in-addr.arpa PTR", "web.service.team.ns.consul SRV"),
 )
 
 
@@ -54,6 +58,9 @@ def questions(agents: dict[str, Agent]) -> Iterator[str]:
     first = agents["s1"]
     for path in (*_READS, *(f"config/{kind}" for kind in _KINDS)):
         yield f"s1 {path}"
+    for path in _IN_NAMESPACE:
+        yield f"s1 {path}?ns=team"
+    yield from ("s1 namespaces", "s3 kv/?recurse&ns=team&stale", "c1 agent/services?ns=team", "c1 agent/checks?ns=team")
     for service in ask(first, "GET", "catalog/services"):
         for family in ("health/service", "health/connect", "catalog/gateway-services", "discovery-chain"):
             yield f"s1 {family}/{service}"

@@ -15,7 +15,9 @@ from tests.system.upgrade.stored_data import NAMES, TOKEN, agent_of, answer, ask
 
 pytestmark = [pytest.mark.xdist_group("kept states")]  # They have the same addresses.
 
-RESTORED = re.compile(r"s1 (config|connect|acl|query|kv/app|catalog/node-services/outside|catalog/service/api)[^ ]*")
+RESTORED = re.compile(
+    r"s1 (config|namespaces|connect|acl|query|kv/app|catalog/node-services/outside|catalog/service/api)[^ ]*"
+)
 """Queries for data that is in a snapshot and does not depend on the cluster that restores it."""
 
 
