@@ -34,7 +34,7 @@ def build(directory: Path, pictures: Path | None = None) -> None:
         stage = Path(temporary)
         _collect_pages(stage / "docs", pictures)
         (stage / "zensical.toml").write_text(_complete_navigation((ROOT / "deploy/zensical.toml").read_text()))
-        command = [str(Path(sys.executable).with_name("zensical")), "build", "--strict"]
+        command = [sys.executable, "-m", "zensical", "build", "--strict"]
         result = subprocess.run(command, cwd=stage, capture_output=True, text=True, check=False)
         if result.returncode:
             raise SystemExit(f"the site has mistakes:\n{result.stdout}{result.stderr}")

@@ -23,7 +23,7 @@ from pathlib import Path
 from subprocess import CompletedProcess, Popen, TimeoutExpired
 from tempfile import TemporaryFile
 
-from tests.support.process import script_command
+from tests.support.tools import script_command
 
 STAND_IN = Path(__file__).with_name("stand_in.py")
 _turns = itertools.cycle((0, 1))

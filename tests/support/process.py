@@ -18,7 +18,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from eventloop import launcher
 from tests.support.waiting import until
 
 if TYPE_CHECKING:
@@ -29,14 +28,6 @@ LICTOR = str(Path(sys.executable).with_name("lictor"))
 _PORTS = (*range(12_000, 19_000), *range(22_000, 27_000), *range(27_100, 30_000))
 """Below the ports of outgoing connections and Kubernetes' node ports, and apart from the defaults of proxies."""
 _given: set[int] = set()
-
-
-def script_command(script: Path) -> tuple[str, ...]:
-    """Return the command for a script that imports the modules under test; its child processes inherit no path."""
-    code = (
-        f"import runpy, sys; sys.path.insert(0, {launcher.ROOT!r}); runpy.run_path(sys.argv.pop(1), {{}}, '__main__')"
-    )
-    return (sys.executable, "-P", "-c", code, str(script))
 
 
 def free_ports(count: int) -> list[int]:

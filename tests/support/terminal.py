@@ -5,29 +5,24 @@ import re
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from tests.support.tools import ROOT
 
+OWN_PROCESSES = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
+
 
 class Terminal:
     """A shell in a network of its own, or in that of the calling thread. It ends with the first failing command."""
 
-    def __init__(self, folder: Path, own_network: bool = True) -> None:
+    def __init__(self, folder: Path, own_network: bool = True, prefix: Sequence[str] = OWN_PROCESSES) -> None:
+        """`prefix` puts the shell into a process namespace, with which all that it has started ends."""
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         self._shell = subprocess.Popen(
-            [
-                "unshare",
-                *(["--net"] if own_network else []),
-                "--pid",
-                "--fork",
-                "--kill-child",
-                "--mount-proc",
-                "bash",
-                "-e",
-            ],
+            [*prefix, *(("unshare", "--net") if own_network else ()), "bash", "-e"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -36,7 +31,8 @@ class Terminal:
             env={"PATH": path, "HOME": str(folder), "LANG": "C.UTF-8"},
         )
         self._count = 0
-        self.type("ip link set lo up")
+        if own_network:
+            self.type("ip link set lo up")
 
     def type(self, commands: str) -> str:
         """Return the output of some commands."""

@@ -6,17 +6,29 @@ import functools
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from eventloop import launcher
 from tests.support.sandbox import is_sandboxed
 
 ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "tests" / "vectors"
 """What tests of several parts read: recorded bytes and snapshots of a real Consul."""
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "lictor")
+"""What runs keep for later ones."""
 is_quick = False
 """Whether the running test belongs to plain `./dev test`; `conftest.py` sets it."""
+
+
+def script_command(script: Path) -> tuple[str, ...]:
+    """Return the command for a script that imports the modules under test; its child processes inherit no path."""
+    code = (
+        f"import runpy, sys; sys.path.insert(0, {launcher.ROOT!r}); runpy.run_path(sys.argv.pop(1), {{}}, '__main__')"
+    )
+    return (sys.executable, "-P", "-c", code, str(script))
 
 
 def required() -> bool:

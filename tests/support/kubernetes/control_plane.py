@@ -56,6 +56,9 @@ def need_kubernetes() -> Path:
 class ControlPlane:
     """etcd, API server, controller manager and a kubelet; a context manager."""
 
+    api_flags: Sequence[str] = ("--endpoint-reconciler-type=none",)
+    container_logs = "run/*/*.log"
+
     def __init__(self, folder: Path, images: Mapping[str, Sequence[str]] | None, outside: str = "") -> None:
         """`images` maps prefixes of image names to the commands that they stand for; with None, no Pods run.
 
@@ -77,8 +80,7 @@ class ControlPlane:
             self.island = undo.enter_context(Island())
             self._make_network()
             self._start_api()
-            if self._images is not None:
-                self.start_kubelet()
+            self._start_nodes(undo)
             self._undo = undo.pop_all()
         return self
 
@@ -96,7 +98,7 @@ class ControlPlane:
                 stdout=output,
                 stderr=output,
                 cwd=self.folder,
-                env={**os.environ, **(environment or {})},
+                env={**os.environ, "GOGC": "400", **(environment or {})},  # Less CPU time for more memory.
             )
 
     def _stop(self) -> None:
@@ -188,7 +190,7 @@ class ControlPlane:
             f"--bind-address={HOST}",
             f"--advertise-address={HOST}",
             f"--secure-port={PORT}",
-            "--endpoint-reconciler-type=none",
+            *self.api_flags,
             f"--cert-dir={folder}/pki",
             f"--token-auth-file={folder}/tokens.csv",
             "--authorization-mode=RBAC",
@@ -207,6 +209,10 @@ class ControlPlane:
                 return bool(answer.status == 200)
 
         self.until(ready, "the API server is ready")
+
+    def _start_nodes(self, undo: contextlib.ExitStack) -> None:
+        if self._images is not None:
+            self.start_kubelet()
 
     def start_kubelet(self) -> None:
         """Run Pods."""
@@ -262,7 +268,7 @@ class ControlPlane:
     def logs(self, *names: str) -> str:
         """The end of the logs of processes and containers."""
         files = [self.folder / f"{name}.log" for name in names]
-        files += sorted((self.folder / "run").glob("*/*.log"))
+        files += sorted(self.folder.glob(self.container_logs))
         return "\n".join(f"--- {file}\n{file.read_text(errors='replace')[-3000:]}" for file in files if file.exists())
 
     def pod_log(self, name: str, container: str) -> str:

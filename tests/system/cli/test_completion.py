@@ -11,7 +11,8 @@ import pytest
 
 from agent.cli import completion
 from agent.cli.shell_completion import SCRIPTS
-from tests.support.process import Agent, dev_agent, script_command
+from tests.support.process import Agent, dev_agent
+from tests.support.tools import script_command
 
 HOSTILE = "app/t wo;$(touch owned)"
 

@@ -8,11 +8,25 @@ from pathlib import Path
 import pytest
 
 from deploy.wheel import build
+from tests.support.containers.enclosure import need_enclosure
 from tests.support.sandbox import run_outside
-from tests.support.tools import ROOT, lacking
+from tests.support.tools import ROOT, lacking, need_program
 
 RELEASE = Path(os.environ["LICTOR_RELEASE"]) if os.environ.get("LICTOR_RELEASE") else None
-"""The output of `./dev release`; without it, the tests build what they need, without Envoy and for one Python."""
+"""The output of `./dev release`; without it, the tests build what they need."""
+
+
+@pytest.fixture(scope="session")
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory with all packages, for tests in containers."""
+    need_enclosure()
+    need_program("podman")
+    if RELEASE:
+        return RELEASE
+    need_program("dpkg-deb")
+    folder = tmp_path_factory.mktemp("release") / "dist"
+    subprocess.run(["sh", "-c", './dev release "$0"', folder], cwd=ROOT, check=True)
+    return folder
 
 
 @pytest.fixture(scope="session")

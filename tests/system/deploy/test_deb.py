@@ -1,119 +1,136 @@
-"""The Debian package, installed, used and purged by dpkg on a throwaway copy of this machine's files."""
+"""The Debian packages are installed, used, upgraded and purged as "Installing" says.
 
-import os
-import subprocess
-import sys
-from pathlib import Path
+The machine is a container with a minimal Debian 12, its systemd, and no network. The user is not root, and has sudo.
+"""
 
 import pytest
 
-from deploy import deb
-from tests.support.terminal import code_blocks
-from tests.support.tools import lacking, need_program, need_root
-from tests.system.deploy.conftest import RELEASE
+from tests.support.containers.podman import make_debian, podman_shell
+from tests.support.terminal import code_blocks, type_until_seen
 
-pytestmark = pytest.mark.xdist_group("packages")
+pytestmark = [pytest.mark.xdist_group("packages"), pytest.mark.timeout(3600)]
 
-# Changes go to memory and there is no network: installation must work offline.
-ASIDE = """
-set -e
-ip link set lo up
-mount -t tmpfs tmpfs "$1"
-mkdir "$1/changes" "$1/work" "$1/root"
-mount -t overlay overlay -o "lowerdir=/,upperdir=$1/changes,workdir=$1/work" "$1/root"
-mount --rbind /proc "$1/root/proc"
-mount --rbind /dev "$1/root/dev"
-rm -rf "$1/root/etc/lictor.d" "$1/root/var/lib/lictor"  # Only from the copy: this machine may have run lictor.
-mkdir "$1/root/packages"
-mount --bind "$2" "$1/root/packages"  # They may be on another file system than the machine's root.
-exec chroot "$1/root" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive sh -ec "$3"
-"""
-LIFE = """
-cd /
-dpkg -i {packages}
-echo "== installed"
-md5sum --quiet --check /var/lib/dpkg/info/lictor.md5sums
-stat -c '%n %U:%G %a' /etc/lictor.d /etc/lictor.d/lictor.hcl /var/lib/lictor
-lictor validate /etc/lictor.d
-[ ! -e /usr/lib/lictor/bin/envoy ] || /usr/lib/lictor/bin/envoy --version
-man lictor kv | grep 'lictor kv put'
-unit=/usr/lib/systemd/system/lictor.service
-! command -v systemd-analyze >/dev/null || systemd-analyze verify --man=no $unit 2>&1 | grep lictor || true
-echo "== running"
-setpriv --reuid lictor --regid lictor --clear-groups lictor demo --once
-(cd /tmp && setpriv --reuid lictor --regid lictor --clear-groups timeout 120 bash -e <<'GUIDE'
-cd "$(mktemp -d)"
-{sleeping_service}
-kill $(jobs -p); wait
-GUIDE
-)
-echo 'server = true  bootstrap = true  bind_addr = "127.0.0.1"' > /etc/lictor.d/own.hcl
-setpriv --reuid lictor --regid lictor --clear-groups lictor agent -config-dir=/etc/lictor.d > /tmp/agent.log 2>&1 &
-agent=$!
-tries=0
-until lictor kv put greeting ave 2>/dev/null; do
-    tries=$((tries + 1))
-    if [ $tries -gt 200 ]; then cat /tmp/agent.log; exit 1; fi
-    sleep 0.2
-done
-lictor kv get greeting
-kill $agent; wait $agent
-echo "== again"
-echo '# mine' >> /etc/lictor.d/lictor.hcl
-dpkg -i {packages} </dev/null
-tail -n 1 /etc/lictor.d/lictor.hcl
-echo "== removed"
-dpkg -r {names}
-ls -A /usr/lib/lictor /var/lib/lictor/raft 2>&1 || true
-echo "== purged"
-dpkg -P lictor
-ls -d /etc/lictor.d /var/lib/lictor /usr/lib/lictor 2>&1 || true
-id lictor 2>&1 || true
-"""
+TOOLS = ("systemd-sysv", "systemd-resolved", "dbus", "polkitd", "sudo", "python3", "curl", "man-db")
+PAGE = "docs/installing.md"
+CALL = "curl -s -m 20 127.0.0.1:5000"
+REPORT = """service {
+  name = "report"
+  port = 8000
+  connect { sidecar_service {} }
+  on_demand { unit = "report.service", idle_after = "1s" }
+}"""
 
 
-@pytest.fixture(scope="module")
-def packages(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    """The packages of a release, or one for the Python of this machine only."""
-    need_program("dpkg-deb")
-    if RELEASE:
-        return sorted(RELEASE.glob("*.deb"), reverse=True)
-    installed: Path = request.getfixturevalue("installed")
-    (tree,) = installed.glob("lib/python*/site-packages")
-    python = f"{sys.version_info[0]}.{sys.version_info[1]}"
-    folder = tmp_path_factory.mktemp("deb")
-    made = deb.build_lictor([tree], folder, [python], "none")
-    assert deb.build_lictor([tree], folder / "again", [python], "none").read_bytes() == made.read_bytes()
-    return [made]
+@pytest.fixture
+def machine(release, tmp_path):
+    with podman_shell(tmp_path) as shell:
+        shell.type(f"mkdir /var/lib/root; tar -xf {make_debian('bookworm', *TOOLS)} -C /var/lib/root")
+        shell.type("ip link add eth0 up type veth; ip link set veth0 up; ip address add 10.0.0.1/24 dev eth0")
+        # Without the capability, systemd would leave out the restrictions of the units.
+        options = "--detach --name=machine --hostname=machine --network=host --dns=none --cap-add=SYS_ADMIN"
+        shell.type(f"cp -r {release} /var/lib/root/packages; podman run {options} --rootfs /var/lib/root /sbin/init")
+        shell.type("exec nsenter --all --target $(podman inspect -f '{{.State.Pid}}' machine) env -i bash -el")
+        type_until_seen(shell, "systemctl is-active multi-user.target | sed 's/^/=/'", "=active")
+        shell.type("useradd --create-home user; echo 'user ALL=NOPASSWD: ALL' >/etc/sudoers.d/user")
+        shell.type("exec setpriv --reuid user --regid user --init-groups --reset-env bash -e")
+        shell.type("cd /packages; trap 'sudo journalctl --no-pager --lines=25 --unit=lictor*' EXIT")
+        yield shell
 
 
-@pytest.mark.timeout(900)
-def test_the_package_installs_runs_and_purges_cleanly(packages: list[Path], tmp_path: Path) -> None:
-    need_root()
-    need_program("curl")
-    system = subprocess.run(["/usr/bin/python3", "-V"], capture_output=True, text=True, check=False).stdout.split()
-    if not system or system[1].split(".")[:2] != [str(part) for part in sys.version_info[:2]]:
-        lacking("needs the same version of Python in /usr/bin as the tests run with")
-    names = " ".join(path.name.partition("_")[0] for path in packages)
-    files = " ".join(f"/packages/{path.name}" for path in packages)
-    life = LIFE.format(packages=files, names=names, sleeping_service="".join(code_blocks("docs/on-demand.md", "sh")))
-    alone = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    done = subprocess.run(
-        [*alone, "sh", "-c", ASIDE, "sh", str(tmp_path), str(packages[0].parent), life],
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=500, check=False,
-    )  # fmt: skip
-    said = done.stdout
-    assert done.returncode == 0, said
-    _, installed, running, again, removed, purged = said.split("\n== ")
-    assert (
-        "/etc/lictor.d root:lictor 750\n/etc/lictor.d/lictor.hcl root:lictor 640\n/var/lib/lictor lictor:lictor 750"
-        in installed
-    )
-    assert "Configuration is valid!" in installed and "lictor kv put [options]" in installed
-    assert "lictor.service" not in installed, "systemd has something to say about the unit"
-    assert "Directory listing" in running and "a service is awake" in running
-    assert running.endswith("\nave")
-    assert again.endswith("\n# mine"), "the operator's configuration is kept"
-    assert "cannot access '/usr/lib/lictor'" in removed and "snapshots" in removed, "only a purge removes data"
-    assert purged.count("No such file") == 3 and "no such user" in purged
-    assert not os.path.exists("/usr/lib/lictor")
+def write(machine, path, text):
+    machine.type(f"sudo install -Dm644 /dev/stdin {path} <<'END'\n{text}\nEND")
+
+
+def edit(machine, command, text):
+    """Type a command that opens an editor, and there insert a text after the second line."""
+    machine.type(f"cat >~/text <<'END'\n{text}\nEND")
+    machine.type("""printf '#!/bin/sh\\nfor f; do :; done; sed -i "2r %s" "$f"' ~/text >~/edit; chmod +x ~/edit""")
+    machine.type(f"EDITOR=~/edit script --quiet --return --command '{command}' /dev/null </dev/null")
+
+
+def install(machine):
+    machine.type("sudo apt install ./lictor_*_amd64.deb </dev/null")
+    machine.type("sudo apt install ./lictor-envoy_*_amd64.deb </dev/null")
+    assert machine.type("sudo dpkg --verify lictor lictor-envoy").strip() == ""
+    owners = machine.type("sudo stat -c '%U:%G/%a' /etc/lictor.d /etc/lictor.d/lictor.hcl /var/lib/lictor")
+    assert owners.split() == ["root:lictor/750", "root:lictor/640", "lictor:lictor/750"]
+    assert "lictor kv put [options]" in machine.type("man lictor && man lictor kv")
+    assert "lictor" not in machine.type("systemd-analyze verify lictor.service lictor-envoy@web.service")
+    assert "inactive" in machine.type("! systemctl is-active lictor")
+
+
+def start_by_hand(machine):
+    machine.type("sudo cp /usr/share/doc/lictor/examples/single.hcl /etc/lictor.d/")
+    edit(machine, "sudoedit /etc/lictor.d/lictor.hcl", "enable_local_script_checks = true\nports { grpc = 8502 }")
+    machine.type("sudo systemctl enable --now lictor")
+    type_until_seen(machine, "lictor members", "alive")
+    type_until_seen(machine, "lictor kv put greeting ave", "Success")
+    type_until_seen(machine, "lictor check && echo all is well", "all is well")
+    machine.type("lictor top; lictor migrate check -back")
+    machine.type("sudo install -Dm644 /etc/lictor.d/lictor.hcl /etc/lictor.d/single.hcl -t /etc/consul.d")
+    machine.type("sudo lictor migrate check /etc/consul.d; sudo rm -r /etc/consul.d")
+
+
+def call_a_sleeping_service_through_envoys(machine):
+    (rule,) = code_blocks("docs/on-demand.md", "js")
+    write(machine, "/etc/polkit-1/rules.d/report.rules", rule)
+    write(machine, "/etc/systemd/system/report.service", "[Service]\nExecStart=python3 -m http.server 8000")
+    write(machine, "/etc/lictor.d/report.hcl", REPORT)
+    machine.type("sudo lictor validate /etc/lictor.d && sudo systemctl reload lictor; test $? = 0")
+    type_until_seen(machine, "lictor catalog services", "report-sidecar-proxy")
+    machine.type("lictor services register -name=shop -port=9000 -upstream=report:5000")
+    for name in ("report", "shop"):
+        machine.type("sudo lictor connect envoy -sidecar-for SERVICE_ID -systemd".replace("SERVICE_ID", name))
+    type_until_seen(machine, CALL, "Directory listing")
+    type_until_seen(machine, "systemctl is-active report", "inactive")
+    assert "Directory listing" in machine.type(CALL)
+    assert "shop → report" in machine.type("lictor explain shop report")
+
+
+def resolve_names(machine):
+    (settings,) = code_blocks(PAGE, "ini")
+    write(machine, "/etc/systemd/resolved.conf.d/consul.conf", settings)
+    machine.type("sudo systemctl restart systemd-resolved; lictor services register -name=web -address=192.0.2.7")
+    type_until_seen(machine, "getent hosts web.service.consul", "192.0.2.7")
+
+
+def upgrade(machine):
+    machine.type("(cd; lictor snapshot save before.snap); lictor operator raft list-peers")
+    process = "systemctl show --value --property=MainPID lictor"
+    machine.type(f"before=$({process}); sudo apt install ./lictor_*_amd64.deb --reinstall </dev/null")
+    type_until_seen(machine, f"{process} | grep -vxe 0 -e $before && lictor kv get greeting", "ave\n")
+    machine.type("lictor info | grep applied_index; sudo grep ^enable_local /etc/lictor.d/lictor.hcl")
+    type_until_seen(machine, CALL, "Directory listing")
+
+    edit(machine, "sudo -E systemctl edit lictor", "[Service]\nProtectHome=no")
+    assert "ProtectHome=no" in machine.type("sudo systemctl restart lictor; systemctl show -p ProtectHome lictor")
+    type_until_seen(machine, "lictor kv delete greeting", "Success")
+    assert machine.type("(cd; lictor snapshot restore before.snap); lictor kv get greeting").split()[-1] == "ave"
+    machine.type("sudo apt-mark hold lictor; sudo apt-mark unhold lictor")
+
+
+def uninstall(machine):
+    machine.type("lictor leave; sudo apt remove lictor --yes </dev/null")
+    machine.type("test ! -e /usr/lib/lictor; sudo test -d /var/lib/lictor/raft")
+    machine.type("sudo apt purge lictor --yes </dev/null")
+    machine.type("sudo rm -r /etc/systemd/system/lictor.service.d")  # The operator's own.
+    assert machine.type("sudo find /etc /usr /var/lib -name '*lictor*'; getent passwd lictor || true").strip() == ""
+
+
+def test_the_packages_run_a_mesh_under_systemd_and_leave_nothing_behind(machine):
+    install(machine)
+    start_by_hand(machine)
+    call_a_sleeping_service_through_envoys(machine)
+    resolve_names(machine)
+    upgrade(machine)
+    uninstall(machine)
+
+
+def test_cluster_init_starts_the_unit(machine):
+    machine.type("sudo apt install ./lictor_*_amd64.deb </dev/null")
+    machine.type("sudo lictor cluster init")
+    machine.type("systemctl is-active lictor; systemctl is-enabled lictor")
+    assert "alive" in machine.type("sudo lictor members")
+    assert "/ui/" in machine.type("sudo lictor ui")
+    machine.type("sudo systemctl restart lictor")
+    type_until_seen(machine, "sudo lictor kv put greeting ave", "Success")

@@ -1,54 +1,101 @@
-"""The image's support for HashiCorp's Helm chart: servers start with the chart's script and pass its probe."""
+"""The image is built and run as "Installing" says, and carries a mesh on a real Kubernetes node."""
 
-import json
-import os
-import signal
-import subprocess
-import time
-from pathlib import Path
+import re
+import shutil
 
-from tests.support.process import LICTOR, free_ports
-from tests.support.tools import ROOT, need_program
+import pytest
 
-PROBE = 'curl "http://127.0.0.1:$1/v1/status/leader" 2>/dev/null | grep -E \'".+"\''
+from tests.support.containers.podman import make_debian, podman_shell
+from tests.support.kubernetes.real_node import PAUSE, RealNode
+from tests.support.terminal import type_until_seen
+from tests.support.tools import ROOT
+from tests.system.kubernetes.installation import entry, manifests, rolled_out
+
+pytestmark = [pytest.mark.xdist_group("packages"), pytest.mark.timeout(3600)]
+
+IMAGE = "localhost/lictor:test"
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+SUITES = {"docker.io/library/debian:13-slim": "trixie"}
+"""The release of Debian that stands for a base image."""
+APPLICATION = """
+apiVersion: v1
+kind: Service
+metadata: {name: NAME}
+spec: {selector: {app: NAME}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: NAME}
+spec:
+  selector: {matchLabels: {app: NAME}}
+  template:
+    metadata: {labels: {app: NAME}}
+    spec:
+      containers: [{name: app, image: IMAGE, command: [python3, -m, http.server, "8080"]}]
+""".replace("IMAGE", IMAGE)
 
 
-def test_server_of_the_chart_becomes_ready(tmp_path: Path) -> None:
-    need_program("curl")
-    programs, config, data = (tmp_path / name for name in ("bin", "config", "data"))
-    for folder in (programs, config, data):
-        folder.mkdir()
-    consul = programs / "consul"
-    consul.symlink_to(LICTOR)
-    http, grpc, gossip, server = free_ports(4)
-    off = {"dns": -1, "serf_wan": -1, "grpc_tls": -1}
-    (config / "server.json").write_text(
-        json.dumps(
-            {
-                "bind_addr": "127.0.0.1",
-                "bootstrap_expect": 1,
-                "client_addr": "127.0.0.1",
-                "connect": {"enabled": True},
-                "limits": {"request_limits": {"mode": "disabled", "read_rate": -1, "write_rate": -1}},
-                "ports": {"grpc": grpc, "serf_lan": gossip, "http": http, "server": server, **off},
-                "retry_join": [f"127.0.0.1:{gossip}"],
-                "server": True,
-            }
-        )
-    )
-    (config / "acl-config.json").write_text('{"acl": {"enabled": true, "default_policy": "deny"}}')
-    (config / "central-config.json").write_text('{"enable_central_service_config": true}')
-    words = ["consul", "agent", "-advertise=127.0.0.1", f"-config-dir={config}", f"-data-dir={data}", "-server"]
-    environment = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}"}
-    with (tmp_path / "log").open("wb") as log:
-        process = subprocess.Popen([ROOT / "deploy/docker-entrypoint.sh", *words], env=environment, stdout=log)
-    try:
-        deadline = time.monotonic() + 60
-        while subprocess.run(["sh", "-ec", PROBE, "sh", str(http)], capture_output=True, check=False).returncode:
-            assert process.poll() is None, (tmp_path / "log").read_text()
-            assert time.monotonic() < deadline, (tmp_path / "log").read_text()
-            time.sleep(0.2)
-    finally:
-        process.send_signal(signal.SIGTERM)  # It reaches the agent: no shell stands in between.
-        code = process.wait(60)
-    assert code in (0, 1), (tmp_path / "log").read_text()
+@pytest.fixture(scope="module")
+def builder(release, tmp_path_factory):
+    """A shell that has built the image. It has the machine's network, because the build installs Debian's packages."""
+    folder = tmp_path_factory.mktemp("image")
+    shutil.copytree(release, folder / "checkout/dist")
+    shutil.copytree(ROOT / "deploy", folder / "checkout/deploy")
+    (base,) = re.findall(r"^ARG BASE=(.*)", (ROOT / "deploy/Containerfile").read_text(), re.MULTILINE)
+    with podman_shell(folder, own_network=False) as shell:
+        shell.type(f"podman import --change='ENV PATH={PATH}' {make_debian(SUITES[base])} {base}")
+        shell.type("cd checkout; podman build -t lictor -f deploy/Containerfile . </dev/null")
+        shell.type(f"""printf 'FROM {base}\\nCMD ["sleep", "infinity"]' | podman build -t {PAUSE} -""")
+        yield shell
+    shutil.rmtree(folder / "checkout")
+
+
+@pytest.fixture
+def kubernetes(builder, tmp_path):
+    archive = tmp_path / "images.tar"
+    node = RealNode(tmp_path, archive)
+    builder.type(f"podman tag lictor {IMAGE}; podman save --multi-image-archive --output={archive} {IMAGE} {PAUSE}")
+    with node:
+        archive.unlink()
+        yield node
+
+
+def test_the_image_runs_an_agent(builder):
+    builder.type("exec unshare --net bash -e\nip link set lo up")
+    builder.type("podman run --rm --network host lictor agent -dev &")
+    type_until_seen(builder, "lictor members", "alive")
+    builder.type("kill $!; wait $!")
+
+
+def test_on_a_real_node_pods_of_a_labelled_namespace_get_only_allowed_calls(kubernetes):
+    def call(source, target):
+        curl = ("curl", "--silent", "--max-time", "10", f"http://{target}")
+        return kubernetes.kubectl("exec", "-n", "store", f"deployment/{source}", "-c", "app", "--", *curl, check=False)
+
+    def is_denied(source, target):
+        return re.search(r"exit code 5[256]$", call(source, target))  # It connects, and the connection is closed.
+
+    def intend(action):
+        intention = {"destination": {"name": "web"}, "sources": [{"name": "shop", "action": action}]}
+        kubernetes.kubectl("apply", "-n", "store", "-f", "-", text=entry("ServiceIntentions", "web", intention))
+
+    kubernetes.apply(manifests(f"-image={IMAGE}", "-servers=1", "-controllers=1"))
+    rolled_out(kubernetes, "statefulset", "lictor-server", "lictor")
+    rolled_out(kubernetes, "deployment", "lictor-controller", "lictor")
+    kubernetes.kubectl("create", "namespace", "store")
+    kubernetes.kubectl("label", "namespace", "store", "consul.hashicorp.com/connect-inject=true")
+    for name in ("web", "shop"):
+        kubernetes.kubectl("apply", "-n", "store", "-f", "-", text=APPLICATION.replace("NAME", name))
+    for name in ("web", "shop"):
+        rolled_out(kubernetes, "deployment", name, "store")
+        kubernetes.until(lambda name=name: "Directory listing" in call(name, "127.0.0.1:8080"), f"{name} listens")
+
+    intend("allow")
+    kubernetes.until(lambda: "Directory listing" in call("shop", "web"), "shop calls web")
+    assert is_denied("web", "shop")
+    intend("deny")
+    kubernetes.until(lambda: is_denied("shop", "web"), "shop is denied")
+    for pod in kubernetes.get("pods", "--all-namespaces"):
+        containers = (*pod["status"].get("initContainerStatuses", ()), *pod["status"]["containerStatuses"])
+        assert all(container["containerID"].startswith("containerd://") for container in containers)
+        assert [container["name"] for container in containers if container["restartCount"]] == [], kubernetes.logs()

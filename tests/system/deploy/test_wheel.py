@@ -24,7 +24,7 @@ ELSEWHERE = {key: value for key, value in os.environ.items() if key not in ("PYT
 
 
 # Dependencies are fetched from a registry, which takes minutes on a busy machine.
-pytestmark = [pytest.mark.xdist_group("packages"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.xdist_group("wheel"), pytest.mark.timeout(900)]
 
 
 def test_the_same_tree_gives_the_same_bytes(built: tuple[Path, Path], tmp_path: Path) -> None:

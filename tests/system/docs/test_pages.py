@@ -47,7 +47,7 @@ READERS: tuple[tuple[Page, ...], ...] = (
         Page(
             "README.md",
             {
-                "./dev demo": Skip("has its own test"),
+                "./dev demo": Skip("is typed by .ci/run"),
                 "pipx install": _INSTALLATION,
                 "python3 -m venv": _INSTALLATION,
                 "lictor kv put": See('"Port":8000'),

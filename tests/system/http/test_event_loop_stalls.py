@@ -23,7 +23,8 @@ from model.methods import METHODS
 from model.structs.base import Query
 from rpc.pool import Pool
 from server.query.registry import READS
-from tests.support.process import Agent, script_command
+from tests.support.process import Agent
+from tests.support.tools import script_command
 from tests.system.http.large_state import archive
 from tests.system.http.stalling_agent import REPORTS, STALL
 

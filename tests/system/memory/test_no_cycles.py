@@ -26,7 +26,7 @@ from rpc.pool import Pool
 from tests.server.endpoints.grpc.channel import rpc_port_channel
 from tests.support.certificates import Authority
 from tests.support.netns import ports_of_its_own
-from tests.support.process import script_command
+from tests.support.tools import script_command
 from tests.system.http.bodies import BODIES
 from tests.system.memory.garbage_agent import GARBAGE
 from tests.system.namespaces import walk

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.consul.archives import extract
-from tests.support.tools import ROOT, lacking
+from tests.support.tools import CACHE, ROOT, lacking
 
 RELEASES = {
     "69b4e61": "0.1.0",
@@ -25,8 +25,7 @@ RELEASES = {
 }
 """Versions by commit, oldest first. When making a release, add it here and raise the version."""
 
-
-CACHE = Path.home() / ".cache/lictor/releases"
+TREES = CACHE / "releases"
 
 
 def program(tree: Path) -> tuple[str, ...]:
@@ -36,14 +35,14 @@ def program(tree: Path) -> tuple[str, ...]:
 
 def checkout(commit: str) -> Path:
     """The tree of a release, which is kept for the next time. Skips the test where the history does not have it."""
-    tree = CACHE / commit
+    tree = TREES / commit
     if tree.exists():
         return tree
     done = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         _explain(commit)
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=CACHE) as temporary:
+    TREES.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=TREES) as temporary:
         made = Path(temporary) / commit
         with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
             extract(archive, made)

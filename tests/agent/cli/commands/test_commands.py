@@ -21,7 +21,7 @@ ELSEWHERE = {
     "services balance": "tests/system/balancer/test_balancer.py",
     "explain": "tests/system/cli/mesh/test_explain.py",
     "debug": "tests/system/cli/test_debug.py",
-    "demo": "tests/system/cluster/test_demo.py",
+    "demo": "tests/system/deploy/test_installation.py",
     **dict.fromkeys(("limit", "top"), "tests/system/cluster/test_load.py"),
     **dict.fromkeys(
         ("kv history", "kv rollback", "operator retention get", "operator retention set"),

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 from tests.support.kubernetes.control_plane import ControlPlane
-from tests.support.tools import lacking
+from tests.support.tools import CACHE, lacking
 
 RELEASE = "1.6.3"
 CLASS = """
@@ -19,8 +18,7 @@ spec: {controllerName: lictor.io/gateways}
 
 def need_gateway_api(part: str = "definitions") -> Path:
     """The folder with the API's definitions and, if they were built, the suite; the test is skipped without `part`."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    found = cache / "lictor" / f"gateway-api-{RELEASE}"
+    found = CACHE / f"gateway-api-{RELEASE}"
     if not (found / part).exists():
         lacking(f"needs the Gateway API's {part}; tests/support/kubernetes/gateway_api/make gets it with Go")
     return found
