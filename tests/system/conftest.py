@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="package", autouse=True)
 def working_directory(tmp_path_factory):
     """An empty one, because Python lets the processes that tests start import from it."""
     with contextlib.chdir(tmp_path_factory.mktemp("cwd")):

@@ -2,7 +2,10 @@
 
 import pytest
 
+from tests.support.tools import ROOT
 
-@pytest.fixture(scope="module")
-def working_directory():
-    """The checkout, where the benchmarks find their load generators."""
+
+@pytest.fixture(autouse=True)
+def in_the_checkout(monkeypatch):
+    """There the benchmarks find their load generators."""
+    monkeypatch.chdir(ROOT)

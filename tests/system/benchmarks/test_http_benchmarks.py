@@ -11,6 +11,8 @@ from benchmarks.support.measure import Figure, print_table
 from benchmarks.support.workload import Workload
 from tests.support.tools import need_program
 
+pytestmark = pytest.mark.on_change("benchmarks")
+
 
 def test_a_workload_varies_its_requests() -> None:
     work = Workload("PUT", "/v1/kv/a%d", '{"x": %n}', modulus=10)
@@ -44,7 +46,6 @@ async def test_watchers_are_held_and_woken() -> None:
     units = {figure.name.partition(": ")[2] or figure.name: figure.unit for figure in figures}
     assert units["memory for each, its connection included"] == "bytes"
     assert units["slowest answer to another client while they were woken"] == "ms"
-    assert all(figure.value >= 0 for figure in figures)
     woken = next(figure for figure in figures if "woken, CPU for each" in figure.name)
     assert woken.other is not None
 

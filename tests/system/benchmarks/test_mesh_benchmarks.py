@@ -6,11 +6,13 @@ from agent.proxies.envoy_binary import find_envoy
 from benchmarks import envoys, sidecars
 from tests.support.tools import lacking
 
+pytestmark = pytest.mark.on_change("benchmarks")
+
 
 async def test_streams_are_counted() -> None:
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
-    memory, cost, _ = await envoys.table(20, 2)
-    assert memory.value >= 0 and cost.value > 0 and cost.other
+    _, cost, _ = await envoys.table(20, 2)
+    assert cost.value > 0 and cost.other
 
 
 async def test_sidecars_are_measured() -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.runner.retries import report_retry
 from tests.support.sandbox import run_outside
 from tests.support.tools import lacking, only_in_system_tests, required
 
@@ -50,6 +51,7 @@ def fetch(command: Sequence[str | Path], folder: Path, *, may_be_refused: bool =
             failure = done.stdout.strip()[-300:]
         if attempts == 0 or time.monotonic() + PAUSE >= deadline:
             break
+        report_retry([f"a download with {Path(command[0]).name}"], failure)
         time.sleep(PAUSE)
     lacking(f"needs its registry: {' '.join(map(str, command[:3]))}: {failure}")
 

@@ -19,6 +19,14 @@ from tests.support.runner.retries import report_retry
 from tests.system.clients.fetch import run
 from tests.system.clients.go_build import API_SUITE, build, copy_module
 
+pytestmark = [
+    pytest.mark.timeout(1500),
+    pytest.mark.xdist_group("go suites"),
+    pytest.mark.on_change("tests/system/clients/go_api_suite"),
+]
+on_api_change = pytest.mark.on_change("agent/http", "model/structs", "server/endpoints")
+"""Version 2 has nearly the same tests as version 1, and goes without this."""
+
 MODULE = "github.com/hashicorp/consul/api"
 PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
 """The packages with tests, and the minimum number of tests, so that none goes missing unnoticed."""
@@ -39,6 +47,8 @@ NOT_YET_WITH_NAMESPACES = {
     "TestAPI_ClientTxnWrite": "its last list of keys expects no Namespace, with the tag as without",
 }
 """The tests that fail with the tag of Consul Enterprise."""
+TIMED = {"TestAPI_LockOneShot", "TestAPI_SemaphoreOneShot"}
+"""These allow 250 ms for several requests, so they do not run while fifteen other agents start."""
 ENTERPRISE_CONSTANTS = 'package api\n\nconst defaultNamespace, defaultPartition = "default", "default"\n'
 """What the suite needs with that tag, and the public module lacks."""
 WITH_NAMESPACES = """#!/bin/sh
@@ -72,7 +82,7 @@ def make_files(folder: Path, command: Path) -> Path:
 def outcomes(binary: Path, here: Path, *options: str) -> tuple[dict[str, str], str]:
     """Run tests; return each one's outcome, and the output."""
     found = {"PATH": f"{here.parent / 'bin'}:{Path('/usr/bin')}:{Path('/bin')}", "TEST_LOGGING_ONLY_FAILED": "1"}
-    done = run([binary, "-test.v", *options], here, found, 600)
+    done = run([binary, "-test.v", "-test.timeout=590s", *options], here, found, 600)
     return {name: outcome for outcome, name in _OUTCOME.findall(done.stdout)}, done.stdout
 
 
@@ -81,29 +91,36 @@ def select(names: Collection[str]) -> str:
     return f"-test.run=^({'|'.join(sorted(names))})$"
 
 
-def check_suite(binary: Path, here: Path, known_failures: Collection[str], *options: str) -> set[str]:
+def explain(name: str, output: str) -> str:
+    """Return a test's own messages from the output of a run."""
+    parts = re.findall(rf"^=== \w+ +{name}\b(.*?)(?=^===|\Z)", output, re.MULTILINE | re.DOTALL)
+    return "\n".join(line for part in parts for line in part.splitlines() if line.startswith(" "))[:2000]
+
+
+def check_suite(binary: Path, here: Path, known_failures: Collection[str], names: Collection[str] = ()) -> set[str]:
     """Run a suite, and again what failed unexpectedly; check that only the known failures remain. Returns what ran."""
-    for at_once in (16, 2):  # On a busy machine, one test that checks too early may abort them all.
-        ended, said = outcomes(binary, here, f"-test.parallel={at_once}", "-test.timeout=590s", *options)
-        if "panic: " not in said:
-            break
-        report_retry([binary.name], said[said.index("panic: ") :][:3000])
+    listed = set(names or re.findall(r"^Test\w+$", outcomes(binary, here, "-test.list=.")[1], re.MULTILINE))
+    ended, said = outcomes(binary, here, select(listed - TIMED), "-test.parallel=16")
+    if "panic: " in said:  # On a busy machine, one test that checks too early may abort them all.
+        report_retry(["a whole Go suite"], said[said.index("panic: ") :][:3000])
+        ended, said = outcomes(binary, here, select(listed - TIMED), "-test.parallel=2")
+    timed, more = outcomes(binary, here, select(listed & TIMED), "-test.parallel=1")
+    ended, said = ended | timed, said + more
     assert "panic: " not in said, said[said.index("panic: ") :][:3000]
     again = {name for name, outcome in ended.items() if outcome == "FAIL" and name not in known_failures}
     for _ in range(3):  # An agent has two seconds to respond, which a busy machine may miss.
         if again:
-            (here / f"said{_}").write_text(said)
-            report_retry(again, str(here))
-            ended_again, said = outcomes(binary, here, select(again), "-test.parallel=1", "-test.timeout=590s")
-            again = {name for name, outcome in ended_again.items() if outcome == "FAIL"}
+            report_retry(again, "\n".join(explain(name, said) for name in sorted(again)))
+            ended_again, said = outcomes(binary, here, select(again), "-test.parallel=1")
+            again = {name for name in again if ended_again.get(name) != "PASS"}
     assert again == set(), said[-8000:]
     assert {name for name in known_failures if ended.get(name) == "PASS"} == set(), "these pass: they leave the list"
     return set(ended)
 
 
-@pytest.mark.timeout(1500)
-@pytest.mark.xdist_group("go suites")
-@pytest.mark.parametrize("package", PACKAGES)
+@pytest.mark.parametrize(
+    "package", [name if "/v2" in name else pytest.param(name, marks=on_api_change) for name in PACKAGES]
+)
 def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     binary = build(API_SUITE, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
     command = tmp_path / "bin" / "consul"
@@ -114,8 +131,7 @@ def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     assert len(ran) >= PACKAGES[package], sorted(ran)
 
 
-@pytest.mark.timeout(1500)
-@pytest.mark.xdist_group("go suites")
+@on_api_change
 def test_the_enterprise_suite_passes_with_namespaces(tmp_path: Path) -> None:
     """Runs only the tests that mention namespaces or partitions; the others expect what they do without the tag."""
     source = copy_module(API_SUITE, MODULE, tmp_path / "module")
@@ -128,6 +144,6 @@ def test_the_enterprise_suite_passes_with_namespaces(tmp_path: Path) -> None:
     wrapper.write_text(WITH_NAMESPACES)
     wrapper.chmod(0o755)
     with ports_of_its_own(), preloaded_command(command):
-        ran = check_suite(binary, make_files(tmp_path, command), NOT_YET_WITH_NAMESPACES, select(names))
+        ran = check_suite(binary, make_files(tmp_path, command), NOT_YET_WITH_NAMESPACES, names)
     assert "TestAPI_Namespaces" in ran
     assert ran == names

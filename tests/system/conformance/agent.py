@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import itertools
 import json
 import os
 import re
@@ -29,7 +30,10 @@ class Agent:
         self.command = command
         self._folder = tempfile.TemporaryDirectory(prefix="conformance-")
         self.root = Path(self._folder.name)
-        self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
+        # A port that the recording has as another number could not be told apart from that.
+        recording = json.dumps(scenario)
+        ports = (port for _ in itertools.count() for port in free_ports(1) if str(port) not in recording)
+        self.ports = dict(zip(PORTS, ports, strict=False))
         self.variables = {f"{name}_port": str(port) for name, port in self.ports.items()} | {"dir": str(self.root)}
         for name, text in (scenario.get("files") or {}).items():
             file = self.root / name

@@ -29,9 +29,7 @@ Result = tuple[str, Differences]
 """What a step is called, and how its answer differs."""
 
 
-def play(
-    scenario: dict[str, Any], command: list[str], again: bool = True
-) -> tuple[list[Answer | None], dict[str, int]]:
+def play(scenario: dict[str, Any], command: list[str]) -> tuple[list[Answer | None], dict[str, int]]:
     """Take a scenario's steps with a fresh agent; returns their answers and the agent's ports.
 
     Raises RuntimeError where the agent does not start.
@@ -47,12 +45,8 @@ def play(
             except Exception as error:  # The error becomes the step's result.
                 answers.append({"error": f"{type(error).__name__}: {error}"})
         return json.loads(json.dumps(answers).replace(str(agent.root), "<dir>")), agent.ports
-    except RuntimeError as error:
-        if not again or "in use" not in str(error):
-            raise
     finally:
         agent.stop()
-    return play(scenario, command, again=False)  # Another process took one of the ports.
 
 
 def check(path: Path, command: list[str]) -> list[Result]:

@@ -36,8 +36,7 @@ def test_family_is_no_worse_than_its_baseline(family: str, tmp_path: Path) -> No
     def play(part: list[str], again: bool = True) -> str:
         """Play some conversations in sequence; return the output of those that got worse.
 
-        Those are replayed once: an agent's ports are random, and one that the recording uses for something else, such
-        as 21000, cannot be told apart from it.
+        Those are replayed once: some steps allow a time, which a busy machine may miss.
         """
         folder = Path(tempfile.mkdtemp(dir=tmp_path))
         command = [sys.executable, "-m", "tests.system.conformance.replay", "--bin", str(folder / "lictor")]

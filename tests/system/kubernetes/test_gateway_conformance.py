@@ -1,4 +1,4 @@
-"""The Gateway API's own conformance suite against lictor in a real Kubernetes. It takes minutes, so it runs on demand.
+"""The Gateway API's own conformance suite against lictor in a real Kubernetes.
 
 docs/gateway-api-conformance/README.md has the steps, and explains the variables `LICTOR_GATEWAY_…`.
 """
@@ -16,11 +16,11 @@ from agent.config.version import VERSION
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.kubernetes.gateway_api import define, need_gateway_api
 from tests.support.process import LICTOR
+from tests.support.tools import ROOT, need_program
 from tests.system.kubernetes.installation import entry, manifests, rolled_out
 
-REPORTS = os.environ.get("LICTOR_GATEWAY_REPORT", "")
+REPORTS = ROOT / os.environ.get("LICTOR_GATEWAY_REPORT", "build/gateway-api-conformance")
 ONLY = os.environ.get("LICTOR_GATEWAY_TEST", "")
-PROGRAMS = os.environ.get("LICTOR_GATEWAY_PROGRAMS", "")
 EXPERIMENTAL = os.environ.get("LICTOR_GATEWAY_EXPERIMENTAL", "")
 # The suite writes no report without these two.
 URL = os.environ.get("LICTOR_GATEWAY_URL", "unpublished")
@@ -54,26 +54,21 @@ MESH_FEATURES = (
 """The features supported between services, which no cluster resource declares."""
 LABELS = ("consul.hashicorp.com/connect-inject=true", "consul.hashicorp.com/transparent-proxy=true")
 
-pytestmark = [
-    pytest.mark.xdist_group("kubernetes"),
-    pytest.mark.timeout(3600),
-    pytest.mark.skipif(not (REPORTS or ONLY), reason="takes minutes: LICTOR_GATEWAY_REPORT says where reports go"),
-]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(3600)]
 
 
 @pytest.fixture
 def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """Kubernetes with lictor and the Gateway API."""
-    assert PROGRAMS, "LICTOR_GATEWAY_PROGRAMS must name the folder with the programs of the suite's images"
     images = {
         "lictor": [LICTOR],
         "registry.k8s.io/gateway-api/echo-basic": [str(need_gateway_api("suite") / "echo")],
-        "registry.k8s.io/gateway-api/echo-advanced": ["sh", "-c", ECHO_ADVANCED, PROGRAMS],
-        "registry.k8s.io/coredns": [f"{PROGRAMS}/coredns"],
+        "registry.k8s.io/gateway-api/echo-advanced": ["sh", "-c", ECHO_ADVANCED, str(need_gateway_api() / "advanced")],
+        "registry.k8s.io/coredns": [need_program("coredns")],
     }
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         found.apply(manifests("-servers=1", "-controllers=1", "-gateways"))
-        define(found, Path(EXPERIMENTAL) if EXPERIMENTAL else None)
+        define(found, ROOT / EXPERIMENTAL if EXPERIMENTAL else None)
         rolled_out(found, "statefulset", "lictor-server", "lictor")
         rolled_out(found, "deployment", "lictor-controller", "lictor")
         # The GatewayClass lists the features to test.
@@ -98,7 +93,8 @@ def conform(kubernetes: ControlPlane, folder: Path, mode: str, profiles: str, *m
         *more,
     ]
     report = f"{'experimental' if EXPERIMENTAL else 'standard'}-{VERSION}-{mode}-report.yaml"
-    words += [f"-run-test={ONLY}"] if ONLY else [f"-report-output={Path(REPORTS).resolve() / report}"]
+    words += [f"-run-test={ONLY}"] if ONLY else [f"-report-output={REPORTS / report}"]
+    REPORTS.mkdir(parents=True, exist_ok=True)
     log = folder / "suite.log"
     with kubernetes.island.inside(), log.open("w") as output:
         environment = {**os.environ, "KUBECONFIG": str(kubernetes.kubeconfig)}
@@ -116,6 +112,8 @@ def test_gateways_conform(kubernetes: ControlPlane, tmp_path: Path) -> None:
 
 
 def test_the_mesh_conforms(kubernetes: ControlPlane, tmp_path: Path) -> None:
+    if not (need_gateway_api() / "advanced").exists():
+        pytest.skip("needs Istio's test application, which tests/support/kubernetes/gateway_api/make could not build")
     every = {"name": "*", "namespace": "*"}
     everybody = {"destination": every, "sources": [{**every, "action": "allow"}]}
     kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ServiceIntentions", "everybody", everybody))

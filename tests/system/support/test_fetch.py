@@ -8,6 +8,8 @@ import pytest
 
 from tests.system.clients import fetch
 
+pytestmark = pytest.mark.filterwarnings("ignore::tests.support.runner.retries.Retry")
+
 
 @pytest.mark.parametrize(
     ("status", "may_be_refused", "outcome"),

@@ -23,7 +23,7 @@ from tests.system.upgrade.mesh import Mesh, mesh
 from tests.system.upgrade.namespaces import LAST_WITHOUT_NAMESPACES, check_namespace, check_refusal, create_namespace
 from tests.system.upgrade.releases import RELEASES, checkout, program
 
-*EARLIER, LATEST = RELEASES
+OLDEST, *_, LATEST = RELEASES
 NEXT = "99.0.0"
 TOKEN = "b1d5a7a0-3f5e-4c8e-9a53-0d1c2b3a4f5e"
 SECURED = {
@@ -131,14 +131,22 @@ def begin_to_use_namespaces(servers: list[Agent], host: Agent, client: Agent, se
     return load
 
 
-@pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke), "this"])
+def choose_marks(commit: str) -> list[pytest.MarkDecorator]:
+    if commit == LATEST:
+        return [pytest.mark.smoke]
+    return [] if commit == OLDEST or RELEASES[commit] == LAST_WITHOUT_NAMESPACES else [pytest.mark.extended]
+
+
+@pytest.mark.parametrize(
+    "release", [*(pytest.param(commit, marks=choose_marks(commit)) for commit in RELEASES), "this"]
+)
 def test_a_cluster_keeps_working_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if release == "this":
-        old, new = program(ROOT), program(next_version(tmp_path / "next"))
+        old, new = Agent.program, program(next_version(tmp_path / "next"))
     else:
-        old, new = program(checkout(release)), program(ROOT)
+        old, new = program(checkout(release)), Agent.program
     authority = Authority(tmp_path / "tls")
     with three_servers(tmp_path, 74, program=old, **SECURED, tls=tls(authority, "server")) as servers:
         ports = {name: servers[0].ports[name] for name in ("serf_lan", "server")}

@@ -57,8 +57,8 @@ class Player:
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
 
-    def play(self, path: Path, again: bool = True) -> Report:
-        """Play one scenario, and retry once if another program took one of its ports."""
+    def play(self, path: Path) -> Report:
+        """Play one scenario."""
         scenario = json.loads(path.read_text())
         if scenario.get("apart") and APART not in os.environ:
             return self._play_apart(path)
@@ -66,20 +66,15 @@ class Player:
         try:
             mesh = Mesh(scenario, self._options.bin, self._options.envoy)
         except Exception as error:  # The error fails all steps; other scenarios continue.
-            if again and "in use" in str(error):
-                return self.play(path, again=False)
             steps = [step for step in scenario["steps"] if "seen" in step]
             return Report([(title(step), "nothing to test" if i else str(error)) for i, step in enumerate(steps)])
         try:
             report = self._take_steps(mesh, scenario["steps"], path)
             failed = report.passed < len(report.steps)
-            again = again and failed and any("in use" in log for log in mesh.logs(10_000).values())
             if self._options.v and failed:
                 report.logs = {name: log.strip() for name, log in mesh.logs(2000).items()}
         finally:
             mesh.end()
-        if again:
-            return self.play(path, again=False)
         if self._options.record:
             path.write_text(spelled(scenario))
         report.took = time.monotonic() - begun

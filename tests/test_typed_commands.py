@@ -1,0 +1,38 @@
+"""Each command in the README and in "Installing" stands, word for word, in a test that types it."""
+
+import ast
+import re
+
+from tests.support.terminal import code_blocks
+from tests.support.tools import ROOT
+
+PAGES = ("README.md", "docs/installing.md")
+TYPISTS = ("conftest", "test_deb", "test_image", "test_installation")
+"""The modules in `tests/system/deploy` that type them; `.ci/run` has those that run tests themselves."""
+ON_ANOTHER_SYSTEM = {
+    "vagrant up": "needs a hypervisor; test_vagrantfile.py runs the commands of its machines",
+}
+NO_COMMANDS = {"python3 (<< 3.15)", "stream reset"}
+_COMMAND = re.compile(r"(?:[a-z./][\w./-]*) (?![={]).*")
+
+
+def list_commands(page):
+    """The lines of a page's shell blocks, and the commands in its text."""
+    text = (ROOT / page).read_text()
+    for block in re.findall(r"```(?:sh|console)\n(.*?)```", text, re.DOTALL):
+        yield from (re.sub(r"^ *(host\d\$ )?| +# .*", "", line) for line in block.strip().splitlines())
+    yield from filter(_COMMAND.fullmatch, re.findall(r"`([^`\n]+)`", text))
+
+
+def list_strings(module):
+    tree = ast.parse((ROOT / f"tests/system/deploy/{module}.py").read_text())
+    docstrings = {node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+    return [str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant) and node not in docstrings]
+
+
+def test_only_commands_for_another_system_are_not_typed():
+    typed = [text for module in TYPISTS for text in list_strings(module)]
+    typed += [line.partition("#")[0] for line in (ROOT / ".ci/run").read_text().splitlines()]
+    typed += code_blocks("docs/cluster.md", "console")[:1]  # By test_invitations.py, on four hosts.
+    commands = {command.removesuffix(" [DIRECTORY]") for page in PAGES for command in list_commands(page)} - NO_COMMANDS
+    assert {command for command in commands if not any(command in text for text in typed)} == set(ON_ANOTHER_SYSTEM)
