@@ -5,6 +5,7 @@ import asyncio
 import contextlib
 import errno
 import gzip
+import re
 import socket
 import ssl
 import threading
@@ -480,7 +481,10 @@ def test_no_other_http_client_is_used() -> None:
     packages = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["root_packages"]
     found = set()
     for path in (path for folder in packages for path in (ROOT / folder).rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
+        text = path.read_text()
+        if not re.search(r"(?<![\w.])http\b|urllib|ClientSession", text):
+            continue  # Parsing all files takes seconds.
+        for node in ast.walk(ast.parse(text)):
             names = [one.name for one in node.names] if isinstance(node, ast.Import) else []
             if isinstance(node, ast.ImportFrom):
                 names = [f"{node.module}.{one.name}" for one in node.names]

@@ -23,8 +23,7 @@ from server.state.store import Store
 from tests.system.upgrade.random_log import LOGS, VERSIONS, random_log, replayed
 from tests.system.upgrade.replay import replay
 
-pytestmark = pytest.mark.smoke
-
+*EARLIER, LATEST = VERSIONS
 OLDER = os.environ.get("LICTOR_UPGRADE_FROM", "")
 
 
@@ -49,7 +48,7 @@ def check(log: list[bytes], refused: list[int], state: bytes) -> None:
     assert list(rows(state_now)) == list(rows(state))
 
 
-@pytest.mark.parametrize("release", VERSIONS)
+@pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke)])
 def test_logs_of_releases_replay_to_the_same_state(release: str) -> None:
     kept = msgpack.unpackb(gzip.decompress((LOGS / f"{release}.msgpack.gz").read_bytes()))
     assert any(refused for _, refused, _ in kept)

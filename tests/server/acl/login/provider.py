@@ -45,7 +45,7 @@ class Provider(ThreadingHTTPServer):
         self.end_session: str | None = f"https://127.0.0.1:{self.server_port}/logout"
         """Only advertised: nothing speaks TLS there."""
         self.assertions: list[dict[str, Any]] = []
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
     def config(self, *redirects: str, **more: Any) -> dict[str, Any]:
         """Settings of an auth method that trusts this provider."""

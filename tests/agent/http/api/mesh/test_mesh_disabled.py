@@ -50,7 +50,7 @@ class _Backend(http.server.BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def backend() -> Iterator[int]:
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), _Backend)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     yield server.server_address[1]
     server.shutdown()
 
