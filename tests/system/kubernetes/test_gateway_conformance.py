@@ -6,7 +6,9 @@ docs/gateway-api-conformance/README.md has the steps, and explains the variables
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -58,13 +60,20 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(3600)]
 
 
 @pytest.fixture
-def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+def coredns() -> Iterator[str]:
+    """A copy of the program, because its Pod mounts a volume over root's home."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        yield shutil.copy(need_program("coredns"), folder)
+
+
+@pytest.fixture
+def kubernetes(coredns: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """Kubernetes with lictor and the Gateway API."""
     images = {
         "lictor": [LICTOR],
         "registry.k8s.io/gateway-api/echo-basic": [str(need_gateway_api("suite") / "echo")],
         "registry.k8s.io/gateway-api/echo-advanced": ["sh", "-c", ECHO_ADVANCED, str(need_gateway_api() / "advanced")],
-        "registry.k8s.io/coredns": [need_program("coredns")],
+        "registry.k8s.io/coredns": [coredns],
     }
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         found.apply(manifests("-servers=1", "-controllers=1", "-gateways"))
