@@ -166,6 +166,14 @@ class ClusterNames(Names):
         service = follow_aliases(service, self._services) if service is not None and self._replaced else service
         return [port.port for port in service.spec.ports if port.protocol == "TCP"] if service is not None else []
 
+    def default_port_aliases(self, namespace: str, name: str) -> list[str]:
+        """Return the named ports of a Kubernetes Service with the target and the protocol of its default one."""
+        service, named = self._services.get((namespace, name)), self._mesh_services.ports((namespace, name))
+        ports = [port for port in service.spec.ports if port.protocol == "TCP"] if service is not None else []
+        targets = {port.name: (port.target_port or port.port, port_protocol(port)) for port in ports}
+        default = next((target for port, target in targets.items() if port not in named), None)
+        return [port for port, target in targets.items() if port in named and target == default]
+
     def services(self, namespace: str) -> list[tuple[str, str]]:
         """Return the Services with a selector and with Pods in the mesh, in a namespace or in all for ""."""
         groups = [self._selectable.get(namespace, [])] if namespace else self._selectable.values()

@@ -42,11 +42,8 @@ from kubernetes_controller.pods.workloads import PodTemplates
 from kubernetes_controller.services.knative import is_exposed_route
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.unproxied_pods import UnproxiedPods
-from mesh.documents import smi
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
-from mesh.documents.istio import plugins, security, telemetry
-from mesh.documents.linkerd import authorizations
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.namespaces import label_of
 from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
@@ -61,10 +58,6 @@ log = logging.getLogger("lictor.kubernetes")
 
 GATEWAY_API = "gateway.networking.k8s.io"
 CHANNEL = f"{GATEWAY_API}/channel"
-_POLICY_GROUPS = tuple(
-    f"{group}/" for group in (security.GROUP, smi.ACCESS, authorizations.GROUP, telemetry.GROUP, plugins.GROUP)
-)
-"""The groups of documents that refer to Pods and accounts."""
 DEBOUNCE = 0.05
 """Seconds to wait after a change for further changes."""
 RESYNC_INTERVAL = 60.0
@@ -138,7 +131,7 @@ class ConfigEntrySync:
         self._grants = grants
         self._has_accounts = has_accounts
         self._templates = PodTemplates(self._pods_changed)
-        self._has_policies = False
+        self._depends_on_pods = False
         self._withdrawn: dict[Reference, tuple[Any, Problem]] = {}
         """Documents that are not submitted while they have this spec, and why."""
         self._changed = asyncio.Event()
@@ -182,7 +175,7 @@ class ConfigEntrySync:
             self._changed.set()
 
     def _pods_changed(self) -> None:
-        if self._has_policies:
+        if self._depends_on_pods:
             self._changed.set()
 
     async def run(self) -> None:
@@ -262,8 +255,9 @@ class ConfigEntrySync:
         self._deleted = {key: item for key, item in self._deleted.items() if now < item[0] + DELETED_GRACE_PERIOD}
         deleted = [service for _, service in self._deleted.values()]
         present = list(self._documents)
-        self._has_policies = any(item.api_version.startswith(_POLICY_GROUPS) for _, item in present)
-        pods = list(self._templates) if self._has_policies else []
+        # Policies select Pods, and routes may be for the callers in a namespace. Only Consul's documents do neither.
+        self._depends_on_pods = any(not item.api_version.startswith(f"{GROUP}/") for _, item in present)
+        pods = list(self._templates) if self._depends_on_pods else []
         cluster = Cluster(
             self._services,
             self._mesh_services,

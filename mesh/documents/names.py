@@ -155,6 +155,10 @@ class Names:
         """Return the TCP ports of a Kubernetes Service; none when they are unknown."""
         return ()
 
+    def default_port_aliases(self, namespace: str, name: str) -> Sequence[str]:
+        """Return the named ports of a Kubernetes Service with the target and the protocol of its default one."""
+        return ()
+
     def services(self, namespace: str) -> Sequence[tuple[str, str]]:
         """Return the namespaces and names of the mesh's Kubernetes Services in a namespace, or in all for ""."""
         return ()

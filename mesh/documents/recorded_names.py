@@ -29,6 +29,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "targeted": Selection,
     "callers": Callers,
     "port_numbers": list[int],
+    "default_port_aliases": list[str],
     "services": list[tuple[str, str]],
     "is_opaque": bool,
     "served_ports": list[tuple[str, Port]],
@@ -135,6 +136,9 @@ class _QueriedNames(Names):
 
     def port_numbers(self, namespace: str, name: str) -> Sequence[int]:
         return list(self._query("port_numbers", namespace, name) or ())
+
+    def default_port_aliases(self, namespace: str, name: str) -> Sequence[str]:
+        return list(self._query("default_port_aliases", namespace, name) or ())
 
     def services(self, namespace: str) -> Sequence[tuple[str, str]]:
         return list(self._query("services", namespace) or ())

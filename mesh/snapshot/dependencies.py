@@ -26,6 +26,7 @@ from mesh.snapshot.endpoints import (
     has_failed,
     is_ip_address,
     named_ports,
+    pod_ports,
     wake_timeout,
 )
 from mesh.snapshot.parts import Endpoint, Leaf, Module, TrustBundle
@@ -331,6 +332,8 @@ class Instances(Part, frozen=True):
     given: tuple[str, ...] = ()
     ports: tuple[tuple[str, int], ...] = ()
     direct_ports: tuple[tuple[str, int], ...] = ()
+    pod_ports: frozenset[int] = frozenset()
+    """The numbers of all ports at the instances, if those are Pods."""
     default_port: int = 0
     """The number of the default port at a Kubernetes Service's address; 0 if it is unknown."""
     outside: tuple[Endpoint, ...] = ()
@@ -402,6 +405,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             given=tuple(sorted(assigned)),
             ports=named_ports(services),
             direct_ports=direct_ports(services),
+            pod_ports=pod_ports(services),
             default_port=next(
                 (tag.port for item in services if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0
             ),

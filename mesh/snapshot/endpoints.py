@@ -9,7 +9,7 @@ import ipaddress
 from collections.abc import Iterable, Sequence
 
 from mesh import naming
-from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, POD_UID, WORKLOAD, metadata_key
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import WITHDRAWN
 from mesh.services.unproxied_pods import is_unproxied
@@ -120,6 +120,18 @@ def direct_ports(services: Iterable[NodeService]) -> tuple[tuple[str, int], ...]
     """Like `named_ports`, with the instances' own port numbers."""
     ports = {(port.name.lower(), port.port) for item in services for port in served_ports(item) if not port.default}
     return tuple(sorted(port for port in ports if 0 < port[1] <= MAX_PORT))
+
+
+def pod_ports(services: Iterable[NodeService]) -> frozenset[int]:
+    """Return the ports to which proxies lead; none unless all are those of Pods."""
+    numbers: set[int] = set()
+    for service in services:
+        if POD_UID not in (service.meta or ()):
+            return frozenset()
+        numbers.add(service.proxy.local_service_port)
+        for port in service.proxy.local_service_ports or ():
+            numbers.add(port.port)
+    return frozenset(numbers - {0})
 
 
 def virtual_port(service: NodeService, port: ServicePort) -> int:

@@ -242,7 +242,7 @@ class _TransparentListener:
         instances have the address of its Service, which leads to that part only. Other namespaces cannot contest
         an address of the proxy's own.
         """
-        result = {service: self._instances(service) for service in candidates}
+        result = _with_one_service_per_pod({service: self._instances(service) for service in candidates})
         # Others may exist in configuration only.
         manual = {
             service: self._manual_addresses(service) for service, instances in result.items() if not instances.virtual
@@ -285,6 +285,25 @@ class _TransparentListener:
         if chain is None or not chain.manual_virtual_ips:
             return ()
         return tuple(sorted({*(chain.auto_virtual_ips or ()), *chain.manual_virtual_ips}))
+
+
+def _with_one_service_per_pod(services: dict[_VirtualService, Instances]) -> dict[_VirtualService, Instances]:
+    """Leave the address of a Pod with several services to one that has all ports of the others.
+
+    Without such a service the address stays contested, since a call to an unknown port would reach the default one.
+    """
+    result = dict(services)
+    covered: dict[tuple[str, str, str], frozenset[int]] = {}
+    of_pods = [item for item in services.items() if item[1].direct and item[1].pod_ports]
+    for service, instances in sorted(of_pods, key=lambda item: -len(item[1].pod_ports)):
+        direct = []
+        for address in instances.direct:
+            pod = service.peer, service.namespace, address
+            if not instances.pod_ports.issubset(covered.get(pod, ())):
+                covered[pod] = instances.pod_ports
+                direct.append(address)
+        result[service] = msgspec.structs.replace(instances, direct=tuple(direct))
+    return result
 
 
 def _virtual_service(upstream: Upstream) -> _VirtualService:

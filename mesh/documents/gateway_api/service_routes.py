@@ -5,7 +5,7 @@ applies to the services of that namespace: it becomes a router of their own, and
 alone.
 """
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
 from mesh.chains import L7_PROTOCOLS
@@ -32,6 +32,8 @@ class ServiceParent(NamedTuple):
     is_foreign: bool
     is_linkerds: bool = False
     """Whether the reference has Linkerd's name for the core group."""
+    aliases: tuple[str, ...] = ()
+    """Without a `port`, the named ones that lead where the default one does."""
 
 
 def read_service_parent(draft: Draft, reference: Fields, group: str, namespace: str, name: str) -> ServiceParent:
@@ -49,7 +51,8 @@ def read_service_parent(draft: Draft, reference: Fields, group: str, namespace: 
     is_foreign = namespace != reference.document.reference.namespace
     if is_foreign and not draft.names.in_kubernetes:
         raise reference.refuse("namespace", "has no counterpart other than the route's own, except in Kubernetes")
-    return ServiceParent(service, port, is_foreign, group == "core")
+    aliases = draft.names.default_port_aliases(namespace, name) if port is None else ()
+    return ServiceParent(service, port, is_foreign, group == "core", tuple(aliases))
 
 
 def _is_missing(draft: Draft, namespace: str, name: str) -> bool:
@@ -63,11 +66,12 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
     """Add the routes for calls to some Services."""
     is_grpc, own_namespace = document.reference.kind == "GRPCRoute", document.reference.namespace
     spec.ignore("hostnames")  # Calls to the service itself already match its name.
+    parent_port = next((item.port.name for item in parents if item.port is not None), "")
+    parents = parents if is_grpc else [item for parent in parents for item in _with_aliases(draft, parent)]
     own_ports = {(item.service, item.port.name if item.port else "") for item in parents if not item.is_foreign}
     foreign, missing = set[str](), set[str]()
     named = {item.service: item.port.named for item in parents if item.port is not None and not item.port.name}
     """The named ports of each service whose default port is the parent."""
-    parent_port = next((item.port.name for item in parents if item.port is not None), "")
 
     def resolve_backend(reference: Fields) -> Place:
         is_foreign = reference.peek("namespace") not in (None, own_namespace)
@@ -104,6 +108,14 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
         layers = [settings, *filter(None, [inherited])] if is_linkerds or inherited is not None else None
         own = [tuple(_for_parent(route, parent, layers) for route in group) for group in groups]
         draft.add_routes(document, service, own, parent.port)
+
+
+def _with_aliases(draft: Draft, parent: ServiceParent) -> Iterator[ServiceParent]:
+    """Yield a parent, and those of its aliases to which no document or entry gives another protocol."""
+    yield parent
+    for alias in parent.aliases:
+        if draft.protocol(parent.service, alias) == draft.protocol(parent.service):
+            yield parent._replace(port=Port(alias), aliases=())
 
 
 def _without_missing(route: Route, missing: Container[str]) -> Route:

@@ -7,6 +7,7 @@ import yaml
 from kubernetes_controller.documents.offline import survey
 from mesh.policies.selection import Workload, outbound_policy, select
 from model.go.json import to_json
+from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 
 _GROUPS = {"ServiceProfile": "linkerd.io", "HTTPRoute": "policy.linkerd.io", "TCPRoute": "gateway.networking.k8s.io"}
 
@@ -221,3 +222,30 @@ def test_an_egress_network_that_denies_closes_the_way_out_of_its_namespace_or_of
     assert modes("shop/all", "Deny") == modes("shop/all", "Dney") == ["registry-only", ""]
     assert modes("linkerd-egress/all", "Deny") == ["registry-only"] * 2
     assert modes("shop/all", "Allow") == ["", ""]
+
+
+def test_a_route_without_a_port_is_also_for_those_with_the_default_ports_target() -> None:
+    ports = """[{name: http, port: 80, targetPort: 8080}, {name: http-alt, port: 8080}, {name: http-admin, port: 81},
+        {name: tcp, port: 82, targetPort: 8080}, {name: http-other, port: 83, targetPort: 8080}]"""
+    rule = "{backendRefs: [{name: next, port: 80}]}"
+    found = compiled(
+        document("Service", "shop/web", f"{{selector: {{app: web}}, ports: {ports}}}"),
+        service("shop/next"),
+        defaults("shop/web", "{ports: [{name: http-other, protocol: tcp}]}"),
+        document(
+            "HTTPRoute", "shop/web", f'{{parentRefs: [{{group: "", kind: Service, name: web}}], rules: [{rule}]}}'
+        ),
+    )
+    assert routes(found["service-router shop/web"]) == [("", "next", ""), ("http-alt", "next", "")]
+
+
+async def test_a_consumers_route_is_also_for_pods_without_a_service() -> None:
+    cluster = SimulatedCluster(is_mirrored=True)
+    cluster.add_service("shop/web")
+    cluster.apply("ServiceDefaults", "shop/web", "protocol: http")
+    web = {"group": "", "kind": "Service", "name": "web", "namespace": "shop", "port": 8080}
+    cluster.apply("HTTPRoute", "team/web", {"parentRefs": [web], "rules": [{"backendRefs": [web]}]})
+    cluster.add_pod("team/job")
+    await cluster.sync()
+    routers = cluster.servers.entries["service-defaults", "job", "team"].upstream_config.routers
+    assert list(routers.values()) == ["web.shop.team.consumer"]

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from mesh.intentions import decide
+from mesh.services.labels import POD_UID
 from mesh.snapshot.dependencies import Endpoints, Intentions
 from mesh.snapshot.draft import Draft, Registration
 from mesh.snapshot.parts import Endpoint, HttpProxy, Snapshot, TcpProxy, port_protocol
@@ -384,6 +385,28 @@ async def test_service_defaults_can_enable_direct_dialing(world: World) -> None:
     assert "10.0.0.3" not in await addresses()
     await world.write(Kind="service-defaults", Name="db", TransparentProxy={"DialedDirectly": True})
     assert "10.0.0.3" in await addresses()
+
+
+@pytest.mark.parametrize(
+    ("ports", "meta", "called"),
+    [
+        ({"a": [80], "b": [80]}, {POD_UID: "1"}, {"a"}),
+        ({"a": [81], "b": [80, 81]}, {POD_UID: "1"}, {"b"}),
+        ({"a": [80], "b": [81], "c": [80]}, {POD_UID: "1"}, set()),
+        ({"a": [80], "b": [80]}, {}, set()),
+    ],
+)
+async def test_a_pods_address_leads_to_the_service_that_has_all_its_ports(world, ports, meta, called):
+    await world.write(Kind="proxy-defaults", Name="global", TransparentProxy={"DialedDirectly": True})
+    for name, numbers in ports.items():
+        named = [{"Name": f"p{number}", "Port": number, "Default": number == numbers[0]} for number in numbers]
+        proxy = {"DestinationServiceName": name, "LocalServicePort": numbers[0], "LocalServicePorts": named}
+        await world.register("n", "10.0.0.3", Service=name, Port=numbers[0])
+        await world.register("n", "10.0.0.3", Service=f"{name}-p", Kind="connect-proxy", Port=1, Proxy=proxy, Meta=meta)
+    found = await world.compose(await world.sidecar("client", Mode="transparent"))
+    chains = [chain for chain in listener(found, "outbound").chains if "10.0.0.3" in chain.addresses]
+    assert chains and bool(found.problems) == (not called)
+    assert {cluster(found, to.cluster).service for chain in chains for to in chain.proxy.clusters} == called
 
 
 async def test_named_ports_of_single_instances_are_told_apart(world: World) -> None:
