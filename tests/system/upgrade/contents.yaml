@@ -275,6 +275,7 @@
 - {PUT: 'acl/role?ns=team', body: {Name: members, Policies: [{Name: readers}]}}
 - {PUT: 'acl/token?ns=team', body: {Description: of the team, Roles: [{Name: members}]}}
 - {PUT: acl/policy, body: {Name: across, Rules: 'namespace_prefix "te" { service_prefix "" { policy = "read" } }'}}
-- {PUT: 'agent/service/register?ns=team', at: c1, body: {ID: web-1, Name: web, Port: 8081, Check: {CheckID: team-ttl, TTL: 876000h, Status: passing}}}
+- {PUT: 'agent/service/register?ns=team', at: c1, body: {ID: web-1, Name: web, Port: 8081, Check: {CheckID: team-ttl, TTL: 876000h}}}
 - {PUT: 'config?ns=team', body: {Kind: service-defaults, Name: web, Protocol: grpc}}
 - {PUT: 'config?ns=team', body: {Kind: service-intentions, Name: web, Sources: [{Name: web, Namespace: default, Action: allow}]}}
+- {PUT: 'agent/check/pass/team-ttl?ns=team', at: c1}
