@@ -19,7 +19,7 @@ _COMMAND = re.compile(r"(?:[a-z./][\w./-]*) (?![={]).*")
 def list_commands(page):
     """The lines of a page's shell blocks, and the commands in its text."""
     text = (ROOT / page).read_text()
-    for block in re.findall(r"```(?:sh|console)\n(.*?)```", text, re.DOTALL):
+    for block in re.findall(r"```(?:sh|bash|shell|console)\n(.*?)```", text, re.DOTALL):
         yield from (re.sub(r"^ *(host\d\$ )?| +# .*", "", line) for line in block.strip().splitlines())
     yield from filter(_COMMAND.fullmatch, re.findall(r"`([^`\n]+)`", text))
 
