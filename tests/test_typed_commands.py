@@ -35,4 +35,5 @@ def test_only_commands_for_another_system_are_not_typed():
     typed += [line.partition("#")[0] for line in (ROOT / ".ci/run").read_text().splitlines()]
     typed += code_blocks("docs/cluster.md", "console")[:1]  # By test_invitations.py, on four hosts.
     commands = {command.removesuffix(" [DIRECTORY]") for page in PAGES for command in list_commands(page)} - NO_COMMANDS
-    assert {command for command in commands if not any(command in text for text in typed)} == set(ON_ANOTHER_SYSTEM)
+    untyped = {command for command in commands if not any(command in text for text in typed)}
+    assert untyped == set(ON_ANOTHER_SYSTEM), f"type new commands in one of {TYPISTS}"
