@@ -371,7 +371,7 @@ class Controller:
             "scaling Deployments on demand",
             lambda: _retry(lambda: self._on_demand.lead(self._cluster, self._events, service_sync.pods, self._admit)),
         )
-        tasks.keep("keeping the catalog up to date", service_sync.run)
+        tasks.keep("keeping the catalog up to date", lambda: _retry(service_sync.run))
         monitor = StartupMonitor(self._sources.pods, self._events, service_sync.pods.registration_obstacle)
         tasks.keep("watching Pods that wait for their proxies", monitor.run)
         switches = SwitchMonitor(

@@ -178,6 +178,14 @@ def may_take_over(resource: Resource) -> bool:
     return resource.metadata.annotations.get(MIGRATE, "").lower() == "true"
 
 
+def was_refused(resource: Resource) -> bool:
+    """Return whether a document's status says that it did not take effect."""
+    conditions = resource.status.get("conditions")
+    return isinstance(conditions, list) and any(
+        isinstance(item, dict) and (item.get("type"), item.get("status")) == ("Synced", "False") for item in conditions
+    )
+
+
 def synced_status(
     resource: Resource, refused: bool, text: str, observed: int = -1, reason: str = "Refused"
 ) -> dict[str, Any] | None:

@@ -8,13 +8,14 @@ import base64
 import enum
 import hashlib
 import re
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import msgspec
 
 from kubernetes_controller.client.objects import Metadata, Resource
 from kubernetes_controller.documents.definitions import ACCEPTOR
-from kubernetes_controller.documents.watches import MIGRATE, may_take_over
+from kubernetes_controller.documents.watches import MIGRATE, may_take_over, was_refused
 from kubernetes_controller.pods.annotations import PREFIX
 from model.structs.peering import ACTIVE, DELETING, ESTABLISHING, PENDING, TERMINATED
 
@@ -120,8 +121,7 @@ def next_step(
         raise Refused(f'someone else has created a peering of this name; to take it over, annotate {MIGRATE}: "true"')
     status = request.document.status
     if request.accepts:
-        # Documents that are applied together take effect in any order, so an unused token is regenerated when the
-        # `mesh` entry changes.
+        # The Mesh document may be applied later, so an unused token is regenerated when the `mesh` entry changes.
         is_misled = peering.state == PENDING and status.get("throughMeshGateways", through_gateways) != through_gateways
         is_renewed = "secret" in status and _latest_version(request) != status.get("latestPeeringVersion")
         return Step.GENERATE if not has_token or is_misled or is_renewed else Step.NOTHING
@@ -132,6 +132,15 @@ def next_step(
     if peering.state == TERMINATED:
         raise Refused("the peer has ended the peering; put a new token into the Secret")
     return Step.NOTHING
+
+
+def check_mesh_applied(documents: Iterable[Resource], through_gateways: bool) -> None:
+    """Raise Refused while a Mesh document is about to change the addresses in tokens: copies would be useless."""
+    for document in documents:
+        peering = document.spec.get("peering")
+        is_wanted = isinstance(peering, dict) and peering.get("peerThroughMeshGateways") is True
+        if is_wanted != through_gateways and not was_refused(document) and not document.metadata.deletion_timestamp:
+            raise Refused(f"waiting for the Mesh {'/'.join(document.metadata.key)} to take effect")
 
 
 def _check_writable(request: Request, secret: Secret | None, kubernetes: str) -> None:

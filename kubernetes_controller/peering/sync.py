@@ -34,6 +34,7 @@ RETRY_INTERVAL = 3.0
 DISABLED = "lictor is installed without peering: add -peering to its manifests (Helm: global.peering.enabled)"
 UNTRUSTED = f"a peering affects all namespaces, so this one must be listed in the annotation {TRUSTED} of lictor's own"
 _PATHS = {kind: f"/apis/{GROUP}/v1alpha1/{kind.lower()}s" for kind in PEERING_KINDS}
+_MESHES = f"/apis/{GROUP}/v1alpha1/meshes"
 
 
 class PeeringSync:
@@ -182,6 +183,7 @@ class PeeringSync:
         body = {"PeerName": peer, "Meta": {plan.OWNER: plan.owner(request, kubernetes)}}
         token = request.token_in(secret)
         if step is Step.GENERATE:
+            plan.check_mesh_applied(self._documents.of_kind(_MESHES), through_gateways)
             token = (await self._cluster.call("POST", "/v1/peering/token", body=body))["PeeringToken"]
             log.info("generated a peering token: peer=%s", peer)
         elif step is Step.ESTABLISH:

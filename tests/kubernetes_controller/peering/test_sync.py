@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, cast
@@ -132,6 +133,29 @@ async def test_a_new_controller_ends_what_was_deleted_meanwhile_and_nothing_else
         await until_async(lambda: not has_peer(agent, "goes") and secret_of("goes") not in server.objects)
         await until_async(lambda: server.condition(stays))
     assert has_peer(agent, "stays") and has_peer(agent, "by-hand") and server.objects[secret_of("stays")] is token
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_no_token_is_generated_before_the_mesh_document_takes_effect(agent: Agent, is_refused: bool) -> None:
+    server, peer = ApiServer(), f"early-{is_refused:d}"
+    definition = Definition(Metadata("meshes"), DefinitionSpec(GROUP, Names("Mesh", "meshes"), [Version("v1alpha1")]))
+    await server.apply("/customresourcedefinitions/meshes", msgspec.to_builtins(definition))
+    mesh, path = f"/apis/{GROUP}/v1alpha1/namespaces/lictor/meshes/mesh", server.accept(peer)
+    spec, metadata = {"peering": {"peerThroughMeshGateways": True}}, {"name": "mesh", "namespace": "lictor"}
+    await server.apply(mesh, {"kind": "Mesh", "metadata": metadata, "spec": spec, "status": {}})
+    gateway = {"Kind": "mesh-gateway", "Service": "gateway", "Port": 8443}
+    agent.json("PUT", "/v1/catalog/register", {"Node": "edge", "Address": "127.0.0.9", "Service": gateway})
+    async with controller(server, agent), contextlib.AsyncExitStack() as stack:
+        await until_async(lambda: server.condition(path))
+        assert server.condition(path)["message"] == "waiting for the Mesh lictor/mesh to take effect"
+        assert secret_of(peer) not in server.objects
+        if is_refused:
+            await server.merge(mesh, {"status": {"conditions": [{"type": "Synced", "status": "False"}]}})
+        else:
+            agent.json("PUT", "/v1/config", {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}})
+            stack.callback(agent.json, "DELETE", "/v1/config/mesh/mesh")
+        await until_async(lambda: server.condition(path)["status"] == "True")
+        assert (b"127.0.0.9:8443" in base64.b64decode(server.objects[secret_of(peer)]["data"]["data"])) != is_refused
 
 
 async def test_the_oldest_document_for_a_peer_wins(agent: Agent) -> None:
