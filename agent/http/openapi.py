@@ -48,6 +48,7 @@ _COMPONENTS = "#/components/"
 _COMMON_ERRORS = {
     400: "The request is invalid; the body says why.",
     403: "Not allowed: by `allow_write_http_from`, `block_endpoints` or the token.",
+    404: "Something that the request names does not exist, such as its namespace.",
     413: "The body or the value is too large.",
     422: "The write would exceed a quota of its namespace.",
     429: "Too many requests or connections.",
