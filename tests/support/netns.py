@@ -20,6 +20,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import itertools
+import multiprocessing
 import os
 import shutil
 import signal
@@ -27,6 +28,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Final
@@ -105,6 +107,12 @@ def ports_of_its_own() -> Iterator[None]:
     """Move the calling thread to where all ports are free, for programs that have fixed ports or choose their own."""
     with Island() as island, island.inside():
         yield
+
+
+def call_in_process(function, *arguments):
+    """Call a function in a new process, all of whose threads are in the network of the calling thread."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        return process.submit(function, *arguments).result()
 
 
 class Host:

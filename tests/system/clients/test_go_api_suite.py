@@ -47,8 +47,8 @@ NOT_YET_WITH_NAMESPACES = {
     "TestAPI_ClientTxnWrite": "its last list of keys expects no Namespace, with the tag as without",
 }
 """The tests that fail with the tag of Consul Enterprise."""
-TIMED = {"TestAPI_LockOneShot", "TestAPI_SemaphoreOneShot"}
-"""These allow 250 ms for several requests, so they do not run while fifteen other agents start."""
+TIMED = {"TestAPI_LockOneShot", "TestAPI_SemaphoreOneShot", "TestAPI_Peering_GenerateToken_Read_Establish_Delete"}
+"""These run alone: they allow 250 ms for several requests, or must read a peering before it has become active."""
 ENTERPRISE_CONSTANTS = 'package api\n\nconst defaultNamespace, defaultPartition = "default", "default"\n'
 """What the suite needs with that tag, and the public module lacks."""
 WITH_NAMESPACES = """#!/bin/sh
@@ -100,7 +100,7 @@ def explain(name: str, output: str) -> str:
 def check_suite(binary: Path, here: Path, known_failures: Collection[str], names: Collection[str] = ()) -> set[str]:
     """Run a suite, and again what failed unexpectedly; check that only the known failures remain. Returns what ran."""
     listed = set(names or re.findall(r"^Test\w+$", outcomes(binary, here, "-test.list=.")[1], re.MULTILINE))
-    ended, said = outcomes(binary, here, select(listed - TIMED), "-test.parallel=16")
+    ended, said = outcomes(binary, here, select(listed - TIMED), "-test.parallel=8")
     if "panic: " in said:  # On a busy machine, one test that checks too early may abort them all.
         report_retry(["a whole Go suite"], said[said.index("panic: ") :][:3000])
         ended, said = outcomes(binary, here, select(listed - TIMED), "-test.parallel=2")

@@ -25,7 +25,7 @@ from model.structs.base import Query
 from rpc.pool import Pool
 from tests.server.endpoints.grpc.channel import rpc_port_channel
 from tests.support.certificates import Authority
-from tests.support.netns import ports_of_its_own
+from tests.support.netns import call_in_process, ports_of_its_own
 from tests.support.tools import script_command
 from tests.system.http.bodies import BODIES
 from tests.system.memory.garbage_agent import GARBAGE
@@ -158,28 +158,35 @@ async def test_rpc_methods(cluster):
         await pool.close()
 
 
-async def test_grpc_methods_and_xds_streams(cluster):
-    csr = walk.signing_request(cluster, "prod")
+def test_grpc_methods_and_xds_streams(cluster):
+    csr, targets = walk.signing_request(cluster, "prod"), []
     for connection, token in itertools.product(cluster.agents, (ROOT, UNKNOWN)):
         agent = connection.agent
         server = cluster.leader.agent if connection is cluster.client else agent
-        async with (
-            grpc.aio.insecure_channel(f"127.0.0.1:{agent.ports['grpc']}") as public,
-            rpc_port_channel(server.ports["server"], server.host) as internal,
-        ):
-            requests = walk.grpc_requests("prod", csr, token, f"a{agent.host[-1]}")
-            for method, request in (*requests.items(), *dict.fromkeys(requests, b"\xff").items(), ("/no/Such", b"")):
-                channel = internal if method.startswith((walk.SUBSCRIBE, walk.PEERING)) else public
-                call = channel.stream_stream(method)(metadata=(("x-consul-token", token),), timeout=0.2)
-                with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
-                    await call.write(request)
-                    if "Delta" not in method:
-                        await call.done_writing()
-                    await call.read()
-                call.cancel()
-            assert ("Cluster" in await walk.first_answer(public, walk.XDS, requests[walk.XDS], token, "prod")) == (
-                token == ROOT
-            )
+        requests = walk.grpc_requests("prod", csr, token, f"a{agent.host[-1]}")
+        targets.append((agent.ports["grpc"], (server.ports["server"], server.host), requests, token))
+    call_in_process(call_agents, targets)
+
+
+def call_agents(targets):
+    with asyncio.Runner() as runner:
+        for target in targets:
+            runner.run(call_grpc_methods(*target))
+
+
+async def call_grpc_methods(port, server, requests, token):
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as public, rpc_port_channel(*server) as internal:
+        for method, request in (*requests.items(), *dict.fromkeys(requests, b"\xff").items(), ("/no/Such", b"")):
+            channel = internal if method.startswith((walk.SUBSCRIBE, walk.PEERING)) else public
+            call = channel.stream_stream(method)(metadata=(("x-consul-token", token),), timeout=0.2)
+            with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+                await call.write(request)
+                if "Delta" not in method:
+                    await call.done_writing()
+                await call.read()
+            call.cancel()
+        answer = await walk.first_answer(public, walk.XDS, requests[walk.XDS], token, "prod")
+        assert ("Cluster" in answer) == (token == ROOT), answer
 
 
 def test_dns(cluster):

@@ -62,7 +62,7 @@ def test_only_services_from_files_outlive_their_namespace(mesh: Mesh, is_agent_d
     ports = dict(zip(("db", "web", "plain"), free_ports(3), strict=True))
     for name in ("db", "web"):
         proxy = {"Upstreams": [{"DestinationName": "db", "LocalBindPort": ports[name]}]}
-        mesh.serve(f"shop/{name}", Token=token, sidecar={"Port": free_ports(1)[0], "Proxy": proxy}, envoy=None)
+        mesh.serve(f"shop/{name}", Token=token, sidecar={"Proxy": proxy}, envoy=None)
     words = ("connect", "proxy", f"-token={token}", *(() if has_acls else ("-namespace=shop",)))
     with ExitStack() as stack:
         if is_shared:

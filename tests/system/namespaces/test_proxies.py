@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import json
-import multiprocessing
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
 from typing import Any, NamedTuple
 
 import grpc
 import pytest
 
 from tests.mesh.envoy.apps import HOST, ask, envoy_binary
-from tests.support.netns import ports_of_its_own
+from tests.support.netns import call_in_process, ports_of_its_own
 from tests.support.process import dev_agent, free_ports
 from tests.support.tools import lacking
 from tests.support.waiting import until
@@ -125,12 +123,10 @@ def test_a_token_shows_only_the_proxy_of_its_own_namespace(namesakes: Namesakes)
     method = "hashicorp.consul.dataplane.DataplaneService/GetEnvoyBootstrapParams"
     request_type, response_type = METHODS[method]
     proxy = {"node_name": agent.json("GET", "/v1/agent/self")["Config"]["NodeName"], "service_id": "db-sidecar-proxy"}
-    # gRPC connects from its own threads, which an earlier test may have started outside this network namespace.
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
-        for named, expected in (("", "prod"), ("staging", "staging")):
-            request = encode(request_type, proxy | {"namespace": named})
-            response = process.submit(call_grpc, agent.ports["grpc"], method, request, token).result()
-            assert decode(response_type, response)["namespace"] == expected
+    for named, expected in (("", "prod"), ("staging", "staging")):
+        request = encode(request_type, proxy | {"namespace": named})
+        response = call_in_process(call_grpc, agent.ports["grpc"], method, request, token)
+        assert decode(response_type, response)["namespace"] == expected
 
 
 def call_grpc(port: int, method: str, request: bytes, token: str) -> bytes:

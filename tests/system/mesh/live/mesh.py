@@ -7,6 +7,7 @@ import signal
 import subprocess
 import time
 import urllib.request
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -52,6 +53,8 @@ class Mesh:
         self.apps: dict[str, App] = {}
         self.envoys: dict[str, subprocess.Popen[bytes]] = {}
         self.admin: dict[str, int] = {}
+        self._sidecar_ports: dict[str, int] = defaultdict(lambda: free_ports(1)[0])
+        """The agents of all tests would assign the same ones."""
 
     def serve(self, name: str, service: str = "", **more: Any) -> App:
         """Run the instance `name` with its Envoy, which gets the flags `envoy`; with None, run no Envoy.
@@ -66,7 +69,7 @@ class Mesh:
             "ID": instance,
             "Name": service or instance,
             "Port": app.port,
-            "Connect": {"SidecarService": sidecar},
+            "Connect": {"SidecarService": {"Port": self._sidecar_ports[name], **sidecar}},
         }
         self.agent.json("PUT", "/v1/agent/service/register", {**definition, **more})
         if words is not None:

@@ -92,7 +92,7 @@ def surroundings(folder: Path, mesh: Mesh, network: int, wan: int, *words: str) 
 def _serve(mesh: Mesh, name: str, meta: dict[str, str]) -> None:
     """An instance of `web`. Agents know nothing of each other's ports, so its proxy gets one from here."""
     checks = [{"Name": "alias", "AliasService": name}]
-    mesh.serve(name, "web", sidecar={"Port": free_ports(1)[0], "Checks": checks, "Meta": meta})
+    mesh.serve(name, "web", sidecar={"Checks": checks, "Meta": meta})
 
 
 @contextmanager
