@@ -94,7 +94,7 @@ def select(names: Collection[str]) -> str:
 def explain(name: str, output: str) -> str:
     """Return a test's own messages from the output of a run."""
     parts = re.findall(rf"^=== \w+ +{name}\b(.*?)(?=^===|\Z)", output, re.MULTILINE | re.DOTALL)
-    return "\n".join(line for part in parts for line in part.splitlines() if line.startswith(" "))[:2000]
+    return "\n".join(line[:200] for part in parts for line in part.splitlines() if line.startswith(" "))[:2000]
 
 
 def check_suite(binary: Path, here: Path, known_failures: Collection[str], names: Collection[str] = ()) -> set[str]:
@@ -108,9 +108,10 @@ def check_suite(binary: Path, here: Path, known_failures: Collection[str], names
     ended, said = ended | timed, said + more
     assert "panic: " not in said, said[said.index("panic: ") :][:3000]
     again = {name for name, outcome in ended.items() if outcome == "FAIL" and name not in known_failures}
-    for _ in range(3):  # An agent has two seconds to respond, which a busy machine may miss.
+    for attempt in range(3):  # An agent has two seconds to respond, which a busy machine may miss.
         if again:
-            report_retry(again, "\n".join(explain(name, said) for name in sorted(again)))
+            (log := here / f"attempt-{attempt}.log").write_text(said)
+            report_retry(again, "\n".join([*(explain(name, said) for name in sorted(again)), f"agents' logs: {log}"]))
             ended_again, said = outcomes(binary, here, select(again), "-test.parallel=1")
             again = {name for name in again if ended_again.get(name) != "PASS"}
     assert again == set(), said[-8000:]
