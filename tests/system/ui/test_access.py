@@ -67,7 +67,7 @@ def test_the_address_from_lictor_ui_logs_in_once(opened, guarded):
     address = guarded.cli("ui", f"-token={ROOT}").stdout.strip()
     assert ROOT not in address
     page = opened(guarded, address.partition("/ui/")[2])
-    page.get_by_role("link", name="consul").wait_for()
+    page.get_by_role("link", name="consul").first.wait_for()  # The recent changes may link to it, too.
     assert "#" not in page.url
     page.goto(address)
     page.get_by_text("has been used").wait_for()
