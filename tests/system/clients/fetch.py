@@ -20,7 +20,7 @@ FETCH_SECONDS = 420.0
 """For all attempts together."""
 ATTEMPTS = 4
 """Attempts where the registry is required: a connection may break or hang, or a proxy may be busy."""
-FIRST_TIMEOUT = 60.0
+FIRST_TIMEOUT = 120.0
 """Doubled after each time-out, so that a slow download still ends. The tools keep complete files in their caches."""
 PAUSE = 5.0
 _REFUSED = re.compile(r"(\S+@\S+): reading \S+: (403 Forbidden|410 Gone)")
