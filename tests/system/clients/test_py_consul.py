@@ -51,7 +51,9 @@ def test_py_consuls_own_suite_passes(tmp_path: Path) -> None:
     options = ["-q", "-c", "/dev/null", "--rootdir", ".", "-p", "no:cacheprovider", "-o", "asyncio_mode=auto", "-rfEX"]
     left_out = [f"--ignore={path}" for path in ACLS_ONLY]
     suite = [sys.executable, "-m", "pytest", *options, *left_out, "tests"]
-    alone = [unshare, "--net", "--pid", "--fork", "--kill-child", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    # Linux shares the CPU by session. In the one of all test workers, the suite misses its TTL of 100 ms.
+    script = 'ip link set lo up && exec setsid "$@"'
+    alone = [unshare, "--net", "--pid", "--fork", "--kill-child", "sh", "-c", script, "sh"]
     done = run([*alone, *suite], root, {}, 250)
     assert done.returncode == 0, done.stdout[-6000:]
     assert " passed" in done.stdout.splitlines()[-1], done.stdout[-1000:]
