@@ -35,6 +35,13 @@ def take_fingerprint(item: pytest.Item) -> str:
     return hashlib.sha256(b"".join((item.name.encode(), *map(digest, paths)))).hexdigest()
 
 
+def identify_unit(item: pytest.Item) -> object:
+    """Equal for tests that are left out only together: those of a group may be the steps of one story."""
+    if not item.get_closest_marker("xdist_group"):
+        return item
+    return item.path, *(marker.args for marker in item.iter_markers("on_change"))
+
+
 class Selection:
     """Selects the tests where they are collected, and keeps the results where they are reported."""
 
@@ -45,11 +52,12 @@ class Selection:
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config, items):
         selected = []
+        due = {identify_unit(item) for item in items if not (PASSES / take_fingerprint(item)).is_file()}
         for item in items:
             reason = "only with --all" if item.get_closest_marker("extended") else ""
             if fingerprint := take_fingerprint(item):
                 item.user_properties.append(("fingerprint", fingerprint))
-                if not reason and (PASSES / fingerprint).exists():
+                if not reason and identify_unit(item) not in due:
                     reason = "unchanged since they passed"
             if reason and config.option.routine:
                 self._left_out.append(f"{item.nodeid.partition('::')[0]} ({reason})")

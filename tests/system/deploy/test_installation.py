@@ -18,9 +18,9 @@ from agent.config.version import VERSION
 from tests.support.sandbox import run_outside
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import ROOT, is_root, lacking, need_namespaces, need_program
+from tests.system.deploy.conftest import on_packaging_change
 
 pytestmark = [pytest.mark.xdist_group("installations"), pytest.mark.timeout(900)]
-on_packaging_change = pytest.mark.on_change("pyproject.toml", "deploy", "lictor", "eventloop/launcher.py")
 
 WITH_PIP = (
     "python3 -m venv ~/.local/lictor && ~/.local/lictor/bin/pip install . && export PATH=~/.local/lictor/bin:$PATH"

@@ -58,6 +58,12 @@ def test_a_test_is_left_out_only_after_it_has_passed_with_the_same_files(run, tm
         assert "1 failed" in run("--routine")
 
 
+def test_the_steps_of_a_story_are_left_out_only_together(run, tmp_path):
+    (tmp_path / "test_it.py").write_text(f"{TESTS}\npytestmark = pytest.mark.xdist_group('story')")
+    for _ in range(2):
+        assert "2 passed, 1 skipped" in run("--routine")
+
+
 def test_retries_and_durations_are_reported(run, tmp_path):
     output = run("-n1", "--durations-file=times.tsv")
     assert "retries: 2\n  kv/locks\n  kv/locks\n" in output and "what differed" in output
