@@ -135,6 +135,8 @@ class PeerStream:
         self._peering = peering
         self._call = call
         self._received: asyncio.Queue[PeerMessage] = asyncio.Queue()
+        self.is_terminated = False
+        """Whether the peer has ended the peering; the call may close before `run` gets to that message."""
         self._is_paused = False
         self._has_namespaces = context.fsm.store.namespaces.enabled
         self._peer_has_namespaces = bool(peering.remote.partition)
@@ -187,6 +189,7 @@ class PeerStream:
             self._handle_request(message.request)
         if message.response is None and message.terminated is None:
             return
+        self.is_terminated |= message.terminated is not None
         self._received.put_nowait(message)
         if self._received.qsize() >= MAX_QUEUED and not self._is_paused:
             self._is_paused = True

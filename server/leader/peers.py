@@ -4,6 +4,7 @@ Only the leader talks to peers, since it writes what they export. Peers try all 
 """
 
 import asyncio
+import contextlib
 import hmac
 import logging
 from typing import Any
@@ -184,21 +185,21 @@ class PeerStreams:
             first = await _receive_within(OPEN_TIMEOUT, call.receive())
             stream = PeerStream(context, row, call)
             stream.receive(first)
-            if row.state != ACTIVE:
-                await change_peering(context, row, state=ACTIVE)
-            log.info("connected to a peer: peer=%s address=%s", row.name, address)
 
             async def listen() -> None:
                 while True:
                     stream.receive(await call.receive())
 
             try:
+                if row.state != ACTIVE:
+                    await change_peering(context, row, state=ACTIVE)
+                log.info("connected to a peer: peer=%s address=%s", row.name, address)
                 await race(stream.run(), listen())
             finally:
                 current = context.fsm.store.peerings.rows.get(row.id)
                 if current is None or current.state == DELETING:
                     stream.send(PeerMessage(terminated=Nothing()))
-                    await asyncio.sleep(0)
+                    await _wait_for_end(call)
         except CallError as error:
             if error.code is Code.NOT_FOUND:
                 raise Terminated from None
@@ -248,13 +249,15 @@ class PeerStreams:
             row = await self.authenticate(opening, stream)
         except (RpcError, RaftError) as error:
             raise CallError(Code.ABORTED, str(error)) from None
+        peer_stream = PeerStream(self._context, row, stream.call)
         try:
-            await stream.start(PeerStream(self._context, row, stream.call))
-        except Terminated:
-            self._mark_terminated(row.id)
+            with contextlib.suppress(Terminated):
+                await stream.start(peer_stream)
         except (RpcError, RaftError) as error:
             raise CallError(Code.ABORTED, str(error)) from None
         finally:
+            if peer_stream.is_terminated:
+                self._mark_terminated(row.id)
             if self._accepted.get(row.id) is stream:
                 del self._accepted[row.id]
                 self._context.peer_streams.pop(row.id, None)
@@ -271,6 +274,15 @@ async def _receive_within(seconds: float, awaitable: Any) -> bytes:
             return bytes(await awaitable)
     except TimeoutError:
         raise CallError(Code.DEADLINE_EXCEEDED, "the peer is not responding") from None
+
+
+async def _wait_for_end(call: client.ClientCall) -> None:
+    """Let the peer end a call: if we closed it first, a busy peer would lose the messages that it has not read."""
+    call.resume_reading()
+    with contextlib.suppress(CallError, TimeoutError):
+        async with asyncio.timeout(CLOSE_TIMEOUT):
+            while True:
+                await call.receive()
 
 
 class _InboundStream:
