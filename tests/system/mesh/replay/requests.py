@@ -168,12 +168,15 @@ def ask(mesh: Mesh, step: Step, change: Callable[[Mesh, Step], object]) -> Seen:
     callers = _Callers(mesh, step)
     try:
         if "meanwhile" in step:
+            lost = []
             for number in range(300):
-                callers.ask(number)
+                status, headers, body = callers.ask(number)
+                if status != 200 or headers.get("x-instance") not in mesh.apps:
+                    lost.append(f"request {number}: {status} {body.decode(errors='replace')[:200]}")
                 if number == 100:
                     change(mesh, step["meanwhile"])
                 time.sleep(0.005)
-            return {"lost": 300 - sum(count for name, count in callers.tally.items() if name in mesh.apps)}
+            return {"lost": len(lost)} | ({"first": lost[0]} if lost else {})
         if "parallel" in step:
             with ThreadPoolExecutor(step["parallel"]) as pool:
                 responses = list(pool.map(callers.ask, range(step["parallel"])))
