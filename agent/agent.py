@@ -331,6 +331,8 @@ class Agent:
         self.cache.close()
         self.dns_cache.close()
         self.dns.reload(self.config)
+        if self.central_defaults is not None:
+            self.central_defaults.refresh()
         self.proxies.refresh()
         if self.http.responses is not None:
             self.http.responses.clear()

@@ -63,6 +63,8 @@ class ProxyRegistry(Protocol):
     """The proxies that are registered with this agent."""
 
     on_change: list[Callable[[ScopedID], None]]
+    awaiting_defaults: set[ScopedID]
+    """The proxies in `services` that still lack their central defaults, such as their protocol and extensions."""
 
     @property
     def services(self) -> Mapping[ScopedID, NodeService]:
@@ -371,6 +373,7 @@ class ProxySnapshots:
             activator_ports=self._activator_ports.get(proxy_id, ()),
         )
         token, version = self._proxies.service_token(proxy_id), handle.version
+        lacks_defaults = proxy_id in self._proxies.awaiting_defaults
         answers = await self._follow_dependencies(
             proxy, {dependency for dependency, _ in self._long_poll_keys.get(proxy, ())}, token
         )
@@ -391,7 +394,7 @@ class ProxySnapshots:
             if not handle.is_withdrawn:
                 handle.withdraw()
             return
-        if composition.snapshot is None:
+        if composition.snapshot is None or lacks_defaults:
             self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
             if service.namespace and self._is_identity_refused(composition.dependencies, token):
                 handle.mark_refused()

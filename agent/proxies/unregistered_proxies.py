@@ -87,6 +87,7 @@ class CombinedProxyRegistry:
         self._tokens: dict[ScopedID, str] = {}
         self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
         self.on_change: list[Callable[[ScopedID], None]] = registered.on_change
+        self.awaiting_defaults = registered.awaiting_defaults
         self.catalogued = CatalogProxies(caller, datacenter, self._notify, resolve_token, has_namespaces)
 
     @property

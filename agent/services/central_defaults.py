@@ -40,9 +40,13 @@ class CentralDefaults:
             long_poll.close()
             del self._long_polls[service_id]
         if registered is not None and registered.kind in PROXY_KINDS:
+            if registered != previous:
+                self._local.awaiting_defaults.add(service_id)
             self._local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_HOLD, self._local.release, service_id, HOLD_REASON)
             self._long_polls[service_id] = registered, self._follow(registered)
+        else:
+            self._local.awaiting_defaults.discard(service_id)
 
     def _follow(self, registered: NodeService) -> LongPoll[None]:
         service_id = service_key(registered)
@@ -82,6 +86,11 @@ class CentralDefaults:
         )
         long_poll.start()
         return long_poll
+
+    def refresh(self) -> None:
+        """Repeat all queries after a change of tokens or permissions."""
+        for _, long_poll in self._long_polls.values():
+            long_poll.refresh_now()
 
     async def stop(self) -> None:
         """Stop following."""

@@ -79,6 +79,8 @@ class LocalState:
         """The services as registered."""
         self.services: dict[ScopedID, NodeService] = {}
         """The services as returned and synced: proxies with their central defaults."""
+        self.awaiting_defaults: set[ScopedID] = set()
+        """The proxies in `services` that lack their central defaults until `set_effective_service`."""
         self._recently_registered: set[ScopedID] = set()
         """The services with `EnableTagOverride` registered since their last sync: the catalog has older tags."""
         self._holds: dict[ScopedID, set[str]] = {}
@@ -143,11 +145,10 @@ class LocalState:
     def put_service(self, service: NodeService, token: str = "") -> None:
         """Add or replace a service, which is synced with `token`, or else with the agent's default one."""
         effective, service_id = service, service_key(service)
-        if service.enable_tag_override:
-            if self.registered.get(service_id) != service:
-                self._recently_registered.add(service_id)
-            else:
-                effective = msgspec.structs.replace(service, tags=self.services[service_id].tags)
+        if self.registered.get(service_id) == service:
+            effective = self.services[service_id]  # With its central defaults and overridden tags.
+        elif service.enable_tag_override:
+            self._recently_registered.add(service_id)
         # A rejected registration may succeed with the new token.
         is_changed = self.services.get(service_id) != effective or self._service_tokens.get(service_id, "") != token
         if is_changed or service_id in self._postponed:
@@ -176,7 +177,8 @@ class LocalState:
         previous = self.services.get(service_id)
         if previous is not None and service.enable_tag_override:
             service = msgspec.structs.replace(service, tags=previous.tags)
-        if previous not in (None, service):
+        if previous not in (None, service) or service_id in self.awaiting_defaults:
+            self.awaiting_defaults.discard(service_id)
             self.services[service_id] = service
             self._changes.mark_service(service_id)
             self._notify_change(service_id)

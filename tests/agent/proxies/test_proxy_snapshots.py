@@ -39,6 +39,7 @@ class Agent(World):
         super().__init__()
         self.services: dict[ScopedID, NodeService] = {}
         self.on_change: list[Callable[[ScopedID], None]] = []
+        self.awaiting_defaults: set[ScopedID] = set()
         self.calls: list[str] = []
         self.broken: dict[str, Exception] = {}
         self.server.limits = self.server.limits._replace(hold_timeout=0.01)
@@ -87,6 +88,22 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         agent.on_change[0](ScopedID("client-sidecar-proxy"))
         await until_async(lambda: kept.snapshot is None)
     assert not agent.snapshots._long_polls, "nobody needs anything any longer"
+    agent.snapshots.close()
+
+
+async def test_a_proxy_keeps_its_last_snapshot_until_its_central_defaults_are_known() -> None:
+    agent, proxy_id = Agent(), ScopedID("web-sidecar-proxy")
+    await agent.put("web", "10.0.0.1", LocalServicePort=81)
+    with agent.snapshots.track(proxy_id) as handle:
+        assert await handle.wait(0, 60)
+        version = handle.version
+        agent.awaiting_defaults.add(proxy_id)
+        await agent.put("web", "10.0.0.1", LocalServicePort=82)
+        await agent.snapshots._compose_task
+        assert handle.version == version
+        agent.awaiting_defaults.clear()
+        agent.on_change[0](proxy_id)
+        assert await handle.wait(version, 60)
     agent.snapshots.close()
 
 

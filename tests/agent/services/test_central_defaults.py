@@ -96,6 +96,27 @@ async def test_a_proxy_is_released_unchanged_if_no_defaults_arrive(cluster: Clus
     await until_async(lambda: local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local")
 
 
+async def test_an_unchanged_registration_keeps_its_defaults(local: LocalState) -> None:
+    local.put_service(proxy())
+    await until_async(lambda: not local.awaiting_defaults)
+    local.put_service(proxy())
+    assert local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local" and not local.awaiting_defaults
+    local.put_service(proxy("db"))
+    assert local.awaiting_defaults == {ScopedID("p")}
+    local.remove_service(ScopedID("p"))
+    assert not local.awaiting_defaults
+
+
+async def test_only_a_reply_ends_the_wait_for_defaults_even_an_empty_one(cluster: Cluster, local: LocalState) -> None:
+    cluster.mode, cluster.failing, was_awaiting = "", 1000, []
+    local.on_change.append(lambda service_id: was_awaiting.append(service_id in local.awaiting_defaults))
+    local.put_service(proxy())
+    await until_async(lambda: not local.is_held(ScopedID("p")))
+    assert was_awaiting == [True]
+    cluster.failing = 0
+    await until_async(lambda: was_awaiting == [True, False])
+
+
 async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState) -> None:
     local.put_service(NodeService(id="web", service="web"))
     await asyncio.sleep(0.05)
