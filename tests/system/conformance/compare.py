@@ -54,6 +54,8 @@ class Comparer:
     def compare(self, step: Step, want: Answer, got: Answer) -> Differences:
         """Return how a step's response differs from the recorded one."""
         rules = _Rules(tuple(step.get("ignore", ())), step.get("unordered", False))
+        if "or_status" in step and got.get("status") == step["or_status"]:
+            return Differences()
         if "status" in want:
             return self._http(rules, want, got)
         if "exit" in want:
