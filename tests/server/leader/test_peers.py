@@ -1,4 +1,4 @@
-"""A peering outlasts the root that was in its token, and ends on both sides however busy they are."""
+"""A peering outlasts the root that was in its token, and its deletion reaches a peer that is busy importing."""
 
 import asyncio
 from unittest import mock
