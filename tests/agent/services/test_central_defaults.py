@@ -117,6 +117,17 @@ async def test_only_a_reply_ends_the_wait_for_defaults_even_an_empty_one(cluster
     await until_async(lambda: was_awaiting == [True, False])
 
 
+async def test_a_refresh_interrupts_the_blocking_query(cluster: Cluster) -> None:
+    local = LocalState(cluster, Node(node="n1"), False)
+    central = CentralDefaults(cluster, local, "dc1")
+    local.put_service(proxy())
+    await until_async(lambda: len(cluster.asked) == 2)
+    cluster.mode = "remote"  # As another token may see it, at the same index.
+    central.refresh()
+    await until_async(lambda: local.services[ScopedID("p")].proxy.mesh_gateway.mode == "remote")
+    await central.stop()
+
+
 async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState) -> None:
     local.put_service(NodeService(id="web", service="web"))
     await asyncio.sleep(0.05)
