@@ -22,6 +22,8 @@ class LogFormat(IntEnum):
     """Keys with a time to live, the history of keys, `JudgedAt` of locks, and the call behind reads at followers."""
     RELEASE_0_7 = 6
     """Namespaces, and documents with denials that an older leader would recompile into weaker rules."""
+    RELEASE_0_8 = 7
+    """The fields that `model.compat.newer_fields` lists for it."""
 
 
 CURRENT_FORMAT = max(LogFormat)

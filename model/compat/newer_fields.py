@@ -120,6 +120,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         TCPRouteConfigEntry: ("ports",),
         URLRewrite: ("regex",),
     },
+    LogFormat.RELEASE_0_8: {},
 }
 """The fields that each format has added."""
 _NEWER = {
