@@ -582,12 +582,29 @@ def name_server_stats(name: str) -> str:
 # One Envoy for several proxies
 
 
+_HANDOVER_FILTER = "lictor.handover."
+_PLUGIN_FILTER = "lictor.plugin."
 _MODULE_FILTER = "lictor.plugin.module."
 
 
 def plugin_filter(arguments_hash: str, is_pulled: bool) -> str:
     """Return the name of a plugin's filter and its configuration; `is_pulled`: that contains the module."""
-    return f"{_MODULE_FILTER if is_pulled else 'lictor.plugin.'}{arguments_hash}"
+    return f"{_MODULE_FILTER if is_pulled else _PLUGIN_FILTER}{arguments_hash}"
+
+
+def is_plugin_filter(name: str) -> bool:
+    """Return whether a name is from `plugin_filter`."""
+    return name.startswith((_MODULE_FILTER, _PLUGIN_FILTER))
+
+
+def handover_filter(chain: str) -> str:
+    """Return the name of the filter that moves requests away from a filter chain once that is retired."""
+    return _HANDOVER_FILTER + chain
+
+
+def is_handover_filter(name: str) -> bool:
+    """Return whether a name is from `handover_filter`, with or without an owner."""
+    return name.rpartition("~")[2].startswith(_HANDOVER_FILTER)
 
 
 def is_module_filter(name: str) -> bool:

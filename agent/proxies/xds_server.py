@@ -32,7 +32,7 @@ from mesh import naming
 from mesh.envoy.bootstrap import traffic_sink
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
-from mesh.envoy.resource import ORDER, Resources
+from mesh.envoy.resource import LISTENER, ORDER, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
@@ -45,6 +45,7 @@ from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
 if TYPE_CHECKING:
+    from mesh.envoy.retention.history import ChainHistory
     from mesh.envoy.shared_envoy import HostResources
 
 log = logging.getLogger("lictor.agent.envoy")
@@ -153,13 +154,14 @@ class XdsServer:
             defer(stream.serve)
 
     async def recheck_tokens_forever(self) -> None:
-        """End streams whose tokens lose their permissions, or are deleted."""
+        """End streams whose tokens lose their permissions, or are deleted; also prune the others' listeners."""
         while True:
             await asyncio.sleep(TOKEN_CHECK_INTERVAL)
             self.shed()
             await self.catalogued.forget_logged_out(self._is_gone)
             for stream in list(self.streams):
                 await checkpoint()  # On a server, the check does not await anything.
+                stream.prune_chains()
                 await stream.recheck_token()
 
     def shed(self) -> None:
@@ -191,7 +193,7 @@ class DeltaXdsStream:
         *("_authorizer", "_call", "_close_callbacks", "_delta", "_discovery_pb2", "_hosted", "_known_as"),
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
-        *("__weakref__", "_is_host", "_is_refused", "_is_withdrawn", "node"),
+        *("__weakref__", "_is_host", "_is_refused", "_is_withdrawn", "history", "node"),
     )
 
     def __init__(self, xds_server: XdsServer, call: Call) -> None:
@@ -204,6 +206,7 @@ class DeltaXdsStream:
         self._translator: Translator
         self._authorizer: Authorizer | None = None
         self._delta = DeltaStream(f"{uuid.uuid4().hex[:8]}.")
+        self.history: ChainHistory
         self._source: SnapshotSource | None = None
         self._version = 0
         self._close_callbacks: list[Callable[[], None]] = []
@@ -290,6 +293,7 @@ class DeltaXdsStream:
     async def _open(self) -> None:
         try:
             self._discovery_pb2 = await asyncio.to_thread(_import_protobuf)
+            self.history = importlib.import_module("mesh.envoy.retention.history").ChainHistory(self._delta)
             token = self._call.metadata.get(TOKEN_HEADER, "")
             try:
                 self._authorizer = await self._xds_server.tokens.authorizer(token)
@@ -407,7 +411,12 @@ class DeltaXdsStream:
             discovery.response_nonce,
             discovery.error_detail.message if is_rejection else None,
         )
+        is_first = request.kind == LISTENER and not self._delta.wants_listeners
         self._delta.receive(request)
+        if is_first:
+            self.history.restore(request.known, time.monotonic())
+        if is_first or (request.kind == LISTENER and is_rejection):
+            self.refresh()
         reason = self._delta.problems.get(discovery.type_url, "")
         if reason and reason != self.problems.get(discovery.type_url):  # Envoy repeats the request.
             log.warning(
@@ -454,16 +463,22 @@ class DeltaXdsStream:
             resources = self._translate_snapshots(snapshots, source)
             if resources is None:
                 return False
+            is_undecided = partial(_is_undecided, frozenset(map(naming.owner_name, source.undecided)))
+            end = time.thread_time() + TIME_SLICE
+            resources = self.history.extend(resources, is_undecided, time.monotonic(), lambda: time.thread_time() > end)
+            if resources is None:
+                self._xds_server.schedule(self)
+                return False
             self.snapshots = snapshots
-            if undecided := set(map(naming.owner_name, source.undecided)):
-                self._delta.set_target(
-                    resources, lambda name: naming.owner_of(name) in undecided or naming.is_module_filter(name)
-                )
-            else:
-                self._delta.set_target(resources)
+            self._delta.set_target(resources, is_undecided)
             self._version = source.version
             self.problems = self._delta.problems
         return True
+
+    def prune_chains(self) -> None:
+        """Remove the retired filter chains that are no longer needed."""
+        if self._source is not None and self.history.has_expired(time.monotonic()):
+            self.refresh()
 
     def _translate_snapshots(self, snapshots: Mapping[str, Snapshot], source: SnapshotSource) -> Resources | None:
         """Return the resources of all proxies; None while a thread is building some, after which `serve` runs again."""
@@ -595,6 +610,10 @@ class DeltaXdsStream:
         self._call.finish(code, error.text)
 
 
+def _is_undecided(owners: Collection[str], name: str) -> bool:
+    return bool(owners) and (naming.owner_of(name) in owners or naming.is_module_filter(name))
+
+
 def strip_port(client: str) -> str:
     """Return the address in `ADDRESS:PORT`."""
     return client.rpartition(":")[0]
@@ -603,4 +622,5 @@ def strip_port(client: str) -> str:
 def _import_protobuf() -> ModuleType:
     """Import the modules that need protobuf; returns the one with the discovery messages. Raises ImportError."""
     importlib.import_module("mesh.envoy.translate")
+    importlib.import_module("mesh.envoy.retention.history")
     return importlib.import_module("envoy.service.discovery.v3.discovery_pb2")

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import importlib
+import time
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -95,6 +96,8 @@ class EnvoyReports:
             by_owner.setdefault(owner, []).append(msgspec.structs.replace(observation, cluster=cluster))
             if slices.is_over:
                 await slices.pause()
+        open_chains = None if report.has_overflown else report.open_chains
+        stream.history.record_open(open_chains, bool(by_owner), report.ends_interval, time.monotonic())
         for label, snapshot in list(stream.snapshots.items()):
             owner = naming.owner_name(label) if stream.is_shared else ""
             observations = [*by_owner.get(owner, ()), *_count_bytes(report, snapshot, owner)]

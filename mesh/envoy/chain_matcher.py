@@ -1,13 +1,15 @@
-"""Chooses the filter chain of a redirected connection by its original address first, and then by its port.
+"""Chooses the filter chain of a connection by name, so that a listener can also have chains that are never chosen.
 
-Envoy's own order is the reverse: a chain with a port hides all chains without one, so every service would need a chain
-for every port number of any other.
+The order of conditions is Envoy's own, except that a transparent proxy looks at the original address first, and then at
+the port. In Envoy a chain with a port hides all chains without one, so every service would need a chain for every port
+number of any other.
 """
 
 import ipaddress
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
 
 from envoy.extensions.matching.common_inputs.network.v3 import network_inputs_pb2
 from envoy.extensions.matching.input_matchers.ip.v3 import ip_pb2
@@ -15,40 +17,57 @@ from google.protobuf import wrappers_pb2
 from xds.type.matcher.v3 import matcher_pb2
 
 from mesh.envoy.messages import Message, named_config
-from mesh.snapshot.parts import FilterChain
+from mesh.snapshot.parts import FilterChain, Listener
 
-_ADDRESS = named_config("ip", network_inputs_pb2.DestinationIPInput())
-_PORT = named_config("port", network_inputs_pb2.DestinationPortInput())
-_SERVER_NAME = named_config("sni", network_inputs_pb2.ServerNameInput())
+_ADDRESS_INPUT = named_config("ip", network_inputs_pb2.DestinationIPInput())
+_PORT_INPUT = named_config("port", network_inputs_pb2.DestinationPortInput())
+_SERVER_NAME_INPUT = named_config("sni", network_inputs_pb2.ServerNameInput())
+_TRANSPORT_INPUT = named_config("transport", network_inputs_pb2.TransportProtocolInput())
+_PROTOCOLS_INPUT = named_config("alpn", network_inputs_pb2.ApplicationProtocolInput())
+_SOURCE_INPUT = named_config("source", network_inputs_pb2.SourceIPInput())
 _OnMatch = dict[str, Any]
+_Named = tuple[FilterChain, str]
 
 
-def chain_name(chain: FilterChain) -> str:
-    """Return a name that is unique in a redirected listener, and stays while other chains come and go."""
-    server_name = f"?sni={chain.server_names[0]}" if chain.server_names else ""
-    return f"{(*chain.addresses, '*')[0]}:{chain.port or '*'}{server_name}"
+class _Level(NamedTuple):
+    """One kind of condition: the values that a chain has for it, and the matcher for the choices by value."""
+
+    values: Callable[[FilterChain], Sequence[str]]
+    branch: Callable[[Mapping[str, _OnMatch], _OnMatch], _OnMatch]
 
 
-def chain_matcher(chains: Sequence[FilterChain]) -> Message:
-    """Return the matcher of a redirected listener.
+def chain_matcher(listener: Listener, names: Sequence[str]) -> Message:
+    """Return the matcher for the chains of a listener with these names; a further name is that of the default one."""
+    chains = list(zip(listener.chains, names, strict=False))
+    default = _choose(names[-1] if len(names) > len(chains) else "none")
+    choice = _select_transparent(chains, default) if listener.is_transparent else _select(chains, _LEVELS, default)
+    return matcher_pb2.Matcher(**choice.get("matcher", {"on_no_match": choice}))
 
-    Addresses that have a chain without a port take every connection to them. For other addresses, the chains of the
-    port are tried: those with addresses, those with server names, and the one without either.
-    """
-    defaults = {chain.addresses: _choose(chain) for chain in chains if not chain.port}
-    at_address: dict[tuple[str, ...], dict[int, list[FilterChain]]] = defaultdict(lambda: defaultdict(list))
-    at_port: dict[int, list[FilterChain]] = defaultdict(list)
-    for chain in chains:
-        if chain.port and chain.addresses in defaults:
-            at_address[chain.addresses][chain.port].append(chain)
-        elif chain.port:
-            at_port[chain.port].append(chain)
-    services = {
-        addresses: _by_port({port: _by_server_name(x, default) for port, x in at_address[addresses].items()}, default)
-        for addresses, default in defaults.items()
-    }
-    others = _by_port({port: _within_port(items) for port, items in at_port.items()}, {})
-    return matcher_pb2.Matcher(**_by_address(services, others)["matcher"])
+
+def _select(chains: Sequence[_Named], levels: Sequence[_Level], default: _OnMatch) -> _OnMatch:
+    """At each level, only the chains with the best match remain, or else those without such a condition."""
+    if not chains or not levels:
+        return _choose(chains[0][1]) if chains else default
+    groups: dict[str, list[_Named]] = defaultdict(list)
+    for item in chains:
+        for value in levels[0].values(item[0]) or ("",):
+            groups[value].append(item)
+    choices = {value: _select(group, levels[1:], default) for value, group in groups.items()}
+    otherwise = choices.pop("", default)
+    return levels[0].branch(choices, otherwise)
+
+
+def _select_transparent(chains: Sequence[_Named], default: _OnMatch) -> _OnMatch:
+    """Addresses that have a chain without a port take every connection to them."""
+    services = {chain.addresses: _choose(name) for chain, name in chains if not chain.port}
+    with_port: dict[tuple[str, ...], list[_Named]] = defaultdict(list)
+    for chain, name in chains:
+        if chain.port:
+            with_port[chain.addresses if chain.addresses in services else ()].append((chain, name))
+    choices = {}
+    for addresses, choice in services.items():
+        choices.update(dict.fromkeys(addresses, _select(with_port[addresses], (_PORT, _SERVER_NAME), choice)))
+    return _ADDRESS.branch(choices, _select(with_port[()], (_PORT, _ADDRESS, _SERVER_NAME), default))
 
 
 def cidr_range(text: str) -> dict[str, Any]:
@@ -58,54 +77,54 @@ def cidr_range(text: str) -> dict[str, Any]:
     return {"address_prefix": prefix, "prefix_len": {"value": bits}}
 
 
-def _choose(chain: FilterChain) -> _OnMatch:
-    name = chain_name(chain)
+def _choose(name: str) -> _OnMatch:
     return {"action": named_config(name, wrappers_pb2.StringValue(value=name))}
-
-
-def _nest(matcher: dict[str, Any], otherwise: _OnMatch) -> _OnMatch:
-    return {"matcher": {**matcher, "on_no_match": otherwise} if otherwise else matcher}
 
 
 def _by_value(source: dict[str, Any], choices: Mapping[str, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
     tree = {"input": source, "exact_match_map": {"map": choices}}
-    return _nest({"matcher_tree": tree}, otherwise) if choices else otherwise
+    return {"matcher": {"matcher_tree": tree, "on_no_match": otherwise}} if choices else otherwise
 
 
 def _first_of(choices: Sequence[tuple[dict[str, Any], _OnMatch]], otherwise: _OnMatch) -> _OnMatch:
     matchers = [{"predicate": {"single_predicate": condition}, "on_match": choice} for condition, choice in choices]
-    return _nest({"matcher_list": {"matchers": matchers}}, otherwise) if choices else otherwise
+    return {"matcher": {"matcher_list": {"matchers": matchers}, "on_no_match": otherwise}} if choices else otherwise
 
 
-def _by_port(choices: Mapping[int, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
-    return _by_value(_PORT, {str(port): choice for port, choice in choices.items()}, otherwise)
-
-
-def _by_address(choices: Mapping[tuple[str, ...], _OnMatch], otherwise: _OnMatch) -> _OnMatch:
+def _by_address(source: dict[str, Any], choices: Mapping[str, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
     """Choose by the longest prefix. Envoy has a tree for that, but logs a warning for each of its branches."""
-    pairs = [(text, choice) for addresses, choice in choices.items() for text in addresses]
-    single = {str(ipaddress.ip_address(text)) if ":" in text else text: item for text, item in pairs if "/" not in text}
+    single = {str(ipaddress.ip_address(x)) if ":" in x else x: choice for x, choice in choices.items() if "/" not in x}
     blocks = []
-    for text, choice in sorted((pair for pair in pairs if "/" in pair[0]), key=lambda pair: -_prefix_length(pair[0])):
+    for text in sorted((text for text in choices if "/" in text), key=lambda text: -int(text.partition("/")[2])):
         within = named_config("ip", ip_pb2.Ip(cidr_ranges=[cidr_range(text)], stat_prefix="destination_blocks"))
-        blocks.append(({"input": _ADDRESS, "custom_match": within}, choice))
-    return _by_value(_ADDRESS, single, _first_of(blocks, otherwise))
+        blocks.append(({"input": source, "custom_match": within}, choices[text]))
+    return _by_value(source, single, _first_of(blocks, otherwise))
 
 
-def _prefix_length(block: str) -> int:
-    return int(block.partition("/")[2])
+def _by_server_name(choices: Mapping[str, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
+    """Envoy has the requested name in lower case."""
+    wildcards = sorted((name for name in choices if name.startswith("*")), key=len, reverse=True)
+    suffixes = [({"input": _SERVER_NAME_INPUT, "value_match": {"suffix": x[1:]}}, choices[x]) for x in wildcards]
+    exact = {name: choice for name, choice in choices.items() if not name.startswith("*")}
+    return _by_value(_SERVER_NAME_INPUT, exact, _first_of(suffixes, otherwise))
 
 
-def _within_port(chains: Sequence[FilterChain]) -> _OnMatch:
-    choice = _by_server_name([chain for chain in chains if not chain.addresses], {})
-    return _by_address({chain.addresses: _choose(chain) for chain in chains if chain.addresses}, choice)
+def _by_protocol(choices: Mapping[str, _OnMatch], otherwise: _OnMatch) -> _OnMatch:
+    """Envoy has the offered protocols as `'one','another'`."""
+    offered = [({"input": _PROTOCOLS_INPUT, "value_match": {"contains": f"'{x}'"}}, choices[x]) for x in choices]
+    return _first_of(offered, otherwise)
 
 
-def _by_server_name(chains: Sequence[FilterChain], otherwise: _OnMatch) -> _OnMatch:
-    choice = next((_choose(chain) for chain in chains if not chain.server_names), otherwise)
-    names = {name: chain for chain in chains for name in chain.server_names}
-    by_name = []
-    for name in sorted(names, key=lambda name: (name.startswith("*"), -len(name))):
-        text = {"suffix": name[1:]} if name.startswith("*") else {"exact": name}
-        by_name.append(({"input": _SERVER_NAME, "value_match": {**text, "ignore_case": True}}, _choose(names[name])))
-    return _first_of(by_name, choice)
+NO_CHAIN = matcher_pb2.Matcher(on_no_match=_choose("none"))
+"""The matcher that closes every connection."""
+_PORT = _Level(lambda chain: [str(chain.port)] if chain.port else [], partial(_by_value, _PORT_INPUT))
+_ADDRESS = _Level(lambda chain: chain.addresses, partial(_by_address, _ADDRESS_INPUT))
+_SERVER_NAME = _Level(lambda chain: [name.lower() for name in chain.server_names], _by_server_name)
+_LEVELS = (
+    _PORT,
+    _ADDRESS,
+    _SERVER_NAME,
+    _Level(lambda chain: ["raw_buffer"] if chain.plain_only else [], partial(_by_value, _TRANSPORT_INPUT)),
+    _Level(lambda chain: chain.protocols, _by_protocol),
+    _Level(lambda chain: chain.sources, partial(_by_address, _SOURCE_INPUT)),
+)

@@ -21,6 +21,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, Resource, Resources
+from mesh.naming import is_handover_filter
 from model.codec.protobuf import BYTES, Message, begin_field, converted
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
@@ -147,7 +148,7 @@ class DeltaStream:
             "_is_resuming",
             "_target",
         ),
-        "_is_undecided",
+        *("_awaits_routes", "_is_undecided"),
     )
 
     def __init__(self, prefix: str) -> None:
@@ -161,6 +162,8 @@ class DeltaStream:
         self._is_idle = False
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
+        self._awaits_routes = False
+        """Whether it reconnected with listeners, and has not said yet which routes it has."""
         self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
         """The number of `retry` calls between resends of rejected resources, and how many remain until the next."""
 
@@ -186,12 +189,31 @@ class DeltaStream:
             or self._is_resuming
         ):
             return True
-        return self._target is not None and bool(self._unused_clusters(self._target))
+        if self._target is None:
+            return False
+        is_delayed = self._awaits_routes and self._outdated_names(LISTENER, self._target[LISTENER])
+        return bool(is_delayed or self._unused_clusters(self._target))
 
     @property
     def has_rejections(self) -> bool:
         """Whether Envoy rejects something: call `retry` every few seconds, whatever else happens."""
         return any(subscription.rejected for subscription in self._subscriptions.values())
+
+    @property
+    def wants_listeners(self) -> bool:
+        """Whether Envoy has asked for its listeners."""
+        return self._subscriptions[LISTENER].is_known
+
+    def has_accepted(self, listener: Resource) -> bool:
+        """Return whether Envoy is known to have this version of a listener."""
+        state = self._subscriptions[LISTENER]
+        is_answered = not (state.pending_nonce or state.earlier_responses or self.rejects_listener(listener.name))
+        return is_answered and state.versions.get(listener.name) == listener.version
+
+    def rejects_listener(self, name: str) -> bool:
+        """Return whether a listener may have caused a rejection; Envoy has applied those that it does not name."""
+        state = self._subscriptions[LISTENER]
+        return name in state.rejected and (name in state.problem or not any(x in state.problem for x in state.rejected))
 
     def set_target(self, target: Resources, undecided: Callable[[str], bool] = _is_never_undecided) -> None:
         """Set the resources that Envoy is to have from now on.
@@ -242,6 +264,8 @@ class DeltaStream:
             state.is_known = state.is_active = True
             state.versions = dict(request.known)
             self._is_resuming = self._is_resuming or (request.kind == CLUSTER and bool(request.known))
+            is_resumed = self._awaits_routes or (request.kind == LISTENER and bool(request.known))
+            self._awaits_routes = is_resumed and not self._subscriptions[ROUTES].is_known
         elif request.kind == FILTER:  # Envoy has dropped what it requests anew.
             for name in request.subscribe:
                 state.versions.pop(name, None)
@@ -275,7 +299,7 @@ class DeltaStream:
             state.stop_waiting()
         clusters, endpoints = self._subscriptions[CLUSTER], self._subscriptions[ENDPOINTS]
         clusters.is_active = self._is_idle = True
-        self._is_resuming = False
+        self._is_resuming = self._awaits_routes = False
         for name in (self._target or {}).get(ENDPOINTS, ()):
             if name in clusters.versions and name not in endpoints.names:
                 clusters.versions[name] = _RECREATE
@@ -331,6 +355,9 @@ class DeltaStream:
                 removed += [
                     name for name in state.versions if name not in resources_by_name and not self._is_undecided(name)
                 ]
+            elif kind == FILTER:  # Envoy then returns to the filter's default.
+                unused = state.versions.keys() - resources_by_name.keys() - set(removed)
+                removed += [name for name in unused if is_handover_filter(name) and not self._is_undecided(name)]
             elif kind == CLUSTER:
                 removed += [
                     name
@@ -362,7 +389,9 @@ class DeltaStream:
 
     def _must_delay_last(self, kind: str, target: Resources) -> bool:
         """Return whether something else has to be sent before the resources of a kind that come last."""
-        return bool(self._outdated_names(ROUTES, target[ROUTES])) if kind == FILTER else self._endpoints_pending()
+        if kind == LISTENER and (self._awaits_routes or self._outdated_names(FILTER, target[FILTER])):
+            return True
+        return self._endpoints_pending() if kind == CLUSTER else bool(self._outdated_names(ROUTES, target[ROUTES]))
 
     def _outdated_names(self, kind: str, resources: Mapping[str, Resource]) -> set[str]:
         state = self._subscriptions[kind]

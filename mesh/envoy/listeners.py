@@ -17,7 +17,7 @@ from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 
-from mesh.envoy.chain_matcher import chain_matcher, chain_name, cidr_range
+from mesh.envoy.chain_matcher import cidr_range
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import parse_message
 from mesh.envoy.datagrams import tunnel_manager
@@ -35,6 +35,7 @@ from mesh.envoy.tls import server_socket
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel
 
 _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}
+_HTTPS_PORT = 443
 _HttpManager = http_connection_manager_pb2.HttpConnectionManager
 _HTTP_MANAGER = "envoy.filters.network.http_connection_manager"
 _CERTIFICATE_DETAILS = {"subject": {"value": True}, "cert": True, "dns": True, "uri": True, "chain": True}
@@ -49,11 +50,6 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         traffic_direction=_DIRECTIONS[listener.direction],
         listener_filters=list(_listener_filters(listener)),
     )
-    if listener.redirected and listener.direction == "outbound":
-        for chain, chain_message in zip(listener.chains, message.filter_chains, strict=True):
-            chain_message.name = chain_name(chain)
-        if any(chain.port for chain in listener.chains):  # Their own conditions then only inform tools.
-            message.filter_chain_matcher.CopyFrom(chain_matcher(listener.chains))
     if listener.is_dual_stack:
         message.address.socket_address.ipv4_compat = True
     if listener.default is not None:
@@ -65,7 +61,6 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     if listener.trusted_hops is not None:
         edge = _HttpManager(use_remote_address={"value": True}, xff_num_trusted_hops=listener.trusted_hops)
         change_http_managers(message, lambda manager: manager.MergeFrom(edge))
-    message.access_log.extend(access_logs(telemetry.access_log, listener=True))
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()
     if _may_wait_for_silent_callers(listener):
@@ -74,13 +69,20 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     return message
 
 
+def log_unmatched(message: Message, listener: Listener, telemetry: Telemetry) -> None:
+    """Log the connections that match no chain, by a default one. A new log of the listener would close all others."""
+    if listener.default is None and (logs := list(access_logs(telemetry.access_log, is_unmatched=True))):
+        closing = tcp_proxy_pb2.TcpProxy(stat_prefix="no_filter_chain", cluster="", access_log=logs)
+        message.default_filter_chain.filters.add(**named_config("envoy.filters.network.tcp_proxy", closing))
+
+
 def _may_wait_for_silent_callers(listener: Listener) -> bool:
     """Return whether Envoy waits for a handshake from callers that may wait for their server."""
     chains = listener.chains
-    if listener.redirected and not listener.reads_server_names and any(chain.server_names for chain in chains):
+    if listener.is_transparent:
         return True
     plain = [chain for chain in chains if chain.tls is None and isinstance(chain.proxy, TcpProxy)]
-    secure_ports = {chain.port for chain in chains if chain.tls is not None and listener.reads_server_names}
+    secure_ports = {chain.port for chain in chains if chain.tls is not None and chain.port}
     return any(chain.plain_only or chain.port in secure_ports for chain in plain)
 
 
@@ -93,8 +95,10 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
     if listener.redirected:
         yield named_config("envoy.filters.listener.original_dst", original_dst_pb2.OriginalDst())
     inspected_ports = {chain.port for chain in listener.chains if _needs_client_hello(chain)}
-    if listener.reads_server_names:
-        inspected_ports |= {chain.port for chain in listener.chains if chain.tls is not None}
+    # Changing these filters closes all connections, so they read what a later chain is likely to need.
+    inspected_ports |= {chain.port for chain in listener.chains if chain.tls is not None}
+    if listener.is_transparent:
+        inspected_ports.add(_HTTPS_PORT)
     if inspected_ports:
         inspector = named_config("envoy.filters.listener.tls_inspector", tls_inspector_pb2.TlsInspector())
         # It waits for the caller's data, so it would delay protocols in which the server speaks first.

@@ -14,16 +14,19 @@ from mesh.envoy.messages import Message, named_config
 from mesh.snapshot.parts import AccessLog
 
 
-def access_logs(log: AccessLog | None, listener: bool = False) -> Iterator[Message]:
-    """Yield the logs of a proxy's traffic; for a `listener`, only of connections that match no filter chain."""
-    if log is None or (listener and not log.listener_logs):
+def access_logs(log: AccessLog | None, is_unmatched: bool = False) -> Iterator[Message]:
+    """Yield the logs of a proxy's traffic, or of the connections that match no filter chain."""
+    if log is None or (is_unmatched and not log.listener_logs):
         return
+    text = log.text_format or log.json_format or json.dumps(FIELDS)
+    if is_unmatched:  # As Envoy would flag them without a chain.
+        text = text.replace("%RESPONSE_FLAGS%", "NR")
     lines: dict[str, Any]
     if log.text_format:
-        lines = {"text_format_source": {"inline_string": log.text_format.rstrip("\n") + "\n"}}
+        lines = {"text_format_source": {"inline_string": text.rstrip("\n") + "\n"}}
     else:
         fields = struct_pb2.Struct()
-        fields.update(json.loads(log.json_format) if log.json_format else FIELDS)
+        fields.update(json.loads(text))
         lines = {"json_format": fields}
     if log.type == "file":
         config = named_config("envoy.access_loggers.file", file_pb2.FileAccessLog(path=log.path, log_format=lines))
@@ -31,7 +34,4 @@ def access_logs(log: AccessLog | None, listener: bool = False) -> Iterator[Messa
         config = named_config("envoy.access_loggers.stderr", stream_pb2.StderrAccessLog(log_format=lines))
     else:
         config = named_config("envoy.access_loggers.stdout", stream_pb2.StdoutAccessLog(log_format=lines))
-    message = accesslog_pb2.AccessLog(**config)
-    if listener:
-        message.filter.response_flag_filter.flags.append("NR")
-    yield message
+    yield accesslog_pb2.AccessLog(**config)

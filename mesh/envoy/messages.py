@@ -73,9 +73,9 @@ def escape_format(text: str) -> str:
     return text.replace("%", "%%")
 
 
-def encode_resource(name: str, message: Message) -> Resource:
-    """Encode a resource for the wire. Equal messages have equal versions."""
+def encode_resource(name: str, message: Message, suffix: str = "") -> Resource:
+    """Encode a resource for the wire. Equal messages have equal versions, which end with `suffix`."""
     body = pack(message)
-    version = hashlib.blake2b(body.value, digest_size=8).hexdigest()
+    version = hashlib.blake2b(body.value, digest_size=8).hexdigest() + suffix
     resource = discovery_pb2.Resource(name=name, version=version, resource=body)
     return Resource(name, version, resource.SerializeToString(deterministic=True))

@@ -1,7 +1,10 @@
 """An encoded resource, and the kinds of resources in the order in which Envoy needs changes."""
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from mesh.envoy.retention.admissions import ListenerLayout
 
 _PREFIX = "type.googleapis.com/envoy."
 
@@ -31,8 +34,8 @@ class Resource(NamedTuple):
     comes_last: bool = False
     """Whether it is sent after other changes.
 
-    A cluster that only leads to others must not replace one before those have their endpoints, and a filter must not
-    lose its providers while routes still need them.
+    A cluster that only leads to others must not replace one before those have their endpoints, a filter must not
+    lose its providers while routes still need them, and a listener must not close connections before routes deny them.
     """
     problems: tuple[str, ...] = ()
     """The features that it lacks because its Envoy is too old."""
@@ -42,9 +45,11 @@ class Resource(NamedTuple):
     """The end of the encoding, which `encoded` lacks: a module, too large to be copied or hashed. It comes alone."""
     is_placeholder: bool = False
     """Whether it is only for an Envoy that has no version yet: another agent may have given it the real one."""
+    layout: "ListenerLayout | None" = None
+    """That of a listener with filter chains, unless it is a custom one."""
 
     def __repr__(self) -> str:  # It may hold a key.
-        return f"Resource({self.name!r}, {self.version!r}, {len(self.encoded)} bytes)"
+        return f"Resource({self.name!r}, {self.version[:16]!r}, {len(self.encoded)} bytes)"
 
 
 Resources = Mapping[str, Mapping[str, Resource]]

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
+import msgspec
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.route.v3 import route_components_pb2, route_pb2
@@ -147,7 +148,11 @@ def _rename_resource(owner: str, kind: str, resource: Resource, network: Network
             message.name = name
     elif kind == LISTENER:
         name = resource.name
-    return encode_resource(name, message)._replace(comes_last=resource.comes_last, comes_alone=resource.comes_alone)
+    layout = resource.layout and msgspec.structs.replace(
+        resource.layout, owner=owner, settings=f"{resource.layout.settings} {owner} {network.path if network else ''}"
+    )
+    renamed = encode_resource(name, message)
+    return renamed._replace(comes_last=resource.comes_last, comes_alone=resource.comes_alone, layout=layout)
 
 
 _rename_cached = functools.lru_cache(CACHE_SIZE)(_rename_resource)

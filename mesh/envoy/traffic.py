@@ -31,13 +31,14 @@ _ROUTES: dict[str, str] = {
     ServiceKind.INGRESS_GATEWAY: "%CEL(xds.virtual_host_name)%",
 }
 _DRY_RUN_FILTER = re.compile(r"lictor\.(\w*dry_run\w*)rbac")
+_CHAIN = {"chain": "%FILTER_CHAIN_NAME%"}
 _NOT_CONNECTED = ("UF", "UH", "URX", "UO", "NR", "NC")
 
 
-def add_counting(message: Message, listener: Listener, kind: str) -> None:
-    """Count the calls of a listener of a proxy of this kind."""
+def add_counting(message: Message, listener: Listener, kind: str) -> bool:
+    """Count the calls of a listener of a proxy of this kind; returns whether it has any that are counted."""
     if not listener.direction or naming.is_exposed_routes(listener.name):
-        return
+        return False
 
     def add_logs(chain: Message, proxy: Message) -> None:
         side = "out" if listener.direction == "outbound" else "in" if chain.HasField("transport_socket") else "plain"
@@ -57,6 +58,7 @@ def add_counting(message: Message, listener: Listener, kind: str) -> None:
         proxy.access_log_options.access_log_flush_interval.CopyFrom(duration(OPEN_INTERVAL))
 
     change_chain_proxies(message, add_logs)
+    return True
 
 
 def _labels(side: str, route: str = "") -> dict[str, str]:
@@ -85,7 +87,7 @@ def _http_logs(side: str, route: str, has_grpc: bool, dry_runs: tuple[str, ...])
     return (
         _log(side, _at("DownstreamEnd", _status("GE", 1)), labels, {"requests": ""}, latency),
         _log(side, _at("DownstreamEnd", {"or_filter": {"filters": unusual}}), labels | reasons, {"unusual": ""}),
-        _log(side, _at("DownstreamPeriodic"), labels, {"open": ""}),
+        _log(side, _at("DownstreamPeriodic"), labels | _CHAIN, {"open": ""}),
         *_audit_logs(side, RBAC, dry_runs),
     )
 
@@ -93,7 +95,7 @@ def _http_logs(side: str, route: str, has_grpc: bool, dry_runs: tuple[str, ...])
 @functools.cache
 def _tcp_logs(side: str, dry_runs: tuple[str, ...]) -> tuple[Message, ...]:
     labels = _labels(side)
-    still_open = _log(side, _at("TcpPeriodic"), labels, {"open": ""})
+    still_open = _log(side, _at("TcpPeriodic"), labels | _CHAIN, {"open": ""})
     if side == "out":
         failed = _at("TcpConnectionEnd", {"response_flag_filter": {"flags": _NOT_CONNECTED}})
         connected = _log(side, _at("TcpUpstreamConnected"), labels, {"connections": ""})

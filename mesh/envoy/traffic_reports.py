@@ -7,7 +7,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 from opentelemetry.proto.collector.metrics.v1 import metrics_service_pb2
 
-from mesh.envoy.bootstrap.traffic_sink import OVERFLOW, PREFIX, RECEIVED, SENT
+from mesh.envoy.bootstrap.traffic_sink import LIVE, OVERFLOW, PREFIX, RECEIVED, SENT
 from mesh.envoy.messages import Message
 from mesh.traffic.observations import REPORT_INTERVAL, Observation
 
@@ -48,12 +48,17 @@ class EnvoyReport:
         """Seconds since the previous report."""
         self.has_overflown = False
         """Whether some calls were not counted, because there are too many series."""
+        self.open_chains: set[str] = set()
+        """The filter chains with open connections or streams."""
+        self.ends_interval = False
+        """Whether it has the gauge that Envoy sends once in each interval, of which a report may be only a part."""
 
     def read(self) -> Iterator[None]:
         """Read the report; yields between its parts."""
         scopes = (scope for item in self._request.resource_metrics for scope in item.instrumentation_library_metrics)
         points = 0
         for metric in (metric for scope in scopes for metric in scope.metrics):
+            self.ends_interval |= metric.name == LIVE
             for point in metric.sum.data_points or metric.histogram.data_points:
                 if (points := points + 1) > MAX_POINTS:
                     self.has_overflown = True
@@ -71,6 +76,8 @@ class EnvoyReport:
             labels = {item.key: item.value.string_value for item in point.attributes}
             caller = tuple(labels.get("caller", "").split(",", 3)) if side == "in" else ()
             series = side != "out", labels.get("cluster", ""), labels.get("route", ""), caller
+            if kind == "open" and value:
+                self.open_chains.add(labels.get("chain", ""))
             fields = _classify(kind, labels)
             if fields is not None:
                 self._counts.setdefault(series, Counter()).update(dict.fromkeys(fields, value))

@@ -35,10 +35,12 @@ from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.http.normalization import refuse_unnormalized
 from mesh.envoy.http.routes import refusing_table_message, route_table_message
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
-from mesh.envoy.listeners import listener_message
+from mesh.envoy.listeners import listener_message, log_unmatched
 from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
+from mesh.envoy.retention.admissions import Admission, describe_admissions
+from mesh.envoy.retention.chains import prepare_chains
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.traffic import add_counting
 from mesh.envoy.versions import Release, describe_requirement, parse_release
@@ -106,10 +108,12 @@ def translate_snapshot(
 
     def make_listener(listener: Listener) -> Resource:
         counted_kind = snapshot.kind if counts_traffic else None
-        return _translate_listener(
-            listener_with_groups(listener, envoy_version), telemetry, extensions, combined, release, counted_kind
-        )
+        admissions = describe_admissions(listener, tables_by_name, clusters_by_name)
+        listener = listener_with_groups(listener, envoy_version)
+        return _translate_listener(listener, admissions, telemetry, extensions, combined, release, counted_kind)
 
+    tables_by_name = {table.name: table for table in snapshot.routes}
+    clusters_by_name = {cluster.name: cluster for cluster in snapshot.clusters}
     telemetry = snapshot.telemetry
     if telemetry.workload is not None and release < istio_metrics.RELEASE:
         problem(describe_requirement(f"the extension {ISTIO_METRICS}", istio_metrics.RELEASE))
@@ -240,6 +244,7 @@ def _translate_extended_endpoints(
 @functools.lru_cache(CACHE_SIZE)
 def _translate_listener(
     listener: Listener,
+    admissions: tuple[Admission, ...],
     telemetry: Telemetry,
     extensions: tuple[Extension, ...],
     combined: tuple[Extension, ...],
@@ -251,9 +256,12 @@ def _translate_listener(
     message.name = listener.name
     apply_extensions(message, listener, extensions)
     apply_combined(message, listener, telemetry, combined, release)
-    if counted_kind is not None:
-        add_counting(message, listener, counted_kind)
-    return _encode(listener.name, message, release)
+    is_counted = counted_kind is not None and add_counting(message, listener, counted_kind)
+    if listener.custom:
+        return _encode(listener.name, message, release)
+    layout = prepare_chains(message, listener, admissions, release, is_counted)
+    log_unmatched(message, listener, telemetry)
+    return _encode(listener.name, message, release)._replace(layout=layout)
 
 
 def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry, release: Release) -> Resource:

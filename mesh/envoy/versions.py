@@ -9,6 +9,8 @@ CONNECTION_MONITOR: Release = (1, 30)
 """From this release on, the overload manager sets the global limit of connections, instead of a runtime key."""
 NETWORK_NAMESPACES: Release = (1, 35)
 """The first release that can create sockets in another network namespace."""
+RETIRED_CHAINS: Release = (1, 37)
+"""The first release in which a filter can ask its caller to reconnect; see `mesh.envoy.retention`."""
 _LATEST: Release = (1 << 32, 0)
 
 

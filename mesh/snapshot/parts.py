@@ -357,8 +357,11 @@ class Listener(Part, frozen=True):
     """Whether connections begin with the client's address, in the PROXY protocol."""
     trusted_hops: int | None = None
     """The number of proxies in front whose X-Forwarded-For is trusted. With None the header passes as it is."""
-    reads_server_names: bool = False
-    """Whether it reads them before any chain needs that, so that adding such a chain closes no connection."""
+
+    @property
+    def is_transparent(self) -> bool:
+        """Whether it gets the calls that a service makes to any address."""
+        return self.redirected and self.direction == "outbound"
 
 
 class Tunneling(Part, frozen=True):

@@ -20,6 +20,7 @@ KEY_HEADER = "x-lictor-traffic-key"
 PREFIX = "lictor_traffic"
 SENT, RECEIVED = ".upstream_cx_tx_bytes_total", ".upstream_cx_rx_bytes_total"
 """Envoy's own counters of a cluster, which also grow while a connection is open."""
+LIVE = "server.live"
 OVERFLOW = "server.stats_overflow."
 HIDING_SCRIPT = """
 function envoy_on_request(request)
@@ -44,7 +45,7 @@ def add_sink(document: dict[str, Any], key: str) -> None:
     name = {"name": "name", "typed_config": {"@type": f"{_TYPE}matching.common_inputs.stats.v3.StatFullNameMatchInput"}}
     # Envoy sends no empty report, so its gauge of liveness shows that an idle proxy is running.
     kept = [{"prefix": f"{PREFIX}."}, {"suffix": SENT}, {"suffix": RECEIVED}, {"prefix": OVERFLOW}]
-    kept.append({"exact": "server.live"})
+    kept.append({"exact": LIVE})
     is_kept = {
         "or_matcher": {"predicate": [{"single_predicate": {"input": name, "value_match": item}} for item in kept]}
     }

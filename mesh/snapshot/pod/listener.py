@@ -53,8 +53,7 @@ def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
     secure = [*default.chains, *_by_server_name([service for service in services if service.draft.inbound_suffix])]
     plain = _compose_plain_chains(services)
     chains = _combine(services, secure, plain) if any(plain.values()) else secure
-    listener = inbound.compose_listener(draft, chains, any(plain.values()))
-    draft.listeners.append(msgspec.structs.replace(listener, reads_server_names=True))
+    draft.listeners.append(inbound.compose_listener(draft, chains, any(plain.values())))
 
 
 def _label(proxy: NodeService) -> str:

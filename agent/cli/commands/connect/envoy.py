@@ -13,7 +13,7 @@ from agent.cli.client import create_client
 from agent.cli.commands import COMMANDS
 from agent.cli.commands.connect.envoy_admin import format_admin, list_envoys, parse_admin_bind, reserve_address
 from agent.cli.commands.connect.envoy_grpc import GrpcPort, check_grpc_port, find_grpc_port
-from agent.cli.commands.connect.envoy_hot_restart import next_epoch, parent_command, restart_options
+from agent.cli.commands.connect.envoy_hot_restart import drain_options, next_epoch, parent_command, restart_options
 from agent.cli.commands.connect.envoy_unit import UNIT_FLAGS, enable_unit
 from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, register_gateway
 from agent.cli.commands.connect.proxy import find_sidecar
@@ -93,6 +93,7 @@ def _run_envoy(flags: Flags) -> NoReturn:
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
     if not _has_option(words, _HOT_RESTART_OPTIONS):
         words += restart_options(label, settings.admin)
+    words += drain_options(words)
     if not _has_option(words, _LOG_OPTIONS):
         words += ["-l", "warning"]  # By default, Envoy logs everything it was compiled with.
         print(f"Starting Envoy for {settings.service}. Only its warnings are shown; `-- -l info` shows more.")

@@ -7,6 +7,7 @@ listening sockets of the old one, which then finishes its requests and exits.
 import hashlib
 import os
 import signal
+from collections.abc import Sequence
 
 from agent.cli.commands.connect.envoy_admin import fetch_server_info
 from mesh.envoy.bootstrap.config import Address
@@ -16,8 +17,7 @@ SHARED_MEMORY = "/dev/shm"
 DRAIN_SECONDS = 5
 """Seconds over which the old Envoy drains its client connections.
 
-This also applies when a listener changes: open connections must not keep the old rules for Envoy's default of ten
-minutes.
+It is also the time after which a connection ends that is no longer allowed; see `mesh.envoy.retention`.
 """
 PARENT_SHUTDOWN_SECONDS = 15
 """Seconds after which the old Envoy exits in any case."""
@@ -33,11 +33,17 @@ exit $code"""
 
 def restart_options(proxy_id: str, admin: Address) -> list[str]:
     """Return the options with which Envoy takes over from a running one, if there is one."""
-    drain = ["--drain-time-s", str(DRAIN_SECONDS)]
     if not os.access(SHARED_MEMORY, os.W_OK):
-        return ["--disable-hot-restart", *drain]
+        return ["--disable-hot-restart"]
     options = ["--base-id", _base_id(proxy_id, admin), "--restart-epoch", str(next_epoch(proxy_id, admin))]
-    return [*options, *drain, "--parent-shutdown-time-s", str(PARENT_SHUTDOWN_SECONDS)]
+    return [*options, "--parent-shutdown-time-s", str(PARENT_SHUTDOWN_SECONDS)]
+
+
+def drain_options(words: Sequence[str]) -> list[str]:
+    """Return the options for draining that the user's `words` lack."""
+    # By default, Envoy asks only some callers to reconnect, and cuts the requests of the others in the end.
+    options = {"--drain-time-s": str(DRAIN_SECONDS), "--drain-strategy": "immediate"}
+    return [word for item in options.items() if not any(own.startswith(item[0]) for own in words) for word in item]
 
 
 def _base_id(proxy_id: str, admin: Address) -> str:

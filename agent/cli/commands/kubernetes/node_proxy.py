@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 from agent.cli.commands.connect.envoy import check_version, find_binary, with_traffic_key
+from agent.cli.commands.connect.envoy_hot_restart import drain_options
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
 from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, current_pod, read_file
 from agent.cli.errors import CommandError
@@ -23,7 +24,7 @@ from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiError
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
 from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, ProxyIdentity
-from kubernetes_controller.nodes.proxy import ACCEPTED, DRAIN_TIME, READY, EnvoyAdmin, NodeProxy
+from kubernetes_controller.nodes.proxy import ACCEPTED, READY, EnvoyAdmin, NodeProxy
 from kubernetes_controller.nodes.relay import XdsRelay
 from kubernetes_controller.pods.injection import USER
 from mesh import naming
@@ -116,7 +117,7 @@ def _compose_command(flags: Flags, node: str, directory: Path) -> list[str]:
     )
     file = directory / "envoy.json"
     file.write_text(json.dumps(compose_bootstrap(with_traffic_key(settings, release))))
-    words = ["--config-path", str(file), "--disable-hot-restart", "--drain-time-s", str(DRAIN_TIME)]
+    words = ["--config-path", str(file), "--disable-hot-restart", *drain_options(flags.arguments)]
     if "--concurrency" not in flags.arguments:
         words += ["--concurrency", CONCURRENCY]
     # Envoy must not outlive this process, which admits Pods.

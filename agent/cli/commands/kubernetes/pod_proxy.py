@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.commands.connect.envoy import check_version, exec_envoy, find_binary, with_traffic_key
+from agent.cli.commands.connect.envoy_hot_restart import drain_options
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
@@ -73,11 +74,9 @@ def run(flags: Flags) -> int:
         bootstrap = compose_bootstrap(with_traffic_key(options, _find_release(binary)))
     except BootstrapError as error:
         return fail(f"Error: the proxy's settings are invalid: {error}")
-    words = list(flags.arguments)
-    # No hot restart: the replacement runs in another Pod.
-    for option, *value in (["--disable-hot-restart"], ["--drain-time-s", "5"]):
-        if option not in words:
-            words += [option, *value]
+    words = [*flags.arguments, *drain_options(flags.arguments)]
+    if "--disable-hot-restart" not in words:  # The replacement runs in another Pod.
+        words.append("--disable-hot-restart")
     return exec_envoy(binary, json.dumps(bootstrap), words)
 
 

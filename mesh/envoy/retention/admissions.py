@@ -1,0 +1,158 @@
+"""What each filter chain admits, and whether its successor admits all of that. Needs no protobuf."""
+
+import functools
+from collections.abc import Mapping
+
+from mesh.naming import PASSTHROUGH_CLUSTER, outbound_stats
+from mesh.policies.revocation import may_revoke
+from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, TcpProxy, UdpTunnel
+from mesh.snapshot.requests import Authorization, JwtRequirement, Part, RequestMatch, RouteTable
+
+_CLOSED = "closed"
+_OPEN = Authorization("", "", plain=True)
+
+
+class RouteAccess(Part, frozen=True):
+    """The tokens that a gateway's route to a cluster needs; an open route has no match here."""
+
+    cluster: str
+    match: RequestMatch = RequestMatch()
+    tokens: tuple[JwtRequirement, ...] = ()
+
+
+class Admission(Part, frozen=True):
+    """The conditions under which a chain has accepted its connections and streams."""
+
+    purposes: tuple[str, ...]
+    """What it is for. Its successor has one of them, too, or else the `fallback`."""
+    is_http: bool = False
+    authorization: Authorization | None = None
+    guards: tuple[str, ...] = ()
+    """Other conditions, which can only be compared: one that is new may refuse any call."""
+    destinations: tuple[str, ...] = ()
+    """The addresses or hosts outside the mesh that it is limited to, if any."""
+    routes: tuple[RouteAccess, ...] = ()
+    fallback: str = ""
+    is_delegated: bool = False
+    """Whether it leads to another proxy, which decides."""
+
+
+class ListenerLayout(Part, frozen=True):
+    """What is needed to compare a translated listener with its next version."""
+
+    settings: str
+    """A digest of all but its chains. If that changes, Envoy closes all connections."""
+    role: str
+    """What stays the same when it moves to another port."""
+    port: int
+    chains: tuple[tuple[str, Admission], ...]
+    can_retire: bool
+    is_counted: bool
+    """Whether Envoy reports which of its chains have open connections."""
+    owner: str = ""
+    """Its proxy, in an Envoy that has several."""
+
+
+def describe_admissions(
+    listener: Listener, tables: Mapping[str, RouteTable], clusters: Mapping[str, Cluster]
+) -> tuple[Admission, ...]:
+    """Return the admissions of a listener's chains, the default one last, without the guards among their filters."""
+    chains = (*listener.chains, *filter(None, (listener.default,)))
+    if listener.direction == "outbound" and (listener.redirected or listener.upstream):
+        return tuple(_describe_outbound(chain, tables, clusters) for chain in chains)
+    return tuple(_describe_inbound(listener, chain, tables) for chain in chains)
+
+
+def _list_purposes(chain: FilterChain) -> tuple[str, ...]:
+    port = "tls" if chain.tls is not None else str(chain.port)  # Those with TLS get a port when plain ones are added.
+    prefix = " ".join((chain.stat_prefix, port, *chain.protocols[:1]))
+    return tuple(f"{prefix} {name}" for name in chain.server_names) or (prefix,)
+
+
+def _describe_outbound(
+    chain: FilterChain, tables: Mapping[str, RouteTable], clusters: Mapping[str, Cluster]
+) -> Admission:
+    proxy, purposes, destinations = chain.proxy, _list_purposes(chain), chain.addresses
+    if isinstance(proxy, HttpProxy):
+        destinations = tuple(domain for host in _table_of(proxy, tables).hosts for domain in host.domains)
+        is_external = destinations != ("*",)
+    elif isinstance(proxy, TcpProxy) and proxy.clusters:
+        cluster = clusters.get(proxy.clusters[0].cluster)
+        is_external = cluster is not None and not (cluster.tls and cluster.tls.mesh) and not cluster.failover
+    else:
+        return Admission(purposes, guards=(_CLOSED,), is_delegated=True)
+    if not is_external:
+        return Admission(purposes, isinstance(proxy, HttpProxy), is_delegated=True)
+    return Admission(
+        purposes,
+        isinstance(proxy, HttpProxy),
+        destinations=() if "*" in destinations else destinations,
+        fallback=f"{outbound_stats(PASSTHROUGH_CLUSTER)} 0",
+    )
+
+
+def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[str, RouteTable]) -> Admission:
+    proxy, tls, purposes, guards, fallback = chain.proxy, chain.tls, _list_purposes(chain), [], ""
+    if tls is not None and tls.client_roots and not tls.any_client:
+        guards.append(tls.client_roots)
+    if listener.redirected and tls is None and chain.port:  # A Pod has a chain for all other ports.
+        fallback = f"{chain.stat_prefix} 0"
+    elif listener.redirected and tls is None and not chain.plain_only:
+        guards += (f"port {other.port}" for other in listener.chains if other.port and _restricts_plain(other, tables))
+    if isinstance(proxy, HttpProxy):
+        table, routes = _table_of(proxy, tables), tuple[RouteAccess, ...]()
+        if listener.direction == "outbound":  # A gateway's hosts move between its chains as certificates come and go.
+            purposes, routes = (*purposes, f"{table.name} {tls is None}"), _list_route_access(table)
+        return Admission(purposes, True, table.authorization, tuple(guards), routes=routes, fallback=fallback)
+    if isinstance(proxy, UdpTunnel):
+        guards.append(f"failing {proxy.is_failing}")
+    elif not (proxy.clusters or proxy.by_server_name):
+        guards.append(_CLOSED)
+    return Admission(purposes, False, proxy.authorization, tuple(guards), fallback=fallback)
+
+
+def _table_of(proxy: HttpProxy, tables: Mapping[str, RouteTable]) -> RouteTable:
+    return tables.get(proxy.routes) or RouteTable(proxy.routes, ())
+
+
+def _restricts_plain(chain: FilterChain, tables: Mapping[str, RouteTable]) -> bool:
+    proxy = chain.proxy
+    if chain.tls is not None:
+        return False
+    if isinstance(proxy, HttpProxy):
+        return may_revoke(_OPEN, False, _table_of(proxy, tables).authorization or _OPEN, True)
+    return proxy.authorization is not None or not (isinstance(proxy, TcpProxy) and proxy.clusters)
+
+
+@functools.lru_cache(64)
+def _list_route_access(table: RouteTable) -> tuple[RouteAccess, ...]:
+    return tuple(
+        dict.fromkeys(
+            RouteAccess(share.cluster, route.match, route.tokens) if route.tokens else RouteAccess(share.cluster)
+            for host in table.hosts
+            for route in host.routes
+            for share in route.clusters
+        )
+    )
+
+
+def admits_all(earlier: Admission, later: Admission) -> bool:
+    """Return whether every call that one chain has admitted would certainly pass another."""
+    if earlier == later:
+        return True
+    if not set(later.guards) <= set(earlier.guards) or _needs_other_tokens(earlier, later):
+        return False
+    if later.destinations and not (earlier.destinations and set(earlier.destinations) <= set(later.destinations)):
+        return False
+    return later.authorization is None or not may_revoke(
+        earlier.authorization or _OPEN, earlier.is_http, later.authorization, later.is_http
+    )
+
+
+def _needs_other_tokens(earlier: Admission, later: Admission) -> bool:
+    """Return whether a new or changed route needs a token that an earlier route to its cluster did not need."""
+    accepted: dict[str, set[JwtRequirement | None]] = {}
+    for route in earlier.routes:
+        accepted.setdefault(route.cluster, set()).update(route.tokens or (None,))
+    changed = set(later.routes).difference(earlier.routes)
+    return any(route.tokens and not accepted.get(route.cluster, set()) <= set(route.tokens) for route in changed)

@@ -1,0 +1,254 @@
+"""Decides, for one Envoy, which filter chains are retired and which are removed. Sans-IO."""
+
+import math
+import zlib
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Set
+from dataclasses import dataclass
+
+import msgspec
+
+from mesh import naming
+from mesh.envoy.delta import DeltaStream
+from mesh.envoy.resource import FILTER, LISTENER, Resource, Resources
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all
+from mesh.envoy.retention.chains import handover_resource
+from mesh.envoy.retention.state import (
+    ListenerState,
+    RetiredChain,
+    Room,
+    has_state,
+    parse_listener,
+)
+from mesh.traffic.observations import REPORT_INTERVAL
+
+LONG_DRAIN = 600.0
+"""Seconds for which connections stay after a change of their port or protocol."""
+UNUSED_AFTER = 60.0
+"""Seconds of Envoy's reports without an open connection, after which a retired chain is removed."""
+MIN_CHAINS, MIN_BYTES = 32, 512 << 10
+"""The room of a listener for retired chains; a large one has room for twice its current ones."""
+
+
+@dataclass(slots=True)
+class _Usage:
+    """What is known about the use of a retired chain; times are in seconds."""
+
+    retired_at: float
+    lifetime: float
+    """For how long it was current."""
+    unused_for: float = 0.0
+    is_open: bool = False
+
+
+class _Listener:
+    """The history of one listener."""
+
+    __slots__ = ("accepted", "added_at", "resource", "state", "usage")
+
+    def __init__(self, state: ListenerState) -> None:
+        self.state = state
+        self.accepted: ListenerState | None = None
+        """The last state that Envoy is known to have accepted."""
+        self.resource: Resource | None = None
+        """The encoding of `state`, once there is one."""
+        self.added_at: dict[str, float] = {}
+        """For the current chains that it did not have from the beginning."""
+        self.usage: dict[str, _Usage] = {}
+        """For the retired chains."""
+
+    def set_state(self, state: ListenerState, now: float) -> None:
+        """Replace the state."""
+        self.usage = {
+            chain.name: self.usage.get(chain.name) or _Usage(now, now - self.added_at.get(chain.name, -math.inf))
+            for chain in state.retired
+        }
+        known = dict(self.state.layout.chains).keys() - self.added_at.keys()
+        self.added_at = {name: self.added_at.get(name, now) for name, _ in state.layout.chains if name not in known}
+        self.state, self.resource = state, None
+
+    def has_expired(self, chain: RetiredChain, now: float) -> bool:
+        """Return whether a retired chain is unused or has had its time."""
+        usage = self.usage[chain.name]
+        return usage.unused_for >= UNUSED_AFTER or (chain.is_temporary and now - usage.retired_at >= LONG_DRAIN)
+
+    def prune(self, now: float, is_rejected: bool) -> None:
+        """Remove the retired chains that are unused, too old or too many, or that Envoy may be rejecting."""
+        state, usage = self.state, self.usage
+        if not state.retired:
+            return
+        kept = [chain for chain in state.retired if not self.has_expired(chain, now)]
+        if is_rejected:
+            valid = dict(_list_chains(self.accepted)) if self.accepted is not None else {}
+            kept = [chain for chain in kept if chain.name in valid]
+        # Those from a series of quick changes have the fewest connections.
+        kept.sort(key=lambda chain: (usage[chain.name].is_open, usage[chain.name].lifetime), reverse=True)
+        del kept[max(MIN_CHAINS, 2 * len(state.layout.chains)) :]
+        excess = sum(len(chain.encoded) for chain in kept) - max(MIN_BYTES, 2 * len(state.body))
+        while excess > 0:
+            excess -= len(kept.pop().encoded)
+        if len(kept) < len(state.retired):
+            self.set_state(msgspec.structs.replace(state, retired=tuple(kept)), now)
+
+
+def _list_chains(state: ListenerState) -> Iterator[tuple[str, Admission]]:
+    yield from state.layout.chains
+    yield from ((chain.name, chain.admission) for chain in state.retired)
+
+
+class ChainHistory:
+    """Adds the retired chains to the resources of one Envoy. `now` is in seconds, from a monotonic clock."""
+
+    __slots__ = ("_delta", "_epochs", "_has_counted", "_listeners", "_reported_at")
+
+    def __init__(self, delta: DeltaStream) -> None:
+        self._delta = delta
+        self._listeners: dict[str, _Listener] = {}
+        self._epochs = Counter[str]()
+        """By listener, the epoch of its new chains. It outlives the listener, whose removal Envoy may never see."""
+        self._reported_at = -math.inf
+        self._has_counted = False
+
+    def has_expired(self, now: float) -> bool:
+        """Return whether `extend` would remove a chain because time has passed."""
+        return any(item.has_expired(chain, now) for item in self._listeners.values() for chain in item.state.retired)
+
+    def restore(self, versions: Mapping[str, str], now: float) -> None:
+        """Begin with the listeners that Envoy has when it first asks for them."""
+        self._listeners.clear()
+        room = Room()
+        for name, version in versions.items():
+            if (state := room.decode(version)) is not None:
+                listener = self._listeners[name] = _Listener(state)
+                listener.set_state(state, now)
+                listener.accepted = state
+                self._epochs[name] = max((epoch for _, epoch in state.epochs), default=0)
+            elif has_state(version):  # What it has admitted is unknown, so its connections end.
+                self._epochs[name] = zlib.crc32(version.encode()) + 1
+
+    def record_open(self, chains: Set[str] | None, has_counts: bool, ends_interval: bool, now: float) -> None:
+        """Record a part of Envoy's report: the chains with open connections, None if it may have missed some."""
+        self._has_counted |= has_counts  # Its bootstrap configuration may exclude these statistics.
+        elapsed = 0.0
+        if ends_interval and self._has_counted:
+            elapsed, self._reported_at = min(now - self._reported_at, REPORT_INTERVAL), now
+        for listener in self._listeners.values():
+            for name, usage in listener.usage.items() if listener.state.layout.is_counted else ():
+                is_open = chains is None or name in chains
+                usage.is_open |= is_open
+                usage.unused_for = 0.0 if is_open else usage.unused_for + elapsed
+
+    def extend(
+        self, target: Resources, is_undecided: Callable[[str], bool], now: float, must_pause: Callable[[], bool] = bool
+    ) -> Resources | None:
+        """Return what Envoy is to have, given the translation of its proxies; see `DeltaStream.set_target`.
+
+        Returns None if it has paused between two listeners; the next call continues.
+        """
+        for listener in self._listeners.values():
+            if listener.resource is not None and self._delta.has_accepted(listener.resource):
+                listener.accepted = listener.state
+        layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
+        added = [name for name in layouts if name not in self._listeners or self._listeners[name].state.successor]
+        moved = [
+            name
+            for name in sorted(self._listeners.keys() - layouts.keys())
+            if not is_undecided(name) and self._handle_removal(name, target, layouts, added, now)
+        ]
+        listeners, filters = dict(target[LISTENER]), dict(target[FILTER])
+        room = Room()
+        for name in (*layouts, *moved):
+            if name in layouts:
+                self._handle_change(name, layouts[name], target[LISTENER][name].encoded, now)
+            listener = self._listeners[name]
+            listener.prune(now, self._delta.rejects_listener(name))
+            is_new = listener.resource is None
+            listener.resource = room.encode(name, listener.state, listener.resource)
+            if is_new and must_pause():
+                return None
+            if name in layouts or listener.state.retired:
+                listeners[name] = listener.resource
+            filters.update((item.name, item) for item in _list_handovers(listener.state))
+        return {**target, LISTENER: listeners, FILTER: filters}
+
+    def _handle_change(self, name: str, layout: ListenerLayout, body: bytes, now: float) -> None:
+        listener = self._listeners.get(name)
+        if listener is None:
+            listener = self._listeners[name] = _Listener(ListenerState(layout, b""))
+            allowed, retired = {}, []
+        elif (listener.state.body, listener.state.layout) == (body, layout):
+            return
+        else:
+            allowed = self._find_allowed(name, listener.state, layout)
+            is_replaced = layout.settings != listener.state.layout.settings
+            retired = [] if is_replaced else _retire(listener.state, allowed, dict(layout.chains).keys())
+        state, earlier = ListenerState(layout, body, retired=tuple(retired)), dict(listener.state.epochs)
+        epochs = (
+            (chain, earlier.get(chain, 0) if chain in allowed else self._epochs[name])
+            for chain, admission in _list_chains(state)
+            if not admission.is_delegated
+        )
+        listener.set_state(msgspec.structs.replace(state, epochs=tuple(item for item in epochs if item[1])), now)
+
+    def _handle_removal(
+        self, name: str, target: Resources, layouts: Mapping[str, ListenerLayout], added: list[str], now: float
+    ) -> bool:
+        """Return whether a listener stays for a while: if it has moved, and no other needs its port."""
+        listener = self._listeners[name]
+        state, own = listener.state, listener.state.layout
+        candidates = (item for item in (state.successor, *added) if item in layouts)
+        successor = next((x for x in candidates if (layouts[x].role, layouts[x].owner) == (own.role, own.owner)), "")
+        # On a node, each Pod has ports of its own, and listeners have their owners in their names.
+        rivals = (item for other, item in layouts.items() if item.owner == own.owner or naming.owner_of(other) == other)
+        can_stay = successor and own.port and state.body and (own.chains or state.retired)
+        if not can_stay or name in target[LISTENER] or any(item.port == own.port for item in rivals):
+            del self._listeners[name]
+            self._epochs[name] += 1
+            return False
+        retired = _retire(state, self._find_allowed(name, state, layouts[successor]), frozenset())
+        retired = [msgspec.structs.replace(chain, is_temporary=True) for chain in retired]
+        moved = ListenerState(msgspec.structs.replace(own, chains=()), state.body, state.epochs, (*retired,), successor)
+        if moved != state:
+            listener.set_state(moved, now)
+        return True
+
+    def _find_allowed(self, name: str, state: ListenerState, layout: ListenerLayout) -> dict[str, Admission]:
+        """Return the chains whose connections are all still allowed, with the admissions of their successors."""
+        by_name, by_purpose = dict(layout.chains), dict[str, list[Admission]]()
+        for admission in by_name.values():
+            for purpose in admission.purposes:
+                by_purpose.setdefault(purpose, []).append(admission)
+        allowed, has_revoked = {}, False
+        for chain, admission in _list_chains(state):
+            others = filter(None, map(by_purpose.get, (*admission.purposes, admission.fallback)))
+            successors = [by_name[chain]] if chain in by_name else next(others, [])
+            admitting = [item for item in successors if admits_all(admission, item)]
+            if admitting:
+                allowed[chain] = min(admitting, key=lambda item: item.is_http != admission.is_http)
+            elif not admission.is_delegated:
+                has_revoked = True
+        if has_revoked:
+            self._epochs[name] += 1
+        return allowed
+
+
+def _list_handovers(state: ListenerState) -> Iterator[Resource]:
+    for name in (naming.handover_filter(chain.name) for chain in state.retired if chain.admission.is_http):
+        yield handover_resource(naming.owned_name(state.layout.owner, name) if state.layout.owner else name)
+
+
+def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set[str]) -> list[RetiredChain]:
+    """Return the chains of a listener that are still `allowed`, but no longer current."""
+    names = allowed.keys() - current if state.layout.can_retire else set()
+    encoded = {chain.name: chain.encoded for chain in state.retired}
+    if missing := names - encoded.keys():
+        chains = parse_listener(state.body).filter_chains
+        encoded |= {item.name: item.SerializeToString(deterministic=True) for item in chains if item.name in missing}
+    retired = []
+    for name, own in _list_chains(state):
+        if name in names and name in encoded:
+            successor = allowed[name]
+            # A chain for TCP contains its rules. One for HTTP shares the routes, and so the rules, of its successor.
+            admission = successor if own.is_http and successor.is_http else own
+            retired.append(RetiredChain(name, admission, encoded[name], own.is_http != successor.is_http))
+    return retired

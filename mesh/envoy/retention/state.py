@@ -1,0 +1,116 @@
+"""A listener as one Envoy has it, with its retired chains.
+
+The state is also the listener's version. Envoy presents that when it reconnects, so a restarted agent or another
+server continues where this one has stopped. An Envoy that forges it changes only what it gets itself.
+"""
+
+import base64
+import functools
+import zlib
+
+import msgspec
+from envoy.config.listener.v3 import listener_pb2
+from envoy.service.discovery.v3 import discovery_pb2
+from google.protobuf.message import DecodeError
+
+from mesh.envoy.chain_matcher import NO_CHAIN
+from mesh.envoy.messages import Message, encode_resource
+from mesh.envoy.resource import Resource
+from mesh.envoy.retention.admissions import Admission, ListenerLayout
+from mesh.snapshot.requests import Part
+
+MAX_BODY, MAX_BODIES = 256 << 10, 4 << 20
+"""Maximum bytes of a listener that its version repeats, and of all. Others lose what changes during a reconnect."""
+MAX_VERSIONS, MAX_DECOMPRESSED = 2 << 20, 16 << 20
+"""Maximum bytes of all versions, which Envoy sends in one message."""
+_SEPARATOR = "."
+
+
+class RetiredChain(Part, frozen=True):
+    """A chain that gets no new connections. `is_temporary`: its successor has another port or protocol."""
+
+    name: str
+    admission: Admission
+    encoded: bytes
+    is_temporary: bool = False
+
+
+class ListenerState(Part, frozen=True):
+    """A listener as it was translated, and what its Envoy gets beyond that."""
+
+    layout: ListenerLayout
+    body: bytes
+    """`Resource.encoded` of the translation."""
+    epochs: tuple[tuple[str, int], ...] = ()
+    """By chain, unless 0. Another number makes it another chain for Envoy, which closes its connections."""
+    retired: tuple[RetiredChain, ...] = ()
+    successor: str = ""
+    """The listener at another port that has replaced it. It then has only retired chains."""
+
+
+def parse_listener(body: bytes) -> Message:
+    """Return the listener in an encoded resource. Raises DecodeError."""
+    return listener_pb2.Listener.FromString(discovery_pb2.Resource.FromString(body).resource.value)
+
+
+def has_state(version: str) -> bool:
+    """Return whether a version is from `Room.encode`."""
+    return _SEPARATOR in version
+
+
+class Room:
+    """Converts the states of all listeners of one Envoy, within limits on their sum."""
+
+    def __init__(self) -> None:
+        self._bodies, self._versions, self._decompressed = MAX_BODIES, MAX_VERSIONS, MAX_DECOMPRESSED
+
+    def encode(self, name: str, state: ListenerState, known: Resource | None = None) -> Resource:
+        """Return the resource for Envoy; `known` is an earlier result for the same state."""
+        has_body = len(state.body) <= min(MAX_BODY, self._bodies)
+        resource = known or _encode(name, state, _describe(state, has_body))
+        if len(resource.version) > self._versions and not resource.version.endswith(_SEPARATOR):
+            resource = _encode(name, state, "")
+        self._bodies -= len(state.body) * has_body
+        self._versions -= len(resource.version)
+        return resource
+
+    def decode(self, version: str) -> ListenerState | None:
+        """Return the state in a version; None if it has no valid one."""
+        try:
+            compressed = base64.b64decode(version.partition(_SEPARATOR)[2])
+            packed = zlib.decompressobj().decompress(compressed, max(1, self._decompressed))
+            self._decompressed -= len(packed)
+            state = msgspec.msgpack.decode(packed, type=ListenerState)
+            _assemble(state)
+        except (ValueError, zlib.error, msgspec.DecodeError, DecodeError):
+            return None
+        return state
+
+
+@functools.lru_cache(64)
+def _describe(state: ListenerState, has_body: bool) -> str:
+    if not has_body:
+        chains = tuple(item for item in state.layout.chains if not item[1].is_delegated)
+        state = msgspec.structs.replace(state, body=b"", layout=msgspec.structs.replace(state.layout, chains=chains))
+    return base64.b64encode(zlib.compress(msgspec.msgpack.encode(state), 1)).decode()
+
+
+@functools.lru_cache(64)
+def _encode(name: str, state: ListenerState, description: str) -> Resource:
+    epochs = dict(state.epochs)
+    # The rules for requests come with the routes. Before those, the new chain would admit what the old one has.
+    follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
+    return encode_resource(name, _assemble(state), _SEPARATOR + description)._replace(comes_last=follows_routes)
+
+
+def _assemble(state: ListenerState) -> Message:
+    message, epochs = parse_listener(state.body), dict(state.epochs)
+    if state.successor:
+        del message.filter_chains[:]
+        message.filter_chain_matcher.CopyFrom(NO_CHAIN)
+    for retired in state.retired:
+        message.filter_chains.add().MergeFromString(retired.encoded)
+    for chain in message.filter_chains if epochs else ():
+        if chain.name in epochs:
+            chain.metadata.filter_metadata["lictor"]["epoch"] = epochs[chain.name]
+    return message

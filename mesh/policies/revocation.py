@@ -1,0 +1,252 @@
+"""Tells whether new rules may deny a call that the earlier ones allowed.
+
+For each kind of caller, both become formulas over the conditions on a call, and the first has to imply the second.
+What cannot be shown with little work counts as denied.
+"""
+
+import functools
+import ipaddress
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from mesh.computed_headers import parse_pattern
+from mesh.intentions import WILDCARD
+from mesh.policies import conditions as keys
+from mesh.policies.calls import PLAIN, Call, intention_result
+from mesh.policies.decision import Evaluator, evaluate, find_denials
+from mesh.policies.formulas import Formula, Junction, Not, Term, all_of, any_of, negate
+from mesh.snapshot.requests import Authorization, Condition, JwtProvider, JwtRequirement, Permission, Rule
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
+from model.structs.catalog import ServiceRef
+
+MAX_STEPS = 10_000
+"""The work for one comparison, in conditions; each takes a few microseconds."""
+_HAS_TOKEN = Term("has a token")
+
+
+class _TooComplex(Exception):
+    pass
+
+
+class _Caller(NamedTuple):
+    """A service; a wildcard stands for those that no intention names."""
+
+    peer: str
+    namespace: str
+    name: str
+
+
+class _Value(NamedTuple):
+    """The content of a term: an attribute has a value, or begins with it."""
+
+    attribute: object
+    text: str
+    is_prefix: bool = False
+
+
+@functools.lru_cache(256)
+def may_revoke(earlier: Authorization, was_http: bool, later: Authorization, is_http: bool) -> bool:
+    """Return whether a connection or request that `earlier` allowed may be denied by `later`."""
+    prover = _Prover()
+    before, after = _Rules(earlier, was_http, prover), _Rules(later, is_http, prover)
+    try:
+        for caller in _list_callers(earlier, later):
+            # Callers with equal intentions share one proof, unless it needs to know who they are.
+            if not any(
+                prover.proves(before.allows(caller, is_known), after.allows(caller, is_known))
+                for is_known in (False, True)
+            ):
+                return True
+    except _TooComplex:
+        return True
+    return False
+
+
+def _list_callers(earlier: Authorization, later: Authorization) -> Iterator[_Caller]:
+    """Yield one of each kind of caller that could connect before."""
+    peers = {"", *dict(earlier.peers)}
+    callers = {_Caller(peer, namespace, WILDCARD) for peer in peers for namespace in (DEFAULT_NAMESPACE, ANY_NAMESPACE)}
+    for rule in (*earlier.rules, *later.rules):
+        callers.add(_Caller(rule.source_peer, rule.source_ns, rule.source_name))
+    for caller in callers:
+        if caller.peer in peers and (caller.peer or earlier.has_namespaces or caller.namespace == DEFAULT_NAMESPACE):
+            yield caller
+
+
+class _Rules:
+    """Converts an authorization into formulas."""
+
+    def __init__(self, authorization: Authorization, is_http: bool, prover: "_Prover") -> None:
+        self._authorization = authorization
+        self._is_http = is_http
+        self._prover = prover
+        self._peers = dict(authorization.peers)
+        self._issuers = {item.name: _describe_issuer(item) for item in authorization.providers if item.definition}
+        self._positions: dict[tuple[str, str, str], int] = {}
+        for position, rule in enumerate(authorization.rules):
+            self._positions.setdefault((rule.source_peer, rule.source_ns, rule.source_name), position)
+        self._formulas: dict[object, Formula] = {}
+
+    def allows(self, caller: _Caller, is_known: bool) -> Formula:
+        """Return the condition on a caller's calls. Unless it `is_known`, policies leave its identity open."""
+        authorization, rule = self._authorization, self._find_rule(caller)
+        if caller.peer and caller.peer not in self._peers:
+            return False
+        if authorization.plain:
+            return self._compose(rule, Call(PLAIN))
+        if is_known and (caller.peer or caller.name != WILDCARD):
+            source = ServiceRef(caller.name, stored(caller.namespace))
+            return self._compose(rule, Call(source, peer_domain=self._peers.get(caller.peer, "")))
+        key = rule and (rule.action, rule.permissions, rule.jwt, rule.source_name == WILDCARD, rule.destination_name)
+        if key not in self._formulas:
+            self._formulas[key] = self._compose(rule, Call())
+        return self._formulas[key]
+
+    def _find_rule(self, caller: _Caller) -> Rule | None:
+        """Like `mesh.intentions.decide` with `caller_of`, but in constant time."""
+        authorization, (peer, namespace, name) = self._authorization, caller
+        if authorization.plain:
+            return next(iter(authorization.rules), None)
+        if namespace != DEFAULT_NAMESPACE and authorization.default_allow and not authorization.has_namespaces:
+            namespace, name = DEFAULT_NAMESPACE, WILDCARD
+        sides = (peer, namespace, name), (peer, namespace, WILDCARD), (peer, ANY_NAMESPACE, WILDCARD)
+        positions = [self._positions[side] for side in sides if side in self._positions]
+        return authorization.rules[min(positions)] if positions else None
+
+    def _compose(self, rule: Rule | None, call: Call) -> Formula:
+        authorization, matches = self._authorization, functools.partial(self._matches, call)
+        evaluator = Evaluator(
+            matches, authorization.port, self._is_http, lambda item: bool(item.authorizer) and Term(item.authorizer)
+        )
+        intentions = intention_result(rule, authorization.default_allow, self._is_http)
+        if rule is not None and self._is_http:
+            intentions = intentions._replace(
+                is_allowed=self._allows_requests(rule, authorization.default_allow),
+                is_named=rule.source_name != WILDCARD and self._allows_requests(rule, False),
+            )
+        denials = [condition for _, condition in find_denials(evaluate(authorization.policies, evaluator), intentions)]
+        if authorization.validates and self._is_http:
+            denials.append(all_of((_HAS_TOKEN, *(negate(self._is_valid(name)) for name in self._issuers))))
+        return _push_negations(any_of(denials), is_negated=True)
+
+    def _allows_requests(self, rule: Rule, default_allow: bool) -> Formula:
+        allowed: list[Formula] = []
+        not_denied: list[Formula] = []
+        for permission in (*rule.permissions, Permission(rule.action or ("allow" if default_allow else "deny"))):
+            self._prover.charge(1 + len(not_denied))
+            if permission.action == "allow":
+                allowed.append(all_of((self._matches_request(permission), *not_denied)))
+            else:
+                not_denied.append(negate(self._matches_request(permission)))
+        return all_of((self._has_token(rule.jwt), any_of(allowed)))
+
+    def _matches_request(self, permission: Permission) -> Formula:
+        match = permission.match
+        conditions = [self._has_token(permission.jwt), *map(Term, match.headers)]
+        if match.methods:
+            conditions.append(any_of(Term(_Value(keys.METHOD, method)) for method in match.methods))
+        if match.path_exact or match.path_prefix not in ("", "/"):
+            # Denials ignore the case, so they are about another attribute.
+            attribute = keys.PATH if permission.action == "allow" else (keys.PATH, permission.action)
+            conditions.append(Term(_Value(attribute, match.path_exact or match.path_prefix, not match.path_exact)))
+        elif match.path_regex:
+            conditions.append(Term((match.path_regex, permission.action)))
+        return all_of(conditions)
+
+    def _has_token(self, requirements: Sequence[JwtRequirement]) -> Formula:
+        return not requirements or any_of(self._is_valid(item.provider, *item.claims) for item in requirements)
+
+    def _is_valid(self, provider: str, *claims: object) -> Formula:
+        """Return whether a request has a token that a provider accepts, with some claims."""
+        if provider not in self._issuers:
+            return False
+        issuer, audiences = self._issuers[provider]
+        is_addressed = not audiences or any_of(Term((issuer, "aud", audience)) for audience in audiences)
+        return all_of((Term((issuer,)), is_addressed, *(Term((issuer, claim)) for claim in claims)))
+
+    def _matches(self, call: Call, condition: Condition, values: Sequence[str]) -> Formula:
+        self._prover.charge(len(values))
+        return any_of(self._matches_value(call, condition, value) for value in values)
+
+    def _matches_value(self, call: Call, condition: Condition, value: str) -> Formula:
+        attribute = condition.attribute
+        if attribute in keys.IDENTITY_KEYS and isinstance(known := call.matches(condition, (value,)), bool):
+            return known
+        if attribute in keys.TOKEN_KEYS:
+            claim = attribute, condition.names, value
+            return any_of(self._is_valid(provider, claim) for provider in self._authorization.policy_providers)
+        if attribute in keys.ADDRESS_KEYS:
+            block = ipaddress.ip_network(value, strict=False)
+            bits = f"{int(block.network_address):0{block.max_prefixlen}b}"[: block.prefixlen]
+            return Term(_Value((attribute, block.version), bits, is_prefix=True))
+        kind, text = parse_pattern(value)
+        if attribute in (keys.PATH, keys.METHOD) and kind in ("exact", "prefix") and not keys.is_template(value):
+            return Term(_Value(attribute, text, kind == "prefix"))
+        return Term((attribute, condition.names, value))
+
+
+def _describe_issuer(provider: JwtProvider) -> tuple[str, Sequence[str]]:
+    """Return the issuer and the audiences of a provider. New keys end no stream, nor does a token's expiry."""
+    definition = json.loads(provider.definition)
+    return definition.get("Issuer") or provider.name, definition.get("Audiences") or ()
+
+
+def _push_negations(formula: Formula, is_negated: bool) -> Formula:
+    """Return a formula, or its negation, in a form where only terms are negated."""
+    if isinstance(formula, Not):
+        return _push_negations(formula.operand, not is_negated)
+    if isinstance(formula, Junction):
+        join = all_of if formula.needs_all != is_negated else any_of
+        return join(_push_negations(operand, is_negated) for operand in formula.operands)
+    return negate(formula) if is_negated else formula
+
+
+def _operands(formula: Formula, needs_all: bool) -> Sequence[Formula]:
+    return formula.operands if isinstance(formula, Junction) and formula.needs_all == needs_all else ()
+
+
+class _Prover:
+    """Shows implications by the structure of formulas. Its methods raise _TooComplex."""
+
+    def __init__(self) -> None:
+        self._steps = 0
+        self._results: dict[tuple[int, int], tuple[bool, Formula, Formula]] = {}
+        """By the identities of the formulas, which are kept so that these stay unique."""
+
+    def charge(self, steps: int) -> None:
+        """Account for some work."""
+        self._steps += steps
+        if self._steps > MAX_STEPS:
+            raise _TooComplex
+
+    def proves(self, premise: Formula, conclusion: Formula) -> bool:
+        """Return whether one formula certainly implies another."""
+        if (key := (id(premise), id(conclusion))) not in self._results:
+            self._results[key] = self._implies(premise, conclusion), premise, conclusion
+        return self._results[key][0]
+
+    def _implies(self, premise: Formula, conclusion: Formula) -> bool:
+        self.charge(1)
+        if premise is False or conclusion is True or premise == conclusion:
+            return True
+        facts, choices = _operands(premise, True), _operands(conclusion, False)
+        if cases := _operands(premise, False):
+            return all(self._implies(case, conclusion) for case in self._without(cases, choices))
+        if goals := _operands(conclusion, True):
+            return all(self._implies(premise, goal) for goal in self._without(goals, facts))
+        if facts or choices:
+            return any(self._implies(premise, choice) for choice in choices) or any(
+                self._implies(fact, conclusion) for fact in facts
+            )
+        if isinstance(premise, Not) and isinstance(conclusion, Not):
+            return self._implies(conclusion.operand, premise.operand)
+        narrow, wide = (item.content if isinstance(item, Term) else None for item in (premise, conclusion))
+        if isinstance(narrow, _Value) and isinstance(wide, _Value):
+            return wide.is_prefix and wide.attribute == narrow.attribute and narrow.text.startswith(wide.text)
+        return False
+
+    def _without(self, formulas: Sequence[Formula], others: Sequence[Formula]) -> Iterable[Formula]:
+        self.charge((len(formulas) + len(others)) // 4)
+        excluded = set(others)
+        return (formula for formula in formulas if formula not in excluded)
