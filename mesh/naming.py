@@ -248,6 +248,11 @@ def namesake_pattern(service: str) -> str:
     return f"spiffe://{ANY_SEGMENT}/ns/{ANY_SEGMENT}/dc/{ANY_SEGMENT}/svc/{name_pattern(service)}"
 
 
+def trust_domain_prefix(trust_domain: str) -> str:
+    """Return what all identities of a trust domain begin with."""
+    return f"spiffe://{trust_domain}/"
+
+
 def trust_domain_pattern(trust_domain: str) -> str:
     """Return a regular expression for all identities of a trust domain, including those of agents and gateways."""
     return f"spiffe://{re.escape(trust_domain)}/.*"

@@ -61,14 +61,19 @@ def match_callers(authorization: Authorization, rule: Rule, shadowed: list[Servi
     excluded = [_service_pattern(domain, other) for other in shadowed]
     if denies and source in (ServiceRef(WILDCARD), EVERY_SERVICE):
         # These policies deny. The CA also signs for agents and gateways, which must not get past them.
-        callers = naming.trust_domain_pattern(domain)
+        callers = match_trust_domain(domain)
         if authorization.has_namespaces and source != EVERY_SERVICE:
             excluded.append(naming.service_pattern(domain, ANY_SEGMENT, exclude_names((DEFAULT_NAMESPACE,))))
     else:
-        callers = _service_pattern(domain, source)
+        callers = _match_identity(_service_pattern(domain, source))
     if not excluded:
-        return _match_identity(callers)
-    return {"and_ids": {"ids": [_match_identity(callers), *({"not_id": _match_identity(item)} for item in excluded)]}}
+        return callers
+    return {"and_ids": {"ids": [callers, *({"not_id": _match_identity(item)} for item in excluded)]}}
+
+
+def match_trust_domain(trust_domain: str) -> dict[str, Any]:
+    """Return the principal for certificates with a name in a trust domain, whatever bytes follow."""
+    return {"authenticated": {"principal_name": {"prefix": naming.trust_domain_prefix(trust_domain)}}}
 
 
 def _service_pattern(trust_domain: str, source: ServiceRef) -> str:

@@ -10,7 +10,7 @@ from mesh.envoy import rbac
 from mesh.envoy.http.jwt import require_any_token
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message
-from mesh.envoy.policies.conditions import identity_expressions, is_of_peer, match_values
+from mesh.envoy.policies.conditions import identity_expressions, match_values
 from mesh.envoy.policies.formulas import denying_rules, from_message
 from mesh.intentions import WILDCARD
 from mesh.policies.decision import Evaluator, IntentionResult, evaluate, find_denials, required_identities
@@ -25,13 +25,27 @@ def access_rules(authorization: Authorization, http: bool, tokens: Sequence[JwtR
 
     Raises ValueError if they cannot be expressed.
     """
-    if not authorization.policies and not tokens:
+    is_mixed = _has_several_domains(authorization)
+    if not authorization.policies and not tokens and is_mixed is False:
         return rbac.rbac_rules(authorization, http)
     result = evaluate(authorization.policies, policy_evaluator(authorization, http))
     denials = list(find_denials(result, _intention_result(authorization, http, result.is_restricted is not False)))
     if tokens:
         denials.append(("token", negate(from_message(require_any_token(tokens)))))
-    return rbac_pb2.RBAC(**denying_rules(denials))
+    return rbac_pb2.RBAC(**denying_rules([*denials, ("several-trust-domains", is_mixed)]))
+
+
+def _has_several_domains(authorization: Authorization) -> Formula:
+    """Envoy verifies a certificate with the CA of its first name, and then believes all of its names."""
+    domains = dict.fromkeys((authorization.trust_domain, *(domain for _, domain in authorization.peers)))
+    return not authorization.plain and _at_least_two([Term(rbac.match_trust_domain(item)) for item in domains])
+
+
+def _at_least_two(terms: Sequence[Term]) -> Formula:
+    if len(terms) < 2:
+        return False
+    left, right = terms[::2], terms[1::2]
+    return any_of((all_of((any_of(left), any_of(right))), _at_least_two(left), _at_least_two(right)))
 
 
 def policy_evaluator(authorization: Authorization, http: bool) -> Evaluator:
@@ -62,7 +76,6 @@ def _is_approved(policy: Policy, http: bool) -> Formula:
 
 
 def _intention_result(authorization: Authorization, http: bool, is_restricted: bool) -> IntentionResult:
-    is_local = True if authorization.plain else negate(is_of_peer(authorization))
     exceptions: list[Formula] = []
     default = authorization.default_allow and not is_restricted
     forbidden: list[Formula] = []
@@ -72,7 +85,7 @@ def _intention_result(authorization: Authorization, http: bool, is_restricted: b
         elif not is_restricted or rule.source_name != WILDCARD:
             callers = from_message(rbac.match_callers(authorization, rule, shadowed, denies=default))
             requests = any_of(map(from_message, rbac.match_requests(rule, default, http)))
-            exceptions.append(all_of((callers, requests, default or bool(rule.source_peer) or is_local)))
+            exceptions.append(all_of((callers, requests)))
     is_exception = any_of(exceptions)
     return IntentionResult(negate(is_exception) if default else is_exception, is_exception, any_of(forbidden))
 

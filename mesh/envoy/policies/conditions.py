@@ -12,6 +12,7 @@ from mesh import naming
 from mesh.computed_headers import Claim, Pattern, parse_pattern
 from mesh.envoy.http.jwt import match_claim_patterns, match_metadata, match_string
 from mesh.envoy.policies.formulas import from_message
+from mesh.envoy.rbac import match_trust_domain
 from mesh.naming import ACCOUNT_DOMAIN, ANY_SEGMENT
 from mesh.policies import conditions as keys
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
@@ -87,7 +88,7 @@ def _peer_expressions(authorization: Authorization, attribute: str, values: Sequ
 
 def is_of_peer(authorization: Authorization) -> Formula:
     """Return whether a peer's CA may have issued the certificate, and with it any other name that it has."""
-    return _has_name(naming.trust_domain_pattern(domain) for _, domain in authorization.peers)
+    return any_of(Term(match_trust_domain(domain)) for _, domain in authorization.peers)
 
 
 def _match_identity(authorization: Authorization, attribute: str, values: Sequence[str]) -> Formula:
