@@ -179,6 +179,11 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
     "envoy.config.core.v3.HeaderValueOption": (
         _Change((1, 24), "append_action", lambda option: option.append_action, _use_append_flag),
     ),
+    "envoy.config.core.v3.Http1ProtocolOptions": (
+        _Change(
+            (1, 34), "ignoring upgrades", lambda item: item.ignore_http_11_upgrade, _clear("ignore_http_11_upgrade")
+        ),
+    ),
     "envoy.config.endpoint.v3.Endpoint": (
         _Change(
             (1, 28),

@@ -38,6 +38,12 @@ _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}
 _HTTPS_PORT = 443
 _HttpManager = http_connection_manager_pb2.HttpConnectionManager
 _HTTP_MANAGER = "envoy.filters.network.http_connection_manager"
+_HTTP1_OPTIONS = {
+    "accept_http_10": True,
+    "default_host_for_http_10": "localhost",
+    "ignore_http_11_upgrade": [{"safe_regex": {"regex": "[^wW].*"}}],
+}
+"""Envoy would refuse a request that offers another upgrade than to `websocket`, such as to `TLS/1.2`."""
 _CERTIFICATE_DETAILS = {"subject": {"value": True}, "cert": True, "dns": True, "uri": True, "chain": True}
 
 
@@ -189,7 +195,7 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
         rds={"config_source": ADS, "route_config_name": proxy.routes},
         http_filters=list(_http_filters(proxy)),
         tracing=_tracing(telemetry),
-        http_protocol_options={"accept_http_10": True},
+        http_protocol_options=_HTTP1_OPTIONS,
         access_log=access_logs(telemetry.access_log),
     )
     if proxy.authorized:

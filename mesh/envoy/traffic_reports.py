@@ -16,6 +16,8 @@ GRPC_FAILURES = frozenset((2, 4, 12, 13, 14, 15))
 GRPC_REFUSALS = frozenset((7, 16))
 BROKEN_RESPONSE = ("UC", "UPE", "UR", "UT")
 """Envoy's flags for a response that the service has not completed."""
+_GRPC_UNKNOWN = 2
+_CALLER_LEFT = frozenset(("DC", "DR"))
 MAX_POINTS = 30_000
 _REFUSALS = ("rbac_", "jwt_authn_", "ext_authz_denied")
 """The beginnings of the details by which the proxy says that it has refused a call itself."""
@@ -107,7 +109,10 @@ def _classify(kind: str, labels: Mapping[str, str]) -> tuple[str, ...] | None:
             return "requests", "errors"
         if status in ("401", "403") or grpc_status in GRPC_REFUSALS:
             return ("forbidden", "denied") if is_denied else ("forbidden",)
-        is_broken = any(flag in BROKEN_RESPONSE for flag in labels.get("flags", "").split(","))
+        flags = set(labels.get("flags", "").split(","))
+        if grpc_status == _GRPC_UNKNOWN and flags & _CALLER_LEFT:  # Envoy's default for a stream without trailers.
+            grpc_status = 0
+        is_broken = not flags.isdisjoint(BROKEN_RESPONSE)
         return ("errors",) if is_broken or status.startswith("5") or grpc_status in GRPC_FAILURES else ()
     if "CERTIFICATE_VERIFY_FAILED" in labels.get("tls", "") and not is_denied:
         return None  # Its name was not verified.

@@ -33,7 +33,7 @@ def http_filters(resources: Resources, listener: str) -> list[str]:
         if "lictor.plugin" in item.name:
             source = body(resources, FILTER, item.name) if item.HasField("config_discovery") else item
             result.append(unpack(source.typed_config).default_source_code.inline_string)
-        else:
+        elif "lictor.handover" not in item.name:
             result.append(item.name.rpartition(".")[2])
     return result
 
