@@ -309,6 +309,11 @@ class ProxyListener:
         """The number of accepted connections."""
         return len(self._callers)
 
+    @property
+    def is_in_use(self) -> bool:
+        """Whether it has any connection, even one that carries no call yet."""
+        return bool(self._tasks or self._callers or self._sessions)
+
     def stop_accepting(self) -> None:
         """Close the listening socket; existing connections stay open."""
         if self.socket is not None:
@@ -320,7 +325,7 @@ class ProxyListener:
     async def drain(self, seconds: float) -> None:
         """Wait up to `seconds` for connections to finish, then close the rest."""
         deadline = time.monotonic() + seconds
-        while (self._tasks or self._callers or self._sessions) and time.monotonic() < deadline:
+        while self.is_in_use and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
         await self._tasks.close()
         for downstream in list(self._callers):
@@ -381,6 +386,11 @@ class Listeners:
                 await self._start(key, listener)
                 continue
             existing.update(listener)
+        self._retired = [item for item in self._retired if item.is_in_use]
+        public = next((item for item in current.values() if item.direction == "inbound"), None)
+        for retired in self._retired:  # The rules also apply to the connections at an earlier port.
+            if public is not None and retired.listener.direction == "inbound":
+                retired.update(public)
         for unused in self._inherited.values():
             unused.close()
         self._inherited.clear()
