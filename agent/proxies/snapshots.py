@@ -22,6 +22,7 @@ from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
 from eventloop.tasks import Tasks
+from mesh.services.central_defaults import EffectiveProxy, defaults_name
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, Reusable, compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule
@@ -50,7 +51,7 @@ log = logging.getLogger("lictor.agent.proxy")
 SNAPSHOT_TTL = 180.0
 """Seconds for which a snapshot is kept fresh after its last user is gone."""
 REPLY_TIMEOUT = 5.0
-"""Seconds after which a proxy gets an incomplete snapshot if a query keeps failing."""
+"""Seconds after which a proxy goes without a query that keeps failing, unless that would allow more."""
 DEBOUNCE = 0.25
 """Seconds without a new reply after which a proxy is composed despite missing ones: it may no longer need them."""
 THREAD_THRESHOLD = 0.01
@@ -63,12 +64,13 @@ class ProxyRegistry(Protocol):
     """The proxies that are registered with this agent."""
 
     on_change: list[Callable[[ScopedID], None]]
-    awaiting_defaults: set[ScopedID]
-    """The proxies in `services` that still lack their central defaults, such as their protocol and extensions."""
 
     @property
     def services(self) -> Mapping[ScopedID, NodeService]:
         """Services by ID and namespace."""
+
+    def find_effective(self, proxy_id: ScopedID) -> EffectiveProxy | None:
+        """Return the last registration of a proxy whose central defaults are known; None before the first."""
 
     def service_token(self, service_id: ScopedID) -> str:
         """Return the token that a service was registered with."""
@@ -343,7 +345,7 @@ class ProxySnapshots:
                 log.exception("cannot compose the snapshot of a proxy: proxy=%s", proxy[0])
 
     async def _compose(self, proxy: _ProxyKey) -> None:
-        proxy_id, reads_http = proxy
+        proxy_id = proxy[0]
         self._missing_replies.pop(proxy, None)
         handle, service = self._handles.get(proxy), self._proxies.services.get(proxy_id)
         if handle is None:
@@ -354,7 +356,20 @@ class ProxySnapshots:
         if service is None or service.kind not in PROXY_KINDS:
             self._release_long_polls(proxy, set())
             handle.update(None)
-            return
+        elif (effective := self._proxies.find_effective(proxy_id)) is not None:
+            await self._publish(proxy, handle, effective)
+        elif service.namespace:  # With a refused token, its defaults may never come.
+            token, identity = (
+                self._proxies.service_token(proxy_id),
+                Identity(defaults_name(service), namespace=service.namespace),
+            )
+            await self._follow_dependencies(proxy, (identity,), token)
+            if not self._withdraw_if_outlived(proxy, handle) and self._is_identity_refused((identity,), token):
+                handle.mark_refused()
+
+    async def _publish(self, proxy: _ProxyKey, handle: ProxySnapshotHandle, service: EffectiveProxy) -> None:
+        """Give a proxy a whole snapshot, or leave it its last one."""
+        proxy_id, reads_http = proxy
         pod = self._find_pod(proxy_id)
         self._has_seen_namespace |= any(item.namespace for item in (service, *(pod.further if pod else ())))
         cluster, remote_address = self._cluster, self._remote_address(proxy_id)
@@ -373,7 +388,6 @@ class ProxySnapshots:
             activator_ports=self._activator_ports.get(proxy_id, ()),
         )
         token, version = self._proxies.service_token(proxy_id), handle.version
-        lacks_defaults = proxy_id in self._proxies.awaiting_defaults
         answers = await self._follow_dependencies(
             proxy, {dependency for dependency, _ in self._long_poll_keys.get(proxy, ())}, token
         )
@@ -390,11 +404,9 @@ class ProxySnapshots:
             if composition.snapshot is not None or not new_answers:
                 break
             answers |= new_answers
-        if self._has_outlived_token(proxy, handle):
-            if not handle.is_withdrawn:
-                handle.withdraw()
+        if self._withdraw_if_outlived(proxy, handle):
             return
-        if composition.snapshot is None or lacks_defaults:
+        if composition.snapshot is None:
             self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
             if service.namespace and self._is_identity_refused(composition.dependencies, token):
                 handle.mark_refused()
@@ -405,13 +417,16 @@ class ProxySnapshots:
                 log.warning("proxy %s: %s", proxy_id, problem)
         handle.update(composition.snapshot)
 
-    def _has_outlived_token(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> bool:
-        """Return whether a proxy would start in the successor of a deleted namespace with a token that is gone."""
+    def _withdraw_if_outlived(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> bool:
+        """Stop a proxy that would start in the successor of a deleted namespace with a token that is gone."""
         if handle.snapshot is not None or proxy[0].namespace not in self._namespaces.deleted:
             return False
         token = self._proxies.service_token(proxy[0])
         keys = (key for key in self._long_poll_keys.get(proxy, ()) if key[1] == token)
-        return any(isinstance(self._long_polls[key].long_poll.error, ACLNotFound) for key in keys)
+        has_outlived = any(isinstance(self._long_polls[key].long_poll.error, ACLNotFound) for key in keys)
+        if has_outlived and not handle.is_withdrawn:
+            handle.withdraw()
+        return has_outlived
 
     def _is_identity_refused(self, dependencies: Iterable[Dependency[Any]], token: str) -> bool:
         polls = (self._long_polls.get((item, token)) for item in dependencies if isinstance(item, Identity))

@@ -10,6 +10,7 @@ import msgspec
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshots import SNAPSHOT_TTL, ProxyRegistry
 from mesh.naming import PREPARED_QUERY
+from mesh.services.central_defaults import EffectiveProxy
 from model.acl.authorizer import Authorizer
 from model.codec.wire import Wire
 from model.kinds import CONNECT_PROXY
@@ -87,7 +88,6 @@ class CombinedProxyRegistry:
         self._tokens: dict[ScopedID, str] = {}
         self._expiry_timers: dict[ScopedID, asyncio.TimerHandle] = {}
         self.on_change: list[Callable[[ScopedID], None]] = registered.on_change
-        self.awaiting_defaults = registered.awaiting_defaults
         self.catalogued = CatalogProxies(caller, datacenter, self._notify, resolve_token, has_namespaces)
 
     @property
@@ -97,6 +97,11 @@ class CombinedProxyRegistry:
         if not self._described and not catalogued:
             return registered
         return ChainMap(self._described, catalogued, dict(registered))
+
+    def find_effective(self, proxy_id: ScopedID) -> EffectiveProxy | None:
+        """See `ProxyRegistry`. The catalog has merged the defaults, and unregistered proxies have none."""
+        service = self._described.get(proxy_id) or self.catalogued.services.get(proxy_id)
+        return EffectiveProxy(service) if service is not None else self._registered.find_effective(proxy_id)
 
     def service_token(self, service_id: ScopedID) -> str:
         """Return the token for the proxy's own queries."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from agent.services.local_state import LocalState
-from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
+from mesh.services.central_defaults import EffectiveProxy, defaults_name, upstreams_of, with_defaults
 from model.kinds import PROXY_KINDS
 from model.namespaces import spelled
 from model.scoped_ids import ScopedID, service_key
@@ -29,6 +29,7 @@ class CentralDefaults:
         self._datacenter = datacenter
         self._has_namespaces = has_namespaces
         self._long_polls: dict[ScopedID, tuple[NodeService, LongPoll[None]]] = {}
+        local.has_central_defaults = True
         local.on_change.append(self._on_service_change)
 
     def _on_service_change(self, service_id: ScopedID) -> None:
@@ -40,13 +41,9 @@ class CentralDefaults:
             long_poll.close()
             del self._long_polls[service_id]
         if registered is not None and registered.kind in PROXY_KINDS:
-            if registered != previous:
-                self._local.awaiting_defaults.add(service_id)
             self._local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_HOLD, self._local.release, service_id, HOLD_REASON)
             self._long_polls[service_id] = registered, self._follow(registered)
-        else:
-            self._local.awaiting_defaults.discard(service_id)
 
     def _follow(self, registered: NodeService) -> LongPoll[None]:
         service_id = service_key(registered)
@@ -72,7 +69,7 @@ class CentralDefaults:
             if has_namespaces() != asked_with_namespaces:  # Such as on a client that knew no server when it asked.
                 long_poll.refresh_now()
                 return
-            self._local.set_effective_service(with_defaults(registered, reply, has_namespaces()))
+            self._local.set_effective_service(EffectiveProxy(with_defaults(registered, reply, has_namespaces())))
             self._local.release(service_id, HOLD_REASON)
 
         long_poll: LongPoll[None] = LongPoll(

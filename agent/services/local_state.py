@@ -22,6 +22,7 @@ from agent.services.sync_attempt import Failure, PostponedServices, SyncAttempt,
 from eventloop.change_counter import ChangeCounter
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
+from mesh.services.central_defaults import EffectiveProxy
 from mesh.services.stopped_agents import stopping_check
 from model.errors import ClusterUnavailable, NoLeader, RpcError
 from model.kinds import PASSING
@@ -79,8 +80,9 @@ class LocalState:
         """The services as registered."""
         self.services: dict[ScopedID, NodeService] = {}
         """The services as returned and synced: proxies with their central defaults."""
-        self.awaiting_defaults: set[ScopedID] = set()
-        """The proxies in `services` that lack their central defaults until `set_effective_service`."""
+        self.has_central_defaults = False
+        """Whether proxies are incomplete until `set_effective_service`."""
+        self._effective_proxies: dict[ScopedID, EffectiveProxy] = {}
         self._recently_registered: set[ScopedID] = set()
         """The services with `EnableTagOverride` registered since their last sync: the catalog has older tags."""
         self._holds: dict[ScopedID, set[str]] = {}
@@ -164,6 +166,7 @@ class LocalState:
     def remove_service(self, service_id: ScopedID) -> None:
         """Remove a service; its checks are removed one by one."""
         del self.services[service_id], self.registered[service_id]
+        self._effective_proxies.pop(service_id, None)
         self._service_tokens.pop(service_id, None)
         self._recently_registered.discard(service_id)
         self._postponed.discard(service_id)
@@ -171,15 +174,20 @@ class LocalState:
         self._changes.mark_service_removed(service_id)
         self._notify_change(service_id)
 
-    def set_effective_service(self, service: NodeService) -> None:
+    def find_effective(self, proxy_id: ScopedID) -> EffectiveProxy | None:
+        """See `agent.proxies.snapshots.ProxyRegistry`."""
+        if self.has_central_defaults:
+            return self._effective_proxies.get(proxy_id)
+        return EffectiveProxy(self.services[proxy_id]) if proxy_id in self.services else None
+
+    def set_effective_service(self, service: EffectiveProxy) -> None:
         """Replace the synced form of a registered service, which is not stored on disk."""
         service_id = service_key(service)
         previous = self.services.get(service_id)
         if previous is not None and service.enable_tag_override:
             service = msgspec.structs.replace(service, tags=previous.tags)
-        if previous not in (None, service) or service_id in self.awaiting_defaults:
-            self.awaiting_defaults.discard(service_id)
-            self.services[service_id] = service
+        if previous is not None and not service == previous == self._effective_proxies.get(service_id):
+            self.services[service_id] = self._effective_proxies[service_id] = service
             self._changes.mark_service(service_id)
             self._notify_change(service_id)
 

@@ -5,7 +5,7 @@ An upstream is in its proxy's namespace unless it names another; without `has_na
 """
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NewType
 
 import msgspec
 
@@ -187,6 +187,10 @@ def upstreams_of(service: NodeService, has_namespaces: bool = True) -> list[Serv
 def defaults_name(service: NodeService) -> str:
     """Return the service whose defaults a proxy or gateway inherits."""
     return service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
+
+
+EffectiveProxy = NewType("EffectiveProxy", NodeService)
+"""A registration with all central defaults that apply to it. Only from that may a proxy be configured."""
 
 
 def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_namespaces: bool = True) -> NodeService:

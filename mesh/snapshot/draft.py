@@ -53,11 +53,13 @@ from model.structs.config_entries import (
     MeshTLSConfig,
     RequestNormalizationMeshConfig,
 )
-from model.structs.workload_policy import WorkloadPolicyConfigEntry
+from model.structs.workload_policy import PolicyAuthorization, PolicyRule, WorkloadPolicyConfigEntry
 
 T = TypeVar("T")
 ActivatorPorts = tuple[tuple[tuple[str, int], int], ...]
 """For a service that starts on demand: each of its addresses, and the loopback port through which it is called."""
+_DENY_ALL = PolicyAuthorization(action="deny", rules=[PolicyRule()])
+_UNKNOWN_RULES = Rules(policies=(WorkloadPolicyConfigEntry(name="unknown-intentions", authorization=_DENY_ALL),))
 
 
 class PodServices(NamedTuple):
@@ -198,7 +200,14 @@ class Draft:
     def rules(self, workload: Workload) -> Rules:
         """Return the intentions to a workload's service, and the policies that select the workload."""
         place = workload.kubernetes_namespace
-        rules = self.require(Intentions(workload.name, self.datacenter, place, namespace=workload.namespace)) or Rules()
+        dependency = Intentions(workload.name, self.datacenter, place, namespace=workload.namespace)
+        rules = self.require(dependency)
+        if rules is None:
+            # One of the services behind a terminating gateway, or in a Pod, must not hold up the others.
+            pod = self.registration.pod
+            if self.service.kind != ServiceKind.TERMINATING_GATEWAY and not (pod and self.service in pod.further):
+                self.missing = True
+            return _UNKNOWN_RULES
         charge(len(rules.policies))
         return rules._replace(policies=tuple(select(rules.policies, workload))) if rules.policies else rules
 
@@ -303,7 +312,8 @@ class Draft:
     @property
     def mesh(self) -> MeshConfigEntry:
         """The settings of the whole mesh."""
-        entry = self.require(Entry(EntryKind.MESH, "mesh", self.datacenter))
+        entry = self.require(dependency := Entry(EntryKind.MESH, "mesh", self.datacenter))
+        self.missing |= isinstance(self.results.get(dependency), Unavailable)  # Its restrictions would be lost.
         return entry if isinstance(entry, MeshConfigEntry) else MeshConfigEntry()
 
     @property

@@ -47,6 +47,9 @@ class Agent(World):
             self, self, LeafCertificates(self, "dc1"), ClusterSettings("dc1", "10.0.0.9", True)
         )
 
+    def find_effective(self, proxy_id):
+        return None if proxy_id in self.awaiting_defaults else self.services.get(proxy_id)
+
     def service_token(self, service_id: ScopedID) -> str:
         return ""
 

@@ -98,18 +98,19 @@ async def test_a_proxy_is_released_unchanged_if_no_defaults_arrive(cluster: Clus
 
 async def test_an_unchanged_registration_keeps_its_defaults(local: LocalState) -> None:
     local.put_service(proxy())
-    await until_async(lambda: not local.awaiting_defaults)
+    await until_async(lambda: local.find_effective(ScopedID("p")))
+    effective = local.find_effective(ScopedID("p"))
     local.put_service(proxy())
-    assert local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local" and not local.awaiting_defaults
+    assert local.services[ScopedID("p")].proxy.mesh_gateway.mode == "local"
     local.put_service(proxy("db"))
-    assert local.awaiting_defaults == {ScopedID("p")}
+    assert local.find_effective(ScopedID("p")) is effective
     local.remove_service(ScopedID("p"))
-    assert not local.awaiting_defaults
+    assert local.find_effective(ScopedID("p")) is None
 
 
 async def test_only_a_reply_ends_the_wait_for_defaults_even_an_empty_one(cluster: Cluster, local: LocalState) -> None:
     cluster.mode, cluster.failing, was_awaiting = "", 1000, []
-    local.on_change.append(lambda service_id: was_awaiting.append(service_id in local.awaiting_defaults))
+    local.on_change.append(lambda service_id: was_awaiting.append(local.find_effective(service_id) is None))
     local.put_service(proxy())
     await until_async(lambda: not local.is_held(ScopedID("p")))
     assert was_awaiting == [True]
