@@ -4,17 +4,20 @@
 2. If allow policies select the port, the call needs one of them, or an intention that names its caller. An intention
    for exactly this destination that denies the caller overrides them.
 3. Otherwise intentions decide, and then the default.
+
+A request may have several tokens. A rule matches if it would match with one of them alone.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.policies.conditions import HTTP_KEYS, IDENTITY_KEYS, PORT, is_known
+from mesh.policies.conditions import HTTP_KEYS, IDENTITY_KEYS, PORT, TOKEN_KEYS, is_known
 from mesh.policies.formulas import UNKNOWN, Formula, all_of, any_of, negate
 from mesh.snapshot.requests import Condition, Policy, PolicyMatch
 
 INTENTIONS, NO_ALLOWANCE = "intentions", "no-allow-policy-matches"
 """The reasons for denials other than by a policy, whose name has a slash."""
+Matcher = Callable[[Condition, Sequence[str]], Formula]
 
 
 class Evaluator(NamedTuple):
@@ -24,12 +27,14 @@ class Evaluator(NamedTuple):
     authorization service of a custom policy has been asked.
     """
 
-    matches: Callable[[Condition, Sequence[str]], Formula]
+    matches: Matcher
     port: int = 0
     is_http: bool = False
     is_approved: Callable[[Policy], Formula] = lambda policy: False
     unknown_port: Formula | None = None
     """The result of conditions on an unknown port; None for whichever denies."""
+    tokens: Sequence[tuple[Formula, Matcher]] = ()
+    """Where requests may have several: for each token, and for none, whether a request has it, and its `matches`."""
 
     def covers_port(self, policy: Policy) -> Formula:
         """Return whether a policy is about the port."""
@@ -48,6 +53,11 @@ class Evaluator(NamedTuple):
         """As in Istio, a rule that cannot be evaluated in full never allows, and denies by its other conditions."""
         if allows and not all(map(self._can_evaluate, rule.conditions)):
             return False
+        if self.tokens and self.is_http and any(item.attribute in TOKEN_KEYS for item in rule.conditions):
+            return any_of(
+                all_of((is_present, self._replace(matches=matches, tokens=())._matches_rule(rule, allows)))
+                for is_present, matches in self.tokens
+            )
         return all_of(
             any_of(all_of(map(self._holds, filter(self._can_evaluate, conditions))) for conditions in alternatives)
             for alternatives in rule.groups

@@ -248,7 +248,12 @@ class _RuleBuilder:
             raise NeedsPolicy
         claims = [claim for issuer in self._destination.issuers if (claim := _claim_of(issuer, condition)).values]
         if not condition.holds:
-            return [_Match(headers=tuple(self._computed(claim, False) for claim in claims))]
+            lacking = {claim.provider: self._computed(claim, False) for claim in claims}
+            matches = [_Match(headers=tuple(lacking.values()))]
+            for name in () if self._allows else (issuer.provider for issuer in self._destination.issuers):
+                if lacking.keys() - {name}:  # Another issuer's token must not exempt this one from a denial.
+                    matches.append(_Match(headers=(lacking[name],) if name in lacking else (), provider=name))
+            return matches
         if not claims:
             reason = "matches no request without a RequestAuthentication for such tokens"
             if not self._allows:

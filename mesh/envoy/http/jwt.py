@@ -244,10 +244,14 @@ def require_any_token(requirements: Sequence[JwtRequirement]) -> dict[str, Any]:
     return options[0] if len(options) == 1 else {"or_rules": {"rules": options}}
 
 
+def match_token(provider: str) -> dict[str, Any]:
+    """Return the condition that a request has a valid token of a provider."""
+    return match_metadata(provider, (), {"present_match": True})
+
+
 def _require_token(requirement: JwtRequirement) -> dict[str, Any]:
-    is_present = match_metadata(requirement.provider, (), {"present_match": True})
     claims = [_match_claim(requirement.provider, path, value) for path, value in requirement.claims]
-    return {"and_rules": {"rules": [is_present, *claims]}}
+    return {"and_rules": {"rules": [match_token(requirement.provider), *claims]}}
 
 
 def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, Any]:

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from envoy.config.rbac.v3 import rbac_pb2
 
 from mesh.envoy import rbac
-from mesh.envoy.http.jwt import require_any_token
+from mesh.envoy.http.jwt import match_token, require_any_token
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message
 from mesh.envoy.policies.conditions import identity_expressions, match_values
 from mesh.envoy.policies.formulas import denying_rules, from_message
 from mesh.intentions import WILDCARD
-from mesh.policies.decision import Evaluator, IntentionResult, evaluate, find_denials, required_identities
+from mesh.policies.decision import Evaluator, IntentionResult, Matcher, evaluate, find_denials, required_identities
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
 from mesh.snapshot.requests import Authorization, Authorizer, JwtRequirement, Policy
 
@@ -50,8 +50,16 @@ def _at_least_two(terms: Sequence[Term]) -> Formula:
 
 def policy_evaluator(authorization: Authorization, http: bool) -> Evaluator:
     """Return the evaluator whose terms are Envoy's matchers."""
-    matches = functools.partial(match_values, authorization)
-    return Evaluator(matches, authorization.port, http, functools.partial(_is_approved, http=http))
+
+    def matcher(provider: str = "") -> Matcher:
+        return functools.partial(match_values, authorization, provider)
+
+    providers, is_approved = authorization.policy_providers, functools.partial(_is_approved, http=http)
+    if len(providers) < 2:
+        return Evaluator(matcher(*providers), authorization.port, http, is_approved)
+    tokens = [(Term(match_token(name)), matcher(name)) for name in providers]
+    has_none = negate(any_of(is_present for is_present, _ in tokens))
+    return Evaluator(matcher(), authorization.port, http, is_approved, tokens=[*tokens, (has_none, matcher())])
 
 
 def mark_prefix(authorizer: Authorizer) -> str:

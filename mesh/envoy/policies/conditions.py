@@ -31,15 +31,13 @@ _ALTERNATIVES = 32
 """The most alternatives in one regular expression, whose size Envoy limits."""
 
 
-def match_values(authorization: Authorization, condition: Condition, values: Sequence[str]) -> Formula:
-    """Return whether the attribute of a condition matches one of some values."""
+def match_values(authorization: Authorization, provider: str, condition: Condition, values: Sequence[str]) -> Formula:
+    """Return whether the attribute of a condition matches one of some values, given the token of `provider`, if any."""
     attribute = condition.attribute
     if attribute in keys.IDENTITY_KEYS:
         return _match_identity(authorization, attribute, values)
     if attribute in keys.TOKEN_KEYS:
-        return any_of(
-            _match_token(authorization, provider, condition, values) for provider in authorization.policy_providers
-        )
+        return bool(provider) and _match_token(authorization, provider, condition, values)
     return any_of(Term(_matcher(condition, value)) for value in values)
 
 

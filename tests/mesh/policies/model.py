@@ -18,13 +18,13 @@ class Caller(NamedTuple):
 
 
 class Request(NamedTuple):
-    """A call; `caller` is None without TLS, `values` are by the keys of conditions, and `token` is a valid one."""
+    """A call; `caller` is None without TLS, `values` are by the keys of conditions, and `tokens` are valid."""
 
     caller: Caller | None
     port: int
     is_http: bool
     values: Mapping[str, str]
-    token: Mapping[str, Any] | None
+    tokens: Sequence[Mapping[str, Any]]
 
 
 def is_allowed(policies: Sequence[Any], intentions: Sequence[Rule], default: bool, request: Request) -> bool:
@@ -57,6 +57,8 @@ def _covers(intention: Rule, caller: Caller | None) -> bool:
 
 
 def _is_matched(policy: Any, request: Request) -> bool:
+    if len(request.tokens) > 1:
+        return any(_is_matched(policy, request._replace(tokens=[token])) for token in request.tokens)
     for rule in policy["Rules"]:
         groups = [rule.get("Sources") or [{}], rule.get("Operations") or [{}], [rule]]
         keys = [item["Key"] for group in groups for one in group for item in one.get("Conditions", ())]
@@ -84,7 +86,7 @@ def _values(key: str, request: Request) -> Iterator[str]:
     known, caller, token = (
         {**request.values, "destination.port": str(request.port)},
         request.caller,
-        request.token or {},
+        request.tokens[0] if request.tokens else {},
     )
     if caller is not None and caller.peer:
         known |= {"source.trustDomain": f"{caller.peer}.consul", "source.principal": "!"}

@@ -80,8 +80,9 @@ CALLERS = [
     Caller("default", "cart", "default/web"),
     Caller("shop", "cart", "shop/cart", peer="east"),
 ]
-TOKENS = [
-    None,
+PROVIDERS = ("id", "partner", "third")
+TOKENS: list[dict[str, Any]] = [
+    {"iss": "https://partner", "sub": "bob", "scope": "write", "org": {"teams": ["red"]}},
     {"iss": "https://id", "sub": "ada", "aud": ["shop"], "scope": "read write", "org": {"teams": ["blue"]}},
     {"iss": "https://id", "sub": "bob", "aud": "store", "azp": "app", "scope": ["read"], "org": "red"},
     {"iss": "https://id", "scope": "reader"},
@@ -101,10 +102,10 @@ CONNECTION = {
 }
 
 
-def random_policy(random: Random, name: str) -> dict[str, Any]:
+def random_policy(random: Random, name: str, keys: list[str]) -> dict[str, Any]:
     def conditions(most: int) -> dict[str, Any]:
         chosen = []
-        for key in random.sample(sorted(PATTERNS), random.randint(0, most)):
+        for key in random.sample(keys, random.randint(0, most)):
             fields = random.choice((["Values"], ["Values"], ["NotValues"], ["Values", "NotValues"]))
             chosen.append(
                 {"Key": key, **{field: random.sample(PATTERNS[key], random.randint(1, 2)) for field in fields}}
@@ -123,10 +124,11 @@ def random_policy(random: Random, name: str) -> dict[str, Any]:
     return policy(name, action, *rules, **{key: value for key, value in options.items() if random.random() < 0.2})
 
 
-def random_request(random: Random, port: int, is_http: bool, is_plain: bool) -> Request:
+def random_request(random: Random, port: int, is_http: bool, is_plain: bool, providers: int) -> Request:
     values = {key: random.choice(choices) for key, choices in VALUES.items()}
     values |= random.choice(({}, {"request.headers[x-user]": "ada"}, {"request.headers[x-user]": ""}))
-    return Request(None if is_plain else random.choice(CALLERS[1:]), port, is_http, values, random.choice(TOKENS))
+    tokens = random.sample(TOKENS, random.randint(0, providers))
+    return Request(None if is_plain else random.choice(CALLERS[1:]), port, is_http, values, tokens)
 
 
 def headers_of(request: Request) -> dict[str, str]:
@@ -145,7 +147,8 @@ def as_envoy_sees(request: Request) -> rbac_model.Attributes:
     }
     headers |= headers_of(request)
     connection = {field: values[key] for field, key in CONNECTION.items()}
-    return rbac_model.Attributes(names[0], headers, {"jwt_payload_id": request.token}, tuple(names[1:]), connection)
+    payloads = {f"jwt_payload_{name}": token for name, token in zip(PROVIDERS, request.tokens, strict=False)}
+    return rbac_model.Attributes(names[0], headers, payloads, tuple(names[1:]), connection)
 
 
 def decide_without_envoy(authorization: Authorization, request: Request) -> bool | None:
@@ -155,14 +158,16 @@ def decide_without_envoy(authorization: Authorization, request: Request) -> bool
         call = calls.Call(source, caller.account, caller.peer and "east.consul")
         intention = decide(authorization.rules, source, ServiceRef("db"), False, caller.peer).by
     headers = headers_of(request)
-    call = call._replace(attributes=request.values, headers=headers, has_token=request.token is not None)
+    call = call._replace(attributes=request.values, headers=headers, has_token=bool(request.tokens))
     result = evaluate(authorization.policies, calls.possible_evaluator(call, request.port, request.is_http))
     return calls.is_allowed(result, calls.intention_result(intention, authorization.default_allow))
 
 
 def compare(seed: int) -> list[bool]:
     random = Random(seed)
-    entries = [random_policy(random, f"p{number}") for number in range(random.randint(1, 3))]
+    keys = sorted(key for key in PATTERNS if seed % 3 or key.startswith("request.auth."))
+    providers = random.randint(1, len(PROVIDERS))
+    entries = [random_policy(random, f"p{number}", keys) for number in range(random.randint(1, 3))]
     port, is_http, is_plain, default = (
         random.choice((80, 81)),
         *(random.random() < share for share in (0.75, 0.15, 0.5)),
@@ -178,18 +183,21 @@ def compare(seed: int) -> list[bool]:
     policies = compile_policies([normalize_policy(decoded(entry)) for entry in entries], {})
     authorization = Authorization(
         "db", OWN, intentions, bool(default), (("east", "east.consul"),), plain=bool(is_plain), has_namespaces=True,
-        policies=policies, port=int(port), policy_providers=("id",),
+        policies=policies, port=int(port), policy_providers=PROVIDERS[:providers],
     )  # fmt: skip
     rules, admitted = access_rules(authorization, bool(is_http)), admitted_identities(authorization)
     outcomes = []
     for _ in range(12):
-        request = random_request(random, authorization.port, bool(is_http), authorization.plain)
+        request = random_request(random, authorization.port, bool(is_http), authorization.plain, providers)
         expected = model.is_allowed([entry["Authorization"] for entry in entries], intentions, bool(default), request)
         seen = as_envoy_sees(request)
         assert rbac_model.is_allowed(rules, seen) == expected, (seed, request)
-        assert decide_without_envoy(authorization, request) in ((expected, None) if request.token else (expected,)), (
+        assert decide_without_envoy(authorization, request) in ((expected, None) if request.tokens else (expected,)), (
             seed
         )
+        if expected and request.tokens:
+            alone = (as_envoy_sees(request._replace(tokens=[token])) for token in request.tokens)
+            assert any(rbac_model.is_allowed(rules, item) for item in alone), seed
         if expected and admitted and not is_http:
             assert any(re.fullmatch(item, name) for item in admitted for name in (seen.identity, *seen.names)), seed
         outcomes.append(expected)
@@ -197,7 +205,7 @@ def compare(seed: int) -> list[bool]:
 
 
 def test_random_policies_decide_as_in_istio() -> None:
-    outcomes = [outcome for seed in range(250) for outcome in compare(seed)]
+    outcomes = [outcome for seed in range(300) for outcome in compare(seed)]
     assert 0.25 < sum(outcomes) / len(outcomes) < 0.75
 
 
