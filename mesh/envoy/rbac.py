@@ -170,8 +170,8 @@ def match_requests(rule: Rule, default_allow: bool, http: bool) -> list[dict[str
     earlier: list[Permission] = []
     for permission in rule.permissions:
         if permission.action == unlike_default:
-            condition = _condition(permission)
-            others = [{"not_rule": _condition(item)} for item in earlier]
+            condition = _condition(permission, rule)
+            others = [{"not_rule": _condition(item, rule)} for item in earlier]
             if rule.jwt and not default_allow:
                 others.append(require_any_token(rule.jwt))
             result.append({"and_rules": {"rules": [condition, *others]}} if others else condition)
@@ -189,14 +189,14 @@ def _plain_permissions(rule: Rule, default_allow: bool) -> list[dict[str, Any]]:
     return [{"not_rule": require_any_token(rule.jwt)} if default_allow else require_any_token(rule.jwt)]
 
 
-def _condition(permission: Permission) -> dict[str, Any]:
+def _condition(permission: Permission, rule: Rule) -> dict[str, Any]:
     """Return the condition of a permission. Denials ignore the case of paths."""
     match = permission.match
     conditions = [_header_condition(header) for header in match.headers]
     if match.methods:
         conditions.append({"header": method_matcher(match.methods)})
     if permission.jwt:
-        conditions.append(require_any_token(permission.jwt))
+        conditions.append(require_any_token(permission.jwt, rule.jwt if permission.action == "allow" else ()))
     path = _path(match, ignore_case=permission.action == "deny")
     if path is not None:
         conditions.insert(0, {"url_path": {"path": path}})

@@ -13,11 +13,13 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.clusters import cluster_message
 from mesh.envoy.http.jwt import key_clusters
 from mesh.envoy.messages import unpack
+from mesh.envoy.rbac import rbac_rules
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET, Resources
 from mesh.envoy.tls import client_socket
 from mesh.envoy.translate import translate_snapshot
 from mesh.snapshot.parts import ClientTls
-from mesh.snapshot.requests import JwtProvider
+from mesh.snapshot.requests import Authorization, JwtProvider, JwtRequirement, Permission, Rule
+from tests.mesh.envoy import rbac_model
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World
 
@@ -109,3 +111,18 @@ async def test_an_intention_that_requires_tokens_needs_no_other_filter() -> None
     after = translate_snapshot(await world.compose(web))
     assert [item.version for item in after[LISTENER].values()] == [item.version for item in before[LISTENER].values()]
     assert (after[FILTER] != before[FILTER]) and (after[ROUTES] != before[ROUTES])
+
+
+@pytest.mark.parametrize("default", [True, False])
+def test_one_token_needs_the_claims_of_an_intention_and_of_its_permission(default: bool) -> None:
+    def require(claim: str) -> tuple[JwtRequirement, ...]:
+        return tuple(JwtRequirement(name, (((claim,), "yes"),)) for name in ("corp", "partner"))
+
+    def passes(**claims: list[str]) -> bool:
+        payloads = {f"jwt_payload_{name}": dict.fromkeys(listed, "yes") for name, listed in claims.items()}
+        return rbac_model.is_allowed(rules, rbac_model.Attributes("", {}, payloads))
+
+    rule = Rule("*", permissions=(Permission("allow", jwt=require("admin")), Permission("deny")), jwt=require("staff"))
+    rules = rbac_rules(Authorization("web", "own.consul", (rule,), default, plain=True), http=True)
+    assert passes(corp=["staff", "admin"], partner=["staff"])
+    assert not passes(corp=["staff"], partner=["admin"])
