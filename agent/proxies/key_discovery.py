@@ -13,7 +13,7 @@ from mesh.entries.jwt_providers import is_http_url
 from model.codec.wire import Wire
 from model.errors import RpcError
 
-TIMEOUT = 3.0
+TIMEOUT = 5.0
 """Seconds for a response: a proxy that starts waits for it."""
 MAX_AGE = 60.0
 """Seconds for which proxies with different tokens share a result."""

@@ -24,6 +24,11 @@ from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequireme
 CLOCK_SKEW = 30
 DISCOVERY_PATH = "/.well-known/openid-configuration"
 """The end of a `Remote.URI` that is an issuer's configuration, in which agents look up the address of the keys."""
+DEFAULT_LOCATIONS = (
+    jwt.JWTLocation(header=jwt.JWTLocationHeader(name="Authorization", value_prefix="Bearer ")),
+    jwt.JWTLocation(query_param=jwt.JWTLocationQueryParam(name="access_token")),
+)
+"""Where Envoy looks for the tokens of a provider without `Locations`."""
 _YEAR = 365 * 86400 * SECOND
 _DISCOVERY_TYPES = ("", "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
 

@@ -102,7 +102,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     config_entries.UpstreamConfiguration: {"routers": FEATURE},
     intentions.IntentionHTTPHeaderPermission: {"contains": RESTRICTION, "ignore_case": RESTRICTION},
     intentions.SourceIntention: {"audit": RESTRICTION},
-    jwt.JWTProviderConfigEntry: {"claim_headers": RESTRICTION},
+    jwt.JWTProviderConfigEntry: {"claim_headers": RESTRICTION, "forward_token": FEATURE},
     jwt.RemoteJWKS: {"use_sni": FEATURE},
     kv.DirEntry: {"expiration_time": FEATURE},
     peering.StreamStatus: {"refused_services": FEATURE, "withheld_services": FEATURE},

@@ -120,7 +120,9 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         TCPRouteConfigEntry: ("ports",),
         URLRewrite: ("regex",),
     },
-    LogFormat.RELEASE_0_8: {},
+    LogFormat.RELEASE_0_8: {
+        JWTProviderConfigEntry: ("forward_token",),
+    },
 }
 """The fields that each format has added."""
 _NEWER = {

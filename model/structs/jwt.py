@@ -127,6 +127,8 @@ class JWTProviderConfigEntry(Wire, frozen=True):
     cache_config: Annotated[JWTCacheConfig | None, OMIT] = None
     claim_headers: Annotated[dict[str, str] | None, OMIT] = None
     clock_skew_seconds: Annotated[int, OMIT] = 0
+    forward_token: Annotated[bool, OMIT, WIRE_OMIT] = False
+    """Whether tokens stay in the request, in all locations; `forward` of any header has the same effect."""
     forwarding: Annotated[JWTForwardingConfig | None, OMIT] = None
     issuer: Annotated[str, OMIT] = ""
     json_web_key_set: Annotated[JSONWebKeySet | None, Name("JSONWebKeySet"), OMIT] = None

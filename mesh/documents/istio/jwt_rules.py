@@ -4,10 +4,12 @@ import base64
 
 from jwt import PyJWKSet
 from jwt.exceptions import PyJWTError
+from msgspec.structs import replace
 
 from mesh.documents.document import Fields
-from mesh.entries.jwt_providers import DISCOVERY_PATH, is_http_url, normalize_provider
+from mesh.entries.jwt_providers import DEFAULT_LOCATIONS, DISCOVERY_PATH, is_http_url, normalize_provider
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.structs.jwt import (
     JSONWebKeySet,
@@ -21,26 +23,29 @@ from model.structs.jwt import (
     RemoteJWKS,
 )
 
+_KEYS_TIMEOUT = 5 * SECOND
+
 
 def read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     """Return the provider for one of `jwtRules`. Raises DocumentRefused."""
     issuer = rule.required("issuer")
     forwards = rule.flag("forwardOriginalToken")
     locations = [
-        JWTLocation(
-            header=JWTLocationHeader(name=item.required("name"), value_prefix=item.string("prefix"), forward=forwards)
-        )
+        JWTLocation(header=JWTLocationHeader(name=item.required("name"), value_prefix=item.string("prefix")))
         for item in rule.objects("fromHeaders")
     ]
     locations += [JWTLocation(query_param=JWTLocationQueryParam(name=item)) for item in rule.strings("fromParams")]
     locations += [JWTLocation(cookie=JWTLocationCookie(name=item)) for item in rule.strings("fromCookies")]
-    if forwards and not locations:
-        locations = [JWTLocation(header=JWTLocationHeader(name="Authorization", value_prefix="Bearer ", forward=True))]
+    if forwards:  # Consul and releases before 0.8 know it only as a setting of headers.
+        locations = [
+            item if item.header is None else JWTLocation(header=replace(item.header, forward=True))
+            for item in locations or DEFAULT_LOCATIONS
+        ]
     payload = rule.string("outputPayloadToHeader")
     claims = {item.required("header"): item.required("claim") for item in rule.objects("outputClaimToHeaders")}
     header = payload or next(iter(claims), "")
     if header and isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):
-        # Proxies leave such a provider out, and so would not remove its header from requests.
+        # Agents before 0.8 leave such a provider out, and so would not remove its header from requests.
         rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {header}")
     provider = JWTProviderConfigEntry(
         kind=EntryKind.JWT_PROVIDER,
@@ -48,6 +53,7 @@ def read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
         issuer=issuer,
         audiences=rule.strings("audiences") or None,
         claim_headers=claims or None,
+        forward_token=forwards and all(item.header is None for item in locations),
         locations=locations or None,
         json_web_key_set=_read_keys(rule, issuer),
         forwarding=JWTForwardingConfig(header_name=payload) if payload else None,
@@ -72,7 +78,7 @@ def _read_keys(rule: Fields, issuer: str) -> JSONWebKeySet:
     if local:
         rule.report_unsupported("has no effect together with jwks", "jwksUri", "jwks_uri", "timeout")
         return JSONWebKeySet(local=LocalJWKS(jwks=base64.b64encode(local.encode("utf-8", "replace")).decode()))
-    timeout = rule.duration("timeout")
+    timeout = rule.duration("timeout") or _KEYS_TIMEOUT
     uri = rule.string("jwksUri") or rule.string("jwks_uri")
     if not uri and (not is_http_url(issuer) or "?" in issuer or "#" in issuer):
         raise rule.refuse("jwksUri", "is required, unless jwks has the keys or the issuer is a URL")

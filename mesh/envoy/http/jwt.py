@@ -11,23 +11,25 @@ callers with a valid token.
 import base64
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
 from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
 from jwt import PyJWK
 from jwt.exceptions import PyJWTError
+from msgspec.structs import replace
 
 from mesh import naming
 from mesh.computed_headers import Claim, Pattern, parse_pattern
+from mesh.entries.jwt_providers import DEFAULT_LOCATIONS
 from mesh.envoy.http.matchers import header_matcher
 from mesh.envoy.messages import ADS, Message, duration, pack
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
 from mesh.snapshot.requests import HeaderMatch, JwtProvider, JwtRequirement
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown
-from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTProviderConfigEntry, RemoteJWKS
+from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTLocation, JWTProviderConfigEntry, RemoteJWKS
 
 FILTER = "envoy.filters.http.jwt_authn"
 REQUIREMENT = "tokens"
@@ -37,6 +39,14 @@ CLAIM_ROUTES = (1, 29)
 CLAIM_HEADERS = (1, 25)
 """The first release of Envoy that sets headers from claims."""
 _NO_KEYS = json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "NothingUpMySleeveNobodyHasThePrivateKey0000"}]})
+_ALLOW_INVALID = "allow_missing_or_failed"
+_PREFLIGHT = {
+    "prefix": "/",
+    "headers": [
+        {"name": ":method", "string_match": {"exact": "OPTIONS"}},
+        *({"name": name, "present_match": True} for name in ("origin", "access-control-request-method")),
+    ],
+}
 _WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
 """Expressions for a word that matches a pattern, by its kind."""
 
@@ -62,35 +72,79 @@ def jwt_authentication(
     """Compose the configuration of the filter: for all requests, or `by_route` for those whose route requests it.
 
     Then other requests are verified only by the providers named in `everywhere`. If it `validates`, a request with a
-    token that no provider accepts gets 401.
+    token that no provider accepts gets 401, unless it is a CORS preflight.
     """
     entries = {provider.name: entry for provider in providers if (entry := _decode_entry(provider)) is not None}
-    usable = {name: entry for name, entry in entries.items() if _has_keys(entry)}
-    message = config_pb2.JwtAuthentication(providers={name: _provider_message(entry) for name, entry in usable.items()})
+    message = config_pb2.JwtAuthentication(providers={name: _provider_message(item) for name, item in entries.items()})
     # Every pass removes the headers that a provider sets, so only the last one may remove the token too.
-    last = {name: name for name in usable} if validates else {}
+    last = {name: name for name in entries} if validates else {}
     for name, provider in list(message.providers.items()) if validates else ():
         if (provider.forward_payload_header or provider.claim_to_headers) and not provider.forward:
             last[name] = f"{name} (last)"
             message.providers[last[name]].CopyFrom(provider)
             message.providers[name].forward = True
+
+    def requirement(names: Sequence[str], otherwise: str = "allow_missing") -> dict[str, Any]:
+        passes = [_any_provider([name], _ALLOW_INVALID) for name in names]
+        if validates and names:  # The last pass stops at the first provider whose tokens are valid.
+            locations = _add_location_providers(message, [entries[name] for name in names])
+            passes[:0] = [_any_provider(group, otherwise) for group in locations]
+            passes.append(_any_provider([last[name] for name in names], otherwise))
+        return {"requires_all": {"requirements": passes}} if len(passes) > 1 else next(iter(passes), {})
+
     if by_route:
-        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**_requirement(list(usable), last)))
-    if required := _requirement([name for name in usable if not by_route or name in everywhere], last):
-        message.rules.add(match={"prefix": "/"}, requires=required)
+        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**requirement(list(entries))))
+    if names := [name for name in entries if not by_route or name in everywhere]:
+        if validates:  # `bypass_cors_preflight` would let callers forge the headers with claims.
+            message.rules.add(match=_PREFLIGHT, requires=requirement(names, _ALLOW_INVALID))
+            _refuse_repeated_parameters(message, [entries[name] for name in names])
+        message.rules.add(match={"prefix": "/"}, requires=requirement(names))
     return message
 
 
-def _requirement(providers: Sequence[str], last: Mapping[str, str]) -> dict[str, Any]:
-    """`last` has the providers that validate the tokens of each, if any do."""
-    requirements = [
-        {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
-        for name in providers
-    ]
-    if last and providers:  # It comes last, as it stops at the first valid token.
-        named = [{"provider_name": last[name]} for name in providers]
-        requirements.append({"requires_any": {"requirements": [*named, {"allow_missing": {}}]}})
-    return {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
+def _any_provider(names: Sequence[str], otherwise: str) -> dict[str, Any]:
+    return {"requires_any": {"requirements": [*({"provider_name": name} for name in names), {otherwise: {}}]}}
+
+
+def _add_location_providers(message: Message, entries: Sequence[JWTProviderConfigEntry]) -> list[list[str]]:
+    """Add copies of providers that read one location each and change no request; return their names by location.
+
+    Without them, a valid token would let a forged one pass in a location that only other providers read.
+    """
+    readers: dict[str, dict[int, list[JWTLocation]]] = {}
+    for number, entry in enumerate(entries):
+        for location in entry.locations or DEFAULT_LOCATIONS:
+            readers.setdefault(_describe_location(location), {}).setdefault(number, []).append(location)
+    if all(len(by_entry) == len(entries) for by_entry in readers.values()):
+        return []
+    groups: dict[str, list[str]] = {}
+    for place, by_entry in readers.items():
+        for number, locations in by_entry.items():
+            copy = replace(
+                entries[number], locations=locations, forward_token=True, forwarding=None, claim_headers=None
+            )
+            name = f"{copy.name} ({place})"
+            message.providers[name].CopyFrom(_provider_message(copy))
+            groups.setdefault(place, []).append(name)
+    return list(groups.values())
+
+
+def _refuse_repeated_parameters(message: Message, entries: Sequence[JWTProviderConfigEntry]) -> None:
+    """Add rules that refuse a token's parameter if it is repeated: Envoy verifies only the first value."""
+    locations = (item for entry in entries for item in entry.locations or DEFAULT_LOCATIONS)
+    for name in sorted({re.escape(item.query_param.name) for item in locations if item.query_param is not None}):
+        repeated = {"safe_regex": {"regex": rf"\C*[?&]{name}([=&]\C*)?&{name}=\C*"}}
+        match = {"prefix": "/", "headers": [{"name": ":path", "string_match": repeated}]}
+        message.providers["(none)"].local_jwks.inline_string = _NO_KEYS
+        message.rules.add(match=match, requires={"provider_name": "(none)"})
+
+
+def _describe_location(location: JWTLocation) -> str:
+    if location.header is not None:
+        return f"header {location.header.name.lower()}"
+    if location.query_param is not None:
+        return f"parameter {location.query_param.name}"
+    return f"cookie {location.cookie.name}" if location.cookie is not None else ""
 
 
 def match_route_claim(match: HeaderMatch) -> dict[str, Any]:
@@ -151,6 +205,7 @@ def _provider_message(entry: JWTProviderConfigEntry) -> Message:
         audiences=entry.audiences,
         payload_in_metadata=_payload_key(entry.name),
         clock_skew_seconds=entry.clock_skew_seconds,
+        forward=entry.forward_token,
     )
     for location in entry.locations or ():
         if location.header is not None:
@@ -172,6 +227,8 @@ def _provider_message(entry: JWTProviderConfigEntry) -> Message:
         message.remote_jwks.CopyFrom(_remote_keys(entry.name, keys.remote))
     elif keys.local is not None and keys.local.filename:
         message.local_jwks.filename = keys.local.filename
+    elif not _has_keys(entry):
+        message.local_jwks.inline_string = _NO_KEYS
     elif keys.local is not None:
         message.local_jwks.inline_string = base64.b64decode(keys.local.jwks).decode("utf-8", "replace")
     return message

@@ -135,3 +135,18 @@ def test_tokens_for_all_services_leave_a_manual_tcp_alone() -> None:
 def test_a_caller_of_another_namespace_is_reported(namespace: str, count: int) -> None:
     text = policy("rules: [{from: [{source: {principals: [td/ns/prod/sa/shop]}}]}]", namespace=namespace)
     assert len(translated(text).problems) == count
+
+
+def test_an_issuer_has_five_seconds_to_send_its_keys() -> None:
+    rules = f"{WEB}, jwtRules: [{{{ISSUER}}}, {{{ISSUER}, timeout: 2s}}]"
+    found = translated(document("RequestAuthentication", rules)).entries
+    keys = [item.entry.json_web_key_set.remote for item in found if item.key.kind == "jwt-provider"]
+    assert [item.request_timeout_ms for item in keys] == [5000, 2000]
+
+
+def test_intentions_deny_a_token_whatever_other_token_comes_with_it() -> None:
+    issuers = document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}}}, {{issuer: 'https://other'}}]")
+    denial = policy("action: DENY, rules: [{from: [{source: {notRequestPrincipals: [login/*]}}]}]")
+    (entry,) = (item.entry for item in translated(issuers + denial).entries if item.key.kind == "service-intentions")
+    denied = [item for item in entry.sources[0].permissions if item.action == "deny" and item.jwt]
+    assert [(item.jwt.providers[0].name, item.http.header) for item in denied] == [("a-2", None)]

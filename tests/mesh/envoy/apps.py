@@ -49,6 +49,8 @@ class Handler(BaseHTTPRequestHandler):
         """The same."""
         self.do_GET()
 
+    do_OPTIONS = do_POST
+
     def log_message(self, *args: Any) -> None:
         """Suppress logging."""
 

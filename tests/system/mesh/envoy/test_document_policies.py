@@ -95,3 +95,42 @@ async def test_sidecars_do_what_documents_say(stand: Stand) -> None:
             received = ask(ports["shop"][0], "/", x_user="root", **headers).headers
             assert (received.get("x-user"), received.get("authorization")) == (user, None)
     await stand.until(lambda: statuses(1, "/a") + statuses(1, "/a?b=2&draft=1"), [200, 403, 403, 200].__eq__)
+    await check_several_tokens(stand, ports["shop"][0])
+
+
+async def check_several_tokens(stand: Stand, port: int) -> None:
+    """Add issuers to `web`, which the caller at `port` may call without a token."""
+    places = {"corp": "", "partner": "fromParams: [p]", "staff": "fromHeaders: [{name: x-staff}]"}
+    rules, tokens = ["{issuer: broken, jwks: '{}', fromParams: [broken]}"], []
+    for name, place in places.items():
+        provider, sign = issuer(name)
+        keys = base64.b64decode(provider["JSONWebKeySet"]["Local"]["JWKS"]).decode()
+        rules.append(f"{{issuer: {name}, jwks: '{keys}', forwardOriginalToken: true, {place}}}")
+        tokens.append(sign(sub="ann").removeprefix("Bearer "))
+    corp, partner, staff = tokens
+    forged = issuer("corp")[1](sub="ann").removeprefix("Bearer ")
+    denial = "{from: [{source: {notRequestPrincipals: [corp/*]}}], to: [{operation: {paths: [/corp]}}]}"
+    await stand.write_documents(
+        document(ISTIO, "RequestAuthentication", "b", f"{WEB}, jwtRules: [{', '.join(rules)}]")
+        + document(ISTIO, "AuthorizationPolicy", "d", f"{WEB}, action: DENY, rules: [{denial}]")
+    )
+    await stand.push()
+    await stand.until(lambda: [ask(port, path).status for path in ("/?p=forged", "/corp")], [401, 403].__eq__)
+    expected = {
+        f"/corp?access_token={corp}": 200,
+        f"/corp?access_token={corp}&p={partner}": 403,
+        f"/?access_token={corp}&p={partner}": 200,
+        f"/?access_token={forged}": 401,
+        f"/?access_token={forged}&p={partner}": 401,
+        f"/?access_token={corp}&p={forged}": 401,
+        f"/?access_token={corp}&a&access_token={forged}": 401,
+        f"/?broken={forged}": 401,
+    }
+    assert [ask(port, path).status for path in expected] == list(expected.values())
+    beside = [ask(port, "/", x_staff=staff, authorization=f"Bearer {token}").status for token in (corp, forged)]
+    assert beside == [200, 401]
+    assert ask(port, f"/?p={partner}").path == f"/?p={partner}"
+    preflight = {"origin": "https://a.example", "access_control_request_method": "GET", "x_user": "root"}
+    response = ask(port, f"/?access_token={forged}", "OPTIONS", **preflight)
+    assert (response.status, response.headers.get("x-user")) == (200, None)
+    assert ask(port, f"/?access_token={forged}", **preflight).status == 401
