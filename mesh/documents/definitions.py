@@ -52,6 +52,14 @@ class ExtensionProvider(NamedTuple):
 
 
 @dataclass
+class LinkerdSettings:
+    """The trust domain of Linkerd's identities, and the condition on the cluster's networks; empty where unknown."""
+
+    domain: str = ""
+    networks: PolicyCondition | None = None
+
+
+@dataclass
 class LinkerdServer:
     """A port of some Pods, with its routes, oldest first; an empty `port` stands for all.
 
@@ -74,6 +82,7 @@ class LinkerdServer:
 class Definitions:
     """The definitions so far."""
 
+    linkerd: LinkerdSettings = field(default_factory=LinkerdSettings)
     servers: dict[Key, LinkerdServer] = field(default_factory=dict)
     server_routes: dict[tuple[str, str, str], tuple[Document, list[LinkerdServer]]] = field(default_factory=dict)
     """By kind, namespace and name, as are Linkerd's `authentications`."""

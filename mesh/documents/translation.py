@@ -11,7 +11,7 @@ from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overla
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.gateway_api import kinds, listeners
 from mesh.documents.istio import mesh_config, plugins, security, services, telemetry
-from mesh.documents.linkerd import authorizations, egress, profiles, servers
+from mesh.documents.linkerd import authorizations, egress, profiles, servers, settings
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import Names
 from mesh.documents.namespaces import LabelledEntries, from_labels, spell_labels
@@ -28,7 +28,10 @@ INTERNAL_ERROR = "cannot be translated because of an error in lictor"
 
 
 def _translate_config_map(document: Document, draft: Draft) -> None:
-    (mesh_config if mesh_config.is_mesh_config(document) else listeners).translate_config_map(document, draft)
+    if settings.has_settings(document):
+        settings.translate_config_map(document, draft)
+    else:
+        (mesh_config if mesh_config.is_mesh_config(document) else listeners).translate_config_map(document, draft)
 
 
 Translator = Callable[[Document, Draft], None]

@@ -6,7 +6,7 @@ counts as one that allows nothing.
 
 from collections.abc import Callable, Sequence
 
-from mesh.documents.definitions import Clients, LinkerdServer
+from mesh.documents.definitions import Clients, LinkerdServer, LinkerdSettings
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.linkerd import clients
@@ -111,7 +111,6 @@ def _add_route(document: Document, draft: Draft, spec: Fields) -> None:
             if parent.string("namespace", document.reference.namespace) != document.reference.namespace:
                 raise parent.refuse("namespace", "must be the route's own")
             servers += _find_server(draft, parent)
-        spec.report_unsupported("has no counterpart in the route of a Server", "hostnames")
         matches = read_matches(spec, document.reference.kind == "GRPCRoute")
         document.reject_unknown()
     except DocumentRefused as refusal:  # Its requests would otherwise belong to another route.
@@ -132,7 +131,7 @@ def _translate_authentication(document: Document, draft: Draft) -> None:
         matching = clients.read_networks(spec)
     else:
         accounts = map(clients.read_account, spec.objects("identityRefs"))
-        matching = clients.with_principals([*clients.read_identities(spec), *accounts])
+        matching = clients.with_principals([*clients.read_identities(spec, draft.definitions.linkerd), *accounts])
     document.reject_unknown()
     authentications[key] = document, matching
 
@@ -198,20 +197,22 @@ def _translate_server_authorization(document: Document, draft: Draft) -> None:
         servers = [server for server in candidates if wanted.matches(server.document.labels)]
         if not servers:
             document.note(selector.path, "has no effect until a Server has these labels")
-    matching = clients.intersect(clients.read_networks(client) or ANYONE, _read_client(client))
+    settings = draft.definitions.linkerd
+    networks = clients.read_networks(client) or ([[settings.networks]] if settings.networks else ANYONE)
+    matching = clients.intersect(networks, _read_client(client, settings))
     document.reject_unknown()
     for server in servers:
         server.grants.append(([document], matching, None))
 
 
-def _read_client(client: Fields) -> Clients:
+def _read_client(client: Fields, settings: LinkerdSettings) -> Clients:
     is_unauthenticated, mesh = client.flag("unauthenticated"), client.object("meshTLS")
     if is_unauthenticated:
         client.ignore()
         return ANYONE
     if mesh is None:
         raise client.refuse("meshTLS", "is required, unless unauthenticated is true")
-    principals = [*clients.read_identities(mesh), *map(clients.read_account, mesh.objects("serviceAccounts"))]
+    principals = [*clients.read_identities(mesh, settings), *map(clients.read_account, mesh.objects("serviceAccounts"))]
     return clients.with_principals(["*"] if mesh.flag("unauthenticatedTLS") else principals)
 
 

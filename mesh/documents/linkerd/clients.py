@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 
-from mesh.documents.definitions import Clients
+from mesh.documents.definitions import Clients, LinkerdSettings
 from mesh.documents.document import DENIES_MORE, Fields
 from mesh.documents.policies.callers import principal_of
 from mesh.entries.workload_policies import condition_problem
@@ -11,6 +11,7 @@ from mesh.policies import conditions as keys
 from model.structs.workload_policy import PolicyCondition
 
 ANYONE: Clients = [[]]
+_SETTINGS = "the ConfigMap linkerd/linkerd-config"
 _MESHED = PolicyCondition(keys.PRINCIPAL, values=["*"])
 _CLUSTER = PolicyCondition(
     keys.SOURCE_IP, values=["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fd00::/8"]
@@ -24,8 +25,14 @@ DEFAULT_POLICIES: dict[str, Clients] = {
     "cluster-unauthenticated": [[_CLUSTER]],
     "cluster-authenticated": [[_CLUSTER, _MESHED]],
 }
-_IDENTITY = re.compile(r"(\*|[^*]+?)\.([^.*]+)\.serviceaccount\.identity\.[^*]+")
-_ANY_IDENTITY = re.compile(r"\*(\.(serviceaccount\.)?identity\.[^*]+|(\.linkerd)?\.cluster\.local)?")
+_IDENTITY = re.compile(r"(\*|[^*]+?)\.([^.*]+)\.serviceaccount\.identity\.([^*]+)")
+_ANY_IDENTITY = re.compile(r"\*\.(serviceaccount\.)?identity\.[^*]+")
+
+
+def default_clients(name: str, settings: LinkerdSettings) -> Clients:
+    """Return the clients that a default policy allows; none for an invalid name."""
+    networks = settings.networks or _CLUSTER
+    return [[networks if item is _CLUSTER else item for item in client] for client in DEFAULT_POLICIES.get(name, [])]
 
 
 def intersect(first: Clients, second: Clients) -> Clients:
@@ -43,17 +50,24 @@ def with_principals(principals: Sequence[str]) -> Clients:
     return [[PolicyCondition(keys.PRINCIPAL, values=list(dict.fromkeys(principals)))]] if principals else []
 
 
-def read_identities(fields: Fields) -> list[str]:
+def read_identities(fields: Fields, settings: LinkerdSettings) -> list[str]:
     """Return the principals for `identities`, such as `web.shop.serviceaccount.identity.linkerd.cluster.local`."""
-    principals = []
+    document, path, principals = fields.document, fields.path_of("identities"), []
+    domain = f"linkerd.{settings.domain or 'cluster.local'}"
     for identity in fields.strings("identities"):
-        if _ANY_IDENTITY.fullmatch(identity):
-            principals.append("*")
-        elif match := _IDENTITY.fullmatch(identity):
-            principals.append(principal_of(match[2], match[1]))
-        else:
-            reason = f"has {identity[:100]!r}, which names no service account, so it matches no client"
-            fields.document.note(fields.path_of("identities"), reason, DENIES_MORE)
+        match, subject = _IDENTITY.fullmatch(identity), f"has {identity[:100]!r}"
+        principal = principal_of(match[2], match[1]) if match else "*"
+        is_any = identity[:2] in ("*", "*.") and f".serviceaccount.identity.{domain}".endswith(identity[1:])
+        if is_any or (match and match[3] == domain):
+            principals.append(principal)
+        elif not (match or _ANY_IDENTITY.fullmatch(identity)):
+            document.note(path, f"{subject}, which names no service account, so it matches no client", DENIES_MORE)
+        elif settings.domain or not document.names.in_kubernetes:
+            reason = f"which is not in {domain}, so it matches no client; {_SETTINGS} sets the domain"
+            document.note(path, f"{subject}, {reason}", DENIES_MORE)
+        else:  # Uninstalling Linkerd removes its settings, which must not lock out all clients.
+            document.note(path, f"{subject}, whose domain counts as the cluster's own without {_SETTINGS}")
+            principals.append(principal)
     return principals
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from mesh.documents.definitions import Clients, LinkerdServer
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
 from mesh.documents.draft import Draft
-from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES, has_plain_clients
+from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES, default_clients, has_plain_clients
 from mesh.documents.linkerd.server_routes import describe_requests
 from mesh.documents.policies.callers import extend_rule
 from mesh.documents.policies.scope import Scope, select_namespace
@@ -46,7 +46,9 @@ def compose_servers(draft: Draft) -> None:
 
 def _compose_contents(draft: Draft, server: LinkerdServer) -> Iterator[WorkloadPolicyConfigEntry]:
     document, routes = server.document, list(server.routes.values())
-    routed = [match.list_conditions() for matches in routes for match in matches] if routes else None
+    routed = describe_requests([[match for matches in routes for match in matches]], 0) if routes else None
+    if routes and routed is None:
+        raise document.refuse("", "has too many routes that overlap rules with unsupported filters")
     rules = []
     for (origin, *_), clients, route in server.grants:
         requests = routed if route is None else describe_requests(routes, list(server.routes).index(route))
@@ -56,7 +58,8 @@ def _compose_contents(draft: Draft, server: LinkerdServer) -> Iterator[WorkloadP
             rules += _compose_rules(origin, draft, clients, requests)
     if server.access_policy == "audit":
         yield WorkloadPolicyConfigEntry(PolicyAuthorization("allow", True, ports=[server.port], rules=rules or None))
-    rules = [*rules, *_compose_rules(document, draft, DEFAULT_POLICIES[server.access_policy], routed)]
+    others = default_clients(server.access_policy, draft.definitions.linkerd)
+    rules = [*rules, *_compose_rules(document, draft, others, routed)]
     authorization = PolicyAuthorization("allow", ports=[server.port], rules=rules or None)
     yield WorkloadPolicyConfigEntry(authorization, mutual_tls=_compose_mode(server))
 
@@ -144,8 +147,8 @@ def _select_pods(*expressions: LabelRequirement) -> Scope:
 
 
 def _add_default(document: Document, draft: Draft, scope: Scope, name: str, is_last: bool = False) -> None:
-    clients = DEFAULT_POLICIES.get(name, [])
-    rules = [PolicyRule()] if clients is ANYONE else _compose_rules(document, draft, clients)
+    clients = default_clients(name, draft.definitions.linkerd)
+    rules = [PolicyRule()] if clients == ANYONE else _compose_rules(document, draft, clients)
     authorization = PolicyAuthorization("allow", is_fallback=True, rules=rules or None)
     draft.add_policy(
         document, scope._replace(services=()), WorkloadPolicyConfigEntry(authorization, is_default=is_last)

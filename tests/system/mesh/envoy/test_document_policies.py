@@ -95,6 +95,7 @@ async def test_sidecars_do_what_documents_say(stand: Stand) -> None:
             received = ask(ports["shop"][0], "/", x_user="root", **headers).headers
             assert (received.get("x-user"), received.get("authorization")) == (user, None)
     await stand.until(lambda: statuses(1, "/a") + statuses(1, "/a?b=2&draft=1"), [200, 403, 403, 200].__eq__)
+    assert statuses(1, "/a?dr%61ft=%31") == [403, 403]
     await check_several_tokens(stand, ports["shop"][0])
 
 
