@@ -1,14 +1,15 @@
 """Linkerd's default policies, which are in annotations and in its settings, as documents. Pure."""
 
+import json
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from kubernetes_controller.client.objects import Namespace, Resource
+from mesh.documents.linkerd import settings
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
 from model.parsers.yaml_text import YamlError, parse_yaml
 
-CONFIG_MAP, KEY = ("linkerd", "linkerd-config"), "values"
-"""The ConfigMap with the settings of Linkerd's installation, and its key."""
+CONFIG_MAP, KEY = settings.CONFIG_MAP, settings.KEY
 OPEN = "all-unauthenticated"
 
 
@@ -20,8 +21,8 @@ def is_settings(resource: Resource) -> bool:
 def read_policy(values: str) -> str:
     """Return the default policy in Linkerd's settings; for unreadable ones an invalid name, which allows nothing."""
     try:
-        settings: Any = next((item.value for item in parse_yaml(values)), None) or {}
-        return str((settings.get("proxy") or {}).get("defaultInboundPolicy") or OPEN)
+        parsed: Any = next((item.value for item in parse_yaml(values)), None) or {}
+        return str((parsed.get("proxy") or {}).get("defaultInboundPolicy") or OPEN)
     except (YamlError, AttributeError):
         return "unreadable"
 
@@ -40,6 +41,13 @@ def list_documents(
     for name, policy in policies.items():
         if policy is not None:
             yield _compose("Namespace", name, name, {DEFAULT_INBOUND_POLICY: policy})
+
+
+def list_settings(resources: Iterable[Resource]) -> Iterator[dict[str, Any]]:
+    """Yield Linkerd's ConfigMap, if it is readable, with only the settings that policies depend on."""
+    for item in filter(is_settings, resources):
+        if (values := settings.parse_settings(item.spec.get(KEY, ""))) is not None:
+            yield {**_compose("ConfigMap", *CONFIG_MAP, {}), "data": {KEY: json.dumps(values)}}
 
 
 def _compose(kind: str, namespace: str, name: str, annotations: dict[str, str]) -> dict[str, Any]:

@@ -119,6 +119,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         documents += binding.documents
     documents += service_documents(resources, cluster.services, cluster.namespaces.is_mirrored)
     documents += route_documents(cluster.services, set(map(reference_to, resources)))
+    documents += linkerd_defaults.list_settings(resources)
     if "linkerd" in cluster.replaced:
         documents += linkerd_defaults.list_documents(cluster.namespace_objects, resources, cluster.home)
     providers = {item.metadata.key for item in resources if reference_to(item)[:2] == (consul.GROUP, "JWTProvider")}

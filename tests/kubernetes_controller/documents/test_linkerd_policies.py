@@ -156,3 +156,33 @@ async def test_default_policies_hold_for_the_ports_without_a_server(cluster: Sim
     assert not allowed(cluster) and allowed(cluster, port=9090) == {"shop", "cart"}
     for policy, expected in (("all-unauthenticated", set(CALLERS)), ("deny", set()), ("dney", set())):
         assert allowed(cluster, port=9090, meta={metadata_key(DEFAULT_INBOUND_POLICY): policy}) == expected
+
+
+@pytest.mark.parametrize(
+    ("values", "identity", "expected", "is_reported"),
+    [
+        ("proxy: {}", "*.identity.linkerd.east.example", set(), True),
+        ("proxy: {}", "buyer.team.serviceaccount.identity.linkerd.east.example", set(), True),
+        ("identityTrustDomain: east.example", f"buyer.team.{SUFFIX}", set(), True),
+        ("identityTrustDomain: east.example", "*.team.serviceaccount.identity.linkerd.east.example", {"cart"}, False),
+        ("clusterDomain: east.example", "*.east.example", {"shop", "cart"}, False),
+        ("", "*.identity.linkerd.east.example", {"shop", "cart"}, True),
+    ],
+)
+async def test_the_domain_of_an_identity_is_compared_or_reported(
+    cluster, values, identity, expected, is_reported
+) -> None:
+    if values:
+        cluster.apply("core/ConfigMap", "linkerd/linkerd-config", {"values": values})
+    cluster.apply("MeshTLSAuthentication", "prod/all", f"identities: ['{identity}']")
+    authorize(cluster, "a", "kind: Server, name: web", "{kind: MeshTLSAuthentication, name: all}")
+    await cluster.sync()
+    assert (allowed(cluster), bool(cluster.events)) == (expected, is_reported)
+
+
+async def test_the_networks_of_the_cluster_are_those_of_its_settings(cluster: SimulatedCluster) -> None:
+    cluster.apply("core/ConfigMap", "linkerd/linkerd-config", {"values": "clusterNetworks: 10.0.0.0/16,fd00::/8"})
+    cluster.apply("Server", "prod/web", f"{{{SERVER}, accessPolicy: cluster-authenticated}}")
+    cluster.apply("ServerAuthorization", "prod/a", "{server: {name: web}, client: {unauthenticated: true}}")
+    await cluster.sync()
+    assert allowed(cluster) == set(CALLERS) and not allowed(cluster, address="10.1.0.1")
