@@ -133,11 +133,16 @@ def default_action(policies: Policies) -> str:
 
 def mutual_tls_mode(policies: Policies, port: int, names: Mapping[str, int] = {}) -> str:
     """Return "strict" or "permissive" for a port number, which may be among the `names`; "" if no policy sets it."""
-    for settings in filter(None, (entry.mutual_tls for entry in policies)):
+    skipped_rank = None
+    for entry in policies:
+        if (settings := entry.mutual_tls) is None or _rank(entry) == skipped_rank:
+            continue
         ports = settings.ports or {}
         by_name = (mode for name, mode in ports.items() if port and names.get(name.lower()) == port)
         if mode := ports.get(str(port)) or next(by_name, "") or settings.mode:
             return mode
+        if settings.inherit:
+            skipped_rank = _rank(entry)
     return ""
 
 
@@ -147,5 +152,6 @@ def egress(policies: Policies) -> PolicyEgress | None:
 
 
 def outbound_policy(policies: Policies) -> str:
-    """Return `ALLOW_ANY` or `REGISTRY_ONLY`; "" if no policy sets it."""
-    return next(filter(None, (entry.egress.outbound_policy for entry in policies if entry.egress is not None)), "")
+    """Return `ALLOW_ANY` or `REGISTRY_ONLY`, from the most specific `egress` or else from a default; "" without."""
+    sections = (egress(policies), *(entry.egress for entry in policies if entry.is_default))
+    return next((item.outbound_policy for item in sections if item is not None and item.outbound_policy), "")

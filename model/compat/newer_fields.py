@@ -64,7 +64,7 @@ from model.structs.routing import (
     ServiceSplit,
 )
 from model.structs.txn import TxnRequest
-from model.structs.workload_policy import WorkloadPolicyConfigEntry
+from model.structs.workload_policy import PolicyMutualTLS, WorkloadPolicyConfigEntry
 
 _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
     LogFormat.RELEASE_0_3: {
@@ -122,6 +122,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
     },
     LogFormat.RELEASE_0_8: {
         JWTProviderConfigEntry: ("forward_token",),
+        PolicyMutualTLS: ("inherit",),
     },
 }
 """The fields that each format has added."""

@@ -73,8 +73,12 @@ class PolicyAuthorization(Wire, frozen=True):
 
 
 class PolicyMutualTLS(Wire, frozen=True):
-    """Whether callers need mutual TLS: strict or permissive, for all ports and by number or name."""
+    """Whether callers need mutual TLS: strict or permissive, for all ports and by number or name.
 
+    With `inherit`, ports without a mode take it from less specific entries only, and not from equally specific ones.
+    """
+
+    inherit: Annotated[bool, OMIT, WIRE_OMIT] = False
     mode: Annotated[str, OMIT] = ""
     ports: Annotated[dict[str, str] | None, OMIT] = None
 

@@ -216,11 +216,9 @@ def _translate_peer_authentication(document: Document, draft: Draft) -> None:
             draft.add(document, MeshConfigEntry(allow_enabling_permissive_mutual_tls=True))
         for service in dict.fromkeys(map(draft.main_service, scope.services)):
             draft.add_tls_mode(service, TlsMode(scope.selects, _MODES[mode], document))
-    if mode != "UNSET" or ports:
-        settings = PolicyMutualTLS(_MODES[mode], {port: _MODES[item] for port, item in ports.items()} or None)
-        draft.add_policy(
-            document, scope._replace(gateways=()), WorkloadPolicyConfigEntry(mutual_tls=settings), is_spare
-        )
+    by_port = {port: _MODES[item] for port, item in ports.items()}
+    settings = PolicyMutualTLS(inherit=mode == "UNSET", mode=_MODES[mode], ports=by_port or None)
+    draft.add_policy(document, scope._replace(gateways=()), WorkloadPolicyConfigEntry(mutual_tls=settings), is_spare)
 
 
 def _read_mode(mtls: Fields | None) -> str:

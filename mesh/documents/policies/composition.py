@@ -105,6 +105,7 @@ def _activate_spare(spare: Sequence[Policy], active: Sequence[Policy], state: Sh
     verifying = [policy.scope for policy in active if not _list_attributes(policy.content).isdisjoint(keys.TOKEN_KEYS)]
     displacing = [*allowing, *(policy.scope for policy in active if policy.content.jwt_providers)]
     has_common_mode = any(policy.content.mutual_tls and not policy.scope.selects for policy in active)
+    modes = [policy.scope for policy in active if policy.content.mutual_tls and not policy.content.authorization]
     replaced = [name for name in state.rules if name != WILDCARD and any(item.may_cover(name) for item in displacing)]
     documents = {policy.document for policy in spare}
     for service in replaced:
@@ -113,8 +114,9 @@ def _activate_spare(spare: Sequence[Policy], active: Sequence[Policy], state: Sh
             del state.rules[service]
     for policy in spare:
         others = [*allowing, *verifying] if policy.content.jwt_providers else allowing
-        if policy.content.mutual_tls is not None:  # Otherwise the wider policy would override its defaults.
-            scope = policy.scope if has_common_mode and policy.scope.selects else Scope()
+        if policy.content.mutual_tls is not None:  # Otherwise a wider or younger policy would override its defaults.
+            has_rival = has_common_mode or any(item.may_cover(name) for item in modes for name in policy.scope.services)
+            scope = policy.scope if has_rival and policy.scope.selects else Scope()
         elif WILDCARD in policy.scope.services:
             scope = select_services(policy.document, replaced)
             wider = [

@@ -196,6 +196,14 @@ async def test_a_dry_run_denies_nothing(cluster: SimulatedCluster) -> None:
         (["{mtls: {mode: STRICT}}", f"{{{WEB}, portLevelMtls: {{'9090': {{mode: DISABLE}}}}}}"], "spsp"),
         (["{mtls: {mode: STRICT}}", "{selector: {matchLabels: {version: v2}}, mtls: {mode: PERMISSIVE}}"], "sspp"),
         (["{mtls: {mode: PERMISSIVE}}", f"{{{WEB}, mtls: {{mode: strict}}}}"], "ssss"),
+        (["{mtls: {mode: STRICT}}", f"{{{WEB}}}", f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}"], "ssss"),
+        (
+            [
+                "{mtls: {mode: STRICT}}",
+                *(f"{{{WEB}, portLevelMtls: {{'{port}': {{mode: DISABLE}}}}}}" for port in (8080, 9090)),
+            ],
+            "psps",
+        ),
     ],
 )
 async def test_the_most_specific_mode_holds_and_then_the_oldest(
@@ -203,7 +211,7 @@ async def test_the_most_specific_mode_holds_and_then_the_oldest(
 ) -> None:
     """`modes` has the initials for two ports of two versions."""
     cluster.add_pod("prod/web", version="v2")
-    for name, spec in zip("ba", specs, strict=False):
+    for name, spec in zip("cba", specs, strict=False):
         cluster.apply("PeerAuthentication", f"prod/{name}", spec)
     await cluster.sync()
     selected = (policies_of(cluster, f"prod/web/{version}") for version in ("v1", "v2"))

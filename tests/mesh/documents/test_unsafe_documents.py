@@ -5,6 +5,7 @@ import pytest
 from mesh.computed_headers import Computed, Port, parse_header
 from mesh.documents.state import FILES, Rejected
 from mesh.policies.paths import normalized_forms
+from mesh.policies.selection import Workload, mutual_tls_mode, select
 from tests.mesh.documents.fake_cluster import Written, read
 from tests.mesh.documents.translations import translated
 
@@ -150,3 +151,11 @@ def test_intentions_deny_a_token_whatever_other_token_comes_with_it() -> None:
     (entry,) = (item.entry for item in translated(issuers + denial).entries if item.key.kind == "service-intentions")
     denied = [item for item in entry.sources[0].permissions if item.action == "deny" and item.jwt]
     assert [(item.jwt.providers[0].name, item.http.header) for item in denied] == [("a-2", None)]
+
+
+def test_a_second_peer_authentication_from_a_file_opens_no_port() -> None:
+    cluster = Written()
+    cluster.write(document("PeerAuthentication", f"{WEB}, mtls: {{mode: STRICT}}"))
+    cluster.write(document("PeerAuthentication", f"{WEB}, portLevelMtls: {{'80': {{mode: DISABLE}}}}", "b"))
+    policies = [entry for key, entry in cluster.entries.items() if key.kind == "workload-policy"]
+    assert mutual_tls_mode(select(policies, Workload("web")), 80) == "strict"

@@ -9,7 +9,15 @@ from mesh.policies.calls import Call, intention_result, is_allowed, possible_eva
 from mesh.policies.decision import evaluate
 from mesh.policies.index import PolicyIndex
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
-from mesh.policies.selection import Workload, default_action, mutual_tls_mode, select, selects, workload_of
+from mesh.policies.selection import (
+    Workload,
+    default_action,
+    mutual_tls_mode,
+    outbound_policy,
+    select,
+    selects,
+    workload_of,
+)
 from model.budget import run_within_budget
 from model.structs.catalog import NodeService, ServicePort, ServiceRef
 from tests.mesh.policies.entries import decoded, policy, rule
@@ -62,6 +70,17 @@ def test_the_most_specific_policy_that_has_a_setting_wins() -> None:
         "permissive",
         "strict",
     )
+
+
+@pytest.mark.parametrize(("mesh", "namespace"), [("registry-only", "allow-any"), ("", "registry-only")])
+def test_an_egress_without_a_mode_takes_that_of_the_mesh(mesh: str, namespace: str) -> None:
+    entries = [
+        policy("a", IsDefault=True, Egress={"OutboundPolicy": mesh}),
+        policy("b", Egress={"OutboundPolicy": namespace}),
+        policy("c", Selector={"Services": ["web"]}, Egress={"Hosts": ["./*"]}),
+    ]
+    assert outbound_policy(select(map(decoded, entries), WORKLOADS["pod"])) == mesh
+    assert outbound_policy(select(map(decoded, entries[:2]), WORKLOADS["pod"])) == namespace
 
 
 def random_entry(random: Random, name: str) -> dict[str, Any]:
