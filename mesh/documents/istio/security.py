@@ -135,7 +135,8 @@ def _add_authorization(
         listed = [rule for rule in composed if rule is not None]
         return WorkloadPolicyConfigEntry(replace(authorization, rules=listed or None))
 
-    ingress = [name for name in scope.gateways if ".istio." in name]
+    of_istio = draft.definitions.gateway_selectors if document.names.in_kubernetes else {}
+    ingress = [name for name in scope.gateways if name in of_istio]
     others = [name for name in scope.gateways if name not in ingress]
     problems = list(document.problems)
     draft.add_policy(document, scope._replace(gateways=others), compose(rules), is_spare)

@@ -3,6 +3,7 @@
 import pytest
 
 from mesh.computed_headers import Computed, Port, parse_header
+from mesh.documents.names import Names, Selection
 from mesh.documents.state import FILES, Rejected
 from mesh.policies.paths import normalized_forms
 from mesh.policies.selection import Workload, mutual_tls_mode, select
@@ -159,3 +160,25 @@ def test_a_second_peer_authentication_from_a_file_opens_no_port() -> None:
     cluster.write(document("PeerAuthentication", f"{WEB}, portLevelMtls: {{'80': {{mode: DISABLE}}}}", "b"))
     policies = [entry for key, entry in cluster.entries.items() if key.kind == "workload-policy"]
     assert mutual_tls_mode(select(policies, Workload("web")), 80) == "strict"
+
+
+def test_only_at_istios_gateways_the_port_8080_also_means_80() -> None:
+    class ClusterNames(Names):
+        in_kubernetes = True
+
+        def is_applied(self) -> bool:
+            return True
+
+        def istio_gateway(self, namespace: str, name: str) -> str:
+            return "gateway.istio.istio.old"
+
+        def selection(self, *arguments: object) -> Selection:
+            return Selection((), ["gateway.istio.istio.old", "gateway.istio.new"])
+
+    gateway = document("Gateway", "servers: []", "old", "istio").replace("security", "networking")
+    found = translated(gateway + paths("ALLOW", "ports", "8080"), ClusterNames())
+    assert {
+        name: item.entry.authorization.rules[0].operations[0].conditions[0].values
+        for item in found.entries
+        for name in item.entry.selector.gateways or ()
+    } == {"gateway.istio.istio.old": ["8080", "80"], "gateway.istio.new": ["8080"]}
