@@ -2,6 +2,7 @@
 
 import itertools
 import math
+import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -60,7 +61,7 @@ def compose_http_route(
     """
     rules: list[HTTPRouteRule] = []
     for route in routes:
-        matches = [item for match in route.matches for item in _split_methods(document, field, match)]
+        matches = [item for match in route.matches for item in _split_methods(document, field, match, route)]
         if route.matches and not matches:
             continue
         backends = [item for item in route.backends if item.weight]
@@ -146,7 +147,7 @@ def _compose_header_filters(headers: HTTPHeaderModifiers | None) -> list[HTTPHea
     return None if headers is None else [HTTPHeaderFilter(add=headers.add, set=headers.set, remove=headers.remove)]
 
 
-def _split_methods(document: Document, field: str, match: ServiceRouteHTTPMatch) -> Iterator[HTTPMatch]:
+def _split_methods(document: Document, field: str, match: ServiceRouteHTTPMatch, route: Route) -> Iterator[HTTPMatch]:
     """Yield the same conditions, one match for each method and each alternative of the headers."""
     forms = [_compose_header(item) for item in match.header or ()]
     if not all(forms) or math.prod(map(len, forms)) > MAX_FORMS:
@@ -155,7 +156,10 @@ def _split_methods(document: Document, field: str, match: ServiceRouteHTTPMatch)
     path = HTTPPathMatch()
     for kind in ("exact", "prefix", "regex"):
         value = getattr(match, f"path_{kind}")
-        path = HTTPPathMatch(match=kind, value=value) if value else path
+        path = HTTPPathMatch(kind, value, match.case_insensitive) if value else path
+    replaces_prefix = route.how.prefix_rewrite or (route.how.redirect is not None and not route.how.redirect.whole)
+    if path.case_insensitive and not replaces_prefix:  # Releases before 0.8 know only this form.
+        path = HTTPPathMatch("regex", f"(?i){re.escape(path.value)}{'.*' if match.path_prefix else ''}")
     query = [HTTPQueryMatch(name=item.name, **_compose_condition(item)) for item in match.query_param or ()]
     for method, *headers in itertools.product(match.methods or [""], *forms):
         yield HTTPMatch(headers=headers or None, method=method, path=path, query=query or None)

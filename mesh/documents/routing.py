@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.chains import merge_header_modifiers
+from mesh.documents.document import Fields
+from mesh.snapshot.traffic import header_changes, is_changeable, is_host_rewrite
 from model.kinds import EntryKind
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import (
@@ -70,6 +72,14 @@ class Route(NamedTuple):
 def fixed_response(status: int) -> Route:
     """Return a route that responds to all requests with a status."""
     return Route((), (), ServiceRouteDestination(direct_response=HTTPDirectResponse(status=status)))
+
+
+def report_fixed_headers(fields: Fields, changes: HTTPHeaderModifiers, is_request: bool) -> None:
+    """Report the changes of headers that proxies cannot make."""
+    removed = dict.fromkeys(changes.remove or (), "")
+    for name, value in (pair for part in (changes.add, changes.set, removed) for pair in (part or {}).items()):
+        if not (is_changeable(name) or (is_request and is_host_rewrite(name, value))):
+            fields.document.note(fields.path, f"has a change of {name[:64]!r} that proxies cannot make")
 
 
 def matches_everything(match: ServiceRouteHTTPMatch) -> bool:
@@ -180,6 +190,7 @@ def _set_backend(backend: Backend, settings: ServiceRouteDestination) -> Service
         service=backend.service,
         service_subset=backend.subset,
         port=backend.port,
+        host_rewrite=settings.host_rewrite or header_changes(settings.request_headers).host,
         request_headers=merge_header_modifiers(settings.request_headers, backend.request_headers),
         response_headers=merge_header_modifiers(settings.response_headers, backend.response_headers),
     )

@@ -39,9 +39,9 @@ def apply_route(request: Request, match: RequestMatch, destination: ServiceRoute
     elif destination.prefix_rewrite:
         path = destination.prefix_rewrite + path[len(match.path_exact or match.path_prefix) :]
     headers = {name.lower(): value for name, value in request.headers.items()}
-    if destination.host_rewrite:
-        headers["host"] = destination.host_rewrite
     changes = header_changes(destination.request_headers)
+    if host := destination.host_rewrite or changes.host:
+        headers["host"] = host
     headers |= {name.lower(): f"{headers.get(name.lower(), '')},{value}".lstrip(",") for name, value in changes.add}
     headers |= {name.lower(): value for name, value in changes.set}
     for name in changes.remove:

@@ -220,6 +220,7 @@ def _request_match(match: HTTPMatch) -> requests.RequestMatch:
         path_prefix=value if kind == "prefix" else "" if kind else "/",
         path_below=(value.rstrip("/") or "/") if kind == "below" else "",
         path_regex=value if kind == "regex" else "",
+        ignores_case=match.path.case_insensitive,
         methods=(match.method,) if match.method else (),
         headers=tuple(item for condition in match.headers or () for item in _header_matches(condition)),
         query=tuple(_with_condition(requests.QueryMatch(condition.name), condition) for condition in match.query or ()),
@@ -277,4 +278,5 @@ def _merge_header_changes(
         add=tuple(pair for part in parts for pair in part.add),
         set=tuple(pair for part in parts for pair in part.set),
         remove=tuple(name for part in parts for name in part.remove),
+        host=next((part.host for part in reversed(parts) if part.host), ""),
     )

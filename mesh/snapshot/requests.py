@@ -98,11 +98,12 @@ class RequestMatch(Part, frozen=True):
 
 
 class HeaderChanges(Part, frozen=True):
-    """Headers to append, to set, and to remove."""
+    """Headers to append, to set, and to remove. `host` replaces that of a request."""
 
     add: tuple[tuple[str, str], ...] = ()
     set: tuple[tuple[str, str], ...] = ()
     remove: tuple[str, ...] = ()
+    host: str = ""
 
 
 class WeightedCluster(Part, frozen=True):

@@ -8,6 +8,7 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS, dialed_routes, for_caller
+from mesh.entries.direct_responses import authority_problem
 from mesh.extensions import own
 from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.calls.callers import selects_caller
@@ -583,14 +584,21 @@ def header_changes(config: HTTPHeaderModifiers | HTTPHeaderFilter | None) -> Hea
     """Convert changes to headers, without those that proxies reject."""
     if config is None:
         return HeaderChanges()
+    written = (*(config.set or {}).items(), *(config.add or {}).items())
     return HeaderChanges(
-        add=tuple(pair for pair in sorted((config.add or {}).items()) if _is_changeable(pair[0])),
-        set=tuple(pair for pair in sorted((config.set or {}).items()) if _is_changeable(pair[0])),
-        remove=tuple(filter(_is_changeable, config.remove or ())),
+        add=tuple(pair for pair in sorted((config.add or {}).items()) if is_changeable(pair[0])),
+        set=tuple(pair for pair in sorted((config.set or {}).items()) if is_changeable(pair[0])),
+        remove=tuple(filter(is_changeable, config.remove or ())),
+        host=next((value for name, value in written if is_host_rewrite(name, value)), ""),
     )
 
 
-def _is_changeable(header: str) -> bool:
+def is_host_rewrite(header: str, value: str) -> bool:
+    """Return whether setting a request's header gives it another, valid host."""
+    return header.lower() in ("host", ":authority") and bool(value) and not authority_problem(value)
+
+
+def is_changeable(header: str) -> bool:
     """Return whether an Envoy accepts a change of a header.
 
     One invalid change makes it reject all routes, and Consul's entries may contain such changes. Rewriting the host has

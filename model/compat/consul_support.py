@@ -72,6 +72,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
         **dict.fromkeys(("fault", "mirrors", "retry_filter", "session_persistence", "timeout_filter"), FEATURE),
     },
     api_gateway.HTTPHeaderMatch: {"claim": FEATURE, "invert": RESTRICTION},
+    api_gateway.HTTPPathMatch: {"case_insensitive": RESTRICTION},
     api_gateway.HTTPRouteConfigEntry: {"ordered": RESTRICTION, "subdomains": RESTRICTION},
     api_gateway.HTTPRouteRule: {"response_filters": FEATURE},
     api_gateway.HTTPService: {

@@ -28,6 +28,7 @@ from model.structs.api_gateway import (
     FileSystemCertificateConfigEntry,
     HTTPFilters,
     HTTPHeaderMatch,
+    HTTPPathMatch,
     HTTPRouteConfigEntry,
     HTTPService,
     RetryFilter,
@@ -121,6 +122,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         URLRewrite: ("regex",),
     },
     LogFormat.RELEASE_0_8: {
+        HTTPPathMatch: ("case_insensitive",),
         JWTProviderConfigEntry: ("forward_token",),
         PolicyMutualTLS: ("inherit",),
     },

@@ -231,10 +231,11 @@ class HTTPHeaderMatch(Wire, frozen=True):
 
 
 class HTTPPathMatch(Wire, frozen=True):
-    """A condition on the path."""
+    """A condition on the path. `case_insensitive` has no effect on a regular expression."""
 
     match: str = ""
     value: str = ""
+    case_insensitive: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 
 class HTTPQueryMatch(Wire, frozen=True):

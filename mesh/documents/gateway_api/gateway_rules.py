@@ -104,9 +104,9 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
             fields.document.note(item.path, f"{kind} has no counterpart, so these requests are answered with 500")
             raise _UnsupportedFilter
         if kind == "RequestHeaderModifier":
-            requests.append(_read_headers(settings))
+            requests.append(_read_headers(settings, is_request=True))
         elif kind == "ResponseHeaderModifier":
-            responses.append(_read_headers(settings))
+            responses.append(_read_headers(settings, is_request=False))
         elif kind == "URLRewrite":
             path, is_full_path = route_rules.read_path_rewrite(settings)
             rewrite = URLRewrite(path, is_full_path, settings.string("hostname"))
@@ -138,12 +138,9 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
     return result, HTTPResponseFilters(responses) if responses else None
 
 
-def _read_headers(fields: Fields) -> HTTPHeaderFilter:
-    return HTTPHeaderFilter(
-        add=route_rules.read_header_values(fields, "add"),
-        set=route_rules.read_header_values(fields, "set"),
-        remove=fields.strings("remove") or None,
-    )
+def _read_headers(fields: Fields, is_request: bool) -> HTTPHeaderFilter:
+    changes = route_rules.read_modifiers(fields, is_request)
+    return HTTPHeaderFilter(add=changes.add, set=changes.set, remove=changes.remove)
 
 
 def _read_auth_filter(fields: Fields, references: RuleReferences, is_second: bool) -> IntentionJWTRequirement:

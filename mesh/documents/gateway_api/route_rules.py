@@ -10,7 +10,7 @@ import msgspec
 from mesh.chains import merge_header_modifiers
 from mesh.documents.document import Fields
 from mesh.documents.names import Place
-from mesh.documents.routing import Backend, Route, fixed_response
+from mesh.documents.routing import Backend, Route, fixed_response, report_fixed_headers
 from model.go.durations import SECOND
 from model.structs import routing
 
@@ -111,9 +111,9 @@ def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
             fields.document.note(item.path, f"{kind} has no counterpart, so these requests are answered with 500")
             raise _UnsupportedFilter
         if kind == "RequestHeaderModifier":
-            request = merge_header_modifiers(request, _read_modifiers(settings))
+            request = merge_header_modifiers(request, read_modifiers(settings, is_request=True))
         elif kind == "ResponseHeaderModifier":
-            response = merge_header_modifiers(response, _read_modifiers(settings))
+            response = merge_header_modifiers(response, read_modifiers(settings, is_request=False))
         elif kind == "URLRewrite":
             path, is_full_path = read_path_rewrite(settings)
             changes["host_rewrite"] = settings.string("hostname")
@@ -181,12 +181,15 @@ def read_cors(fields: Fields) -> routing.HTTPCors:
     )
 
 
-def _read_modifiers(fields: Fields) -> routing.HTTPHeaderModifiers:
-    return routing.HTTPHeaderModifiers(
+def read_modifiers(fields: Fields, is_request: bool) -> routing.HTTPHeaderModifiers:
+    """Translate a filter that changes headers."""
+    changes = routing.HTTPHeaderModifiers(
         add=read_header_values(fields, "add"),
         set=read_header_values(fields, "set"),
         remove=fields.strings("remove") or None,
     )
+    report_fixed_headers(fields, changes, is_request)
+    return changes
 
 
 def read_header_values(fields: Fields, name: str) -> dict[str, str] | None:

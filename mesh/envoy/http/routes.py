@@ -92,12 +92,12 @@ def _virtual_host(host: VirtualHost) -> dict[str, Any]:
     return {
         "name": host.name,
         "domains": host.domains,
-        "routes": [_route(route) for route in host.routes],
+        "routes": [_route(route, host.request_headers.host) for route in host.routes],
         **_header_options(host.request_headers, host.response_headers),
     }
 
 
-def _route(route: Route) -> Message:
+def _route(route: Route, common_host: str) -> Message:
     message = route_components_pb2.Route(
         name=route.name,
         match=_route_match(route.match),
@@ -113,12 +113,12 @@ def _route(route: Route) -> Message:
         if route.direct_response.body:
             message.direct_response.body.inline_string = route.direct_response.body
         return message
-    action = message.route
+    action, host = message.route, route.host or common_host or route.request_headers.host
     if any(item.cluster == NO_CLUSTER for item in route.clusters):
         action.cluster_not_found_response_code = action.INTERNAL_SERVER_ERROR
     if len(route.clusters) == 1:
         (cluster,) = route.clusters
-        action.cluster = cluster.cluster
+        action.cluster, host = cluster.cluster, host or cluster.request_headers.host
         message.MergeFrom(
             route_components_pb2.Route(**_header_options(cluster.request_headers, cluster.response_headers))
         )
@@ -130,8 +130,8 @@ def _route(route: Route) -> Message:
         _set_regex_rewrite(action.regex_rewrite, "^/.*", route.path_rewrite)
     if route.regex_rewrite is not None:
         action.regex_rewrite.pattern.regex, action.regex_rewrite.substitution = route.regex_rewrite
-    if route.host:
-        action.host_rewrite_literal = route.host
+    if host:
+        action.host_rewrite_literal = host
     action.request_mirror_policies.extend(_mirror_policy(item) for item in route.copies)
     if route.host_rewrite:
         action.auto_host_rewrite.value = True
@@ -183,6 +183,7 @@ def _weighted_cluster(share: WeightedCluster) -> Message:
     return route_components_pb2.WeightedCluster.ClusterWeight(
         name=share.cluster,
         weight={"value": share.weight},
+        host_rewrite_literal=share.request_headers.host or None,
         **_header_options(share.request_headers, share.response_headers),
     )
 

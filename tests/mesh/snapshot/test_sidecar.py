@@ -458,6 +458,6 @@ async def test_negative_timeouts_are_unlimited_and_ring_minimums_are_capped(worl
     found = await world.compose(await world.sidecar("client", Upstreams=[upstream]))
     first = table(found, "web").hosts[0].routes[0]
     assert (first.timeout, first.idle_timeout) == (0, 0)
-    assert first.request_headers == HeaderChanges(set=(("x", "y"),)), "Envoy would refuse all routes for the others"
+    assert first.request_headers == HeaderChanges(set=(("x", "y"),), host="a"), "Envoy would refuse the others"
     balancing = cluster(found, first.clusters[0].cluster).balancing
     assert (balancing.minimum_ring_size, balancing.maximum_ring_size) == (5, 5)

@@ -54,7 +54,7 @@ def _join_origins(outer: Origin, inner: Origin) -> Origin | None:
 def _join_matches(outer: ServiceRouteHTTPMatch, inner: ServiceRouteHTTPMatch) -> ServiceRouteHTTPMatch | None:
     if any(_path(inner)) and any(_path(outer)) and _path(inner) != _path(outer):
         is_below = outer.path_prefix and (inner.path_exact or inner.path_prefix).startswith(outer.path_prefix)
-        if not is_below and outer.path_prefix != "/":
+        if (not is_below or (inner.case_insensitive and not outer.case_insensitive)) and outer.path_prefix != "/":
             return None
     if outer.methods and inner.methods and outer.methods != inner.methods:
         return None
@@ -66,5 +66,5 @@ def _join_matches(outer: ServiceRouteHTTPMatch, inner: ServiceRouteHTTPMatch) ->
     )
 
 
-def _path(match: ServiceRouteHTTPMatch) -> tuple[str, str, str]:
-    return match.path_exact, match.path_prefix, match.path_regex
+def _path(match: ServiceRouteHTTPMatch) -> tuple[str, str, str, bool]:
+    return match.path_exact, match.path_prefix, match.path_regex, match.case_insensitive

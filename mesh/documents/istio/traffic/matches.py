@@ -68,11 +68,9 @@ def _read_path(fields: Fields) -> dict[str, Any]:
     if uri is None:
         return {}
     match = _read_string_match(uri)
-    if not ignores_case or "regex" in match or "present" in match:  # In Istio it has no effect on a regex.
-        return {f"path_{kind}": text for kind, text in match.items() if kind != "present"}
-    ((kind, text),) = match.items()
-    pattern = re.escape(str(text)) + (".*" if kind == "prefix" else "")
-    return {"path_regex": f"(?i){pattern}"}
+    path = {f"path_{kind}": text for kind, text in match.items() if kind != "present"}
+    has_case = match.get("exact", match.get("prefix", "/")) != "/"  # In Istio it has no effect on a regex.
+    return {**path, "case_insensitive": ignores_case and has_case}
 
 
 def _read_string_match(fields: Fields) -> dict[str, Any]:

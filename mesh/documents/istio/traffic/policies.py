@@ -171,6 +171,6 @@ def _read_hash_policy(hashed: Fields) -> routing.HashPolicy:
     cookie = hashed.object("httpCookie")
     if cookie is None:
         raise hashed.refuse("", "requires a hash source")
-    lifetime = cookie.duration("ttl")
-    config = routing.CookieConfig(path=cookie.string("path"), session=not lifetime, ttl=lifetime)
+    is_generated, lifetime = "ttl" in cookie, cookie.duration("ttl")
+    config = routing.CookieConfig(path=cookie.string("path"), session=is_generated and not lifetime, ttl=lifetime)
     return routing.HashPolicy(field="cookie", field_value=cookie.required("name"), cookie_config=config)

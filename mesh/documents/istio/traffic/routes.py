@@ -11,7 +11,7 @@ from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import Host, read_host
 from mesh.documents.istio.traffic.matches import Condition, read_condition
-from mesh.documents.routing import Backend
+from mesh.documents.routing import Backend, report_fixed_headers
 from mesh.extensions.own import Cors, parse_expression
 from model.go.durations import format_duration
 from model.go.json import decode_base64
@@ -147,7 +147,7 @@ def _read_mirrors(draft: Draft, fields: Fields) -> Iterator[HTTPMirror]:
         service, subset, *_ = backend = _read_destination(draft, mirrored).backend
         if subset:
             service = _add_subset_service(fields.document, draft, service, subset)
-        percent = share.number("value") if share is not None else next(iter(older), None)
+        percent = (share.number("value") or 0.0) if share is not None else next(iter(older), None)
         yield HTTPMirror(service, 100.0 if percent is None else percent, port=backend.port)
 
 
@@ -200,6 +200,7 @@ def _read_headers(fields: Fields) -> dict[str, Any]:
                 set=changes.mapping("set") or None,
                 remove=changes.strings("remove") or None,
             )
+            report_fixed_headers(changes, result[f"{name}_headers"], name == "request")
     return result
 
 

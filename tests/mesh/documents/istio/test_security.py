@@ -128,7 +128,7 @@ spec: {jwtRules: [{issuer: "https://login.example", jwksUri: "https://login.exam
     when: [{{key: "request.auth.claims[realm][role]", values: [admin, root]}}]
 """)
     )
-    assert found["jwt-provider/login"]["JSONWebKeySet"] == {"Remote": {"URI": "https://login.example/keys"}}
+    assert found["jwt-provider/login"]["JSONWebKeySet"]["Remote"]["URI"] == "https://login.example/keys"
     (source,) = found["service-intentions/web"]["Sources"]
     wanted = [
         {"Providers": [{"Name": "login", "VerifyClaims": [{"Path": ["realm", "role"], "Value": role}]}]}

@@ -437,11 +437,11 @@ def test_default_retries_do_not_repeat_what_the_service_has_answered() -> None:
     assert "RetryOnStatusCodes" not in destination
 
 
-@pytest.mark.parametrize(("kind", "pattern"), [("regex", "/a"), ("exact", "(?i)/a"), ("prefix", "(?i)/a.*")])
-def test_ignore_uri_case_has_no_effect_on_expressions(kind: str, pattern: str) -> None:
+@pytest.mark.parametrize("kind", ["exact", "prefix", "regex"])
+def test_ignore_uri_case_has_no_effect_on_expressions(kind: str) -> None:
     match = f"[{{uri: {{{kind}: /a}}, ignoreUriCase: true}}]"
     found = entries(virtual_service(f"[{{match: {match}, route: [{{destination: {{host: web}}}}]}}]"))
-    assert found["service-router/web"]["Routes"][0]["Match"]["HTTP"]["PathRegex"] == pattern
+    assert found["service-router/web"]["Routes"][0]["Match"]["HTTP"].get("CaseInsensitive", False) == (kind != "regex")
 
 
 @pytest.mark.parametrize("origin", ["{}", '{exact: ""}'])

@@ -129,3 +129,27 @@ def test_routes_for_connections_are_reported_where_a_service_speaks_http() -> No
     assert len(entries(text)["service-resolver/web"]["TCPRoutes"][0]["Splits"]) == 2
     (problem,) = translated(f"{text}---\n{{Kind: service-defaults, Name: web, Protocol: http}}").problems
     assert problem.field == "spec.tcp[0]"
+
+
+def test_a_prefix_that_ignores_case_is_rewritten_as_a_prefix() -> None:
+    route = f"{{match: [{{uri: {{prefix: /api/}}, ignoreUriCase: true}}], rewrite: {{uri: /v2/}}, {to('web')}}}"
+    found = entries(GATEWAY + document(f"{{hosts: [web], gateways: [mesh, edge], http: [{route}]}}"))
+    first = found["service-router/web"]["Routes"][0]
+    assert first["Match"]["HTTP"] == {"PathPrefix": "/api/", "CaseInsensitive": True}
+    assert first["Destination"]["PrefixRewrite"] == "/v2/"
+    path = found["http-route/web"]["Rules"][0]["Matches"][0]["Path"]
+    assert path == {"Match": "prefix", "Value": "/api/", "CaseInsensitive": True}
+
+
+def test_changes_of_headers_that_proxies_cannot_make_are_reported() -> None:
+    headers = "headers: {request: {set: {Host: a.example, ':path': /}}, response: {set: {host: b}}}"
+    problems = translated(virtual_service(f"[{{{headers}, {to('web')}}}]")).problems
+    assert [item.reason.split("'")[1] for item in problems] == [":path", "host"]
+
+
+def test_a_cookie_is_generated_only_with_a_ttl() -> None:
+    for ttl, is_session in (("", False), ("ttl: 0s", True), ("ttl: 1s", False)):
+        policy = f"{{loadBalancer: {{consistentHash: {{httpCookie: {{name: id, {ttl}}}}}}}}}"
+        rule = document(f"{{host: web, trafficPolicy: {policy}}}").replace("VirtualService", "DestinationRule")
+        (hashed,) = entries(rule)["service-resolver/web"]["LoadBalancer"]["HashPolicies"]
+        assert hashed.get("CookieConfig", {}).get("Session", False) == is_session

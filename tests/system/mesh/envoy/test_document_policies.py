@@ -97,6 +97,17 @@ async def test_sidecars_do_what_documents_say(stand: Stand) -> None:
     await stand.until(lambda: statuses(1, "/a") + statuses(1, "/a?b=2&draft=1"), [200, 403, 403, 200].__eq__)
     assert statuses(1, "/a?dr%61ft=%31") == [403, 403]
     await check_several_tokens(stand, ports["shop"][0])
+    await check_host_headers(stand, ports["shop"][0])
+
+
+async def check_host_headers(stand: Stand, port: int) -> None:
+    """Divide the calls to `web` between two destinations that each set the host."""
+    share = "{destination: {host: %s}, weight: 50, headers: {request: {set: {'%s': %s}}}}"
+    shares = f"{share % ('web', 'Host', 'a.example')}, {share % ('books', ':authority', 'b.example')}"
+    spec = f"hosts: [web], http: [{{route: [{shares}]}}]"
+    await stand.write_documents(document("networking.istio.io/v1", "VirtualService", "web", spec))
+    await stand.push()
+    await stand.until(lambda: {ask(port).headers.get("host") for _ in range(10)}, {"a.example", "b.example"}.__eq__)
 
 
 async def check_several_tokens(stand: Stand, port: int) -> None:
@@ -110,7 +121,8 @@ async def check_several_tokens(stand: Stand, port: int) -> None:
         tokens.append(sign(sub="ann").removeprefix("Bearer "))
     corp, partner, staff = tokens
     forged = issuer("corp")[1](sub="ann").removeprefix("Bearer ")
-    denial = "{from: [{source: {notRequestPrincipals: [corp/*]}}], to: [{operation: {paths: [/corp]}}]}"
+    source = "{notRequestPrincipals: [corp/*], ipBlocks: [127.0.0.0/8]}"
+    denial = f"{{from: [{{source: {source}}}], to: [{{operation: {{paths: [/corp]}}}}]}}"
     await stand.write_documents(
         document(ISTIO, "RequestAuthentication", "b", f"{WEB}, jwtRules: [{', '.join(rules)}]")
         + document(ISTIO, "AuthorizationPolicy", "d", f"{WEB}, action: DENY, rules: [{denial}]")
