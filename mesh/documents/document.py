@@ -88,9 +88,7 @@ class Document:
 
     def reject_unknown(self) -> None:
         """Reject the fields that are still unread: a misspelled one may be meant to restrict calls."""
-        for field in list(self.fields.unread_paths()):
-            self.reject(field, UNKNOWN)
-        self.fields.ignore()
+        self.fields.reject_unknown()
 
     def deny_instead(self, refusal: "DocumentRefused", effect: str) -> None:
         """Turn a refusal into a problem that names its `effect`. Raises the refusal unless the document is applied."""
@@ -256,6 +254,12 @@ class Fields:
     def refuse(self, name: str, reason: str) -> DocumentRefused:
         """Record why a field prevents the translation, and return the exception to raise."""
         return self.document.refuse(self.path_of(name) if name else self.path, reason)
+
+    def reject_unknown(self) -> None:
+        """Like `Document.reject_unknown`, for this object only."""
+        for field in list(self.unread_paths()):
+            self.document.reject(field, UNKNOWN)
+        self.ignore()
 
     def report_unread(self) -> None:
         """Report every unread field."""

@@ -63,7 +63,7 @@ def _read_headers(fields: Fields) -> Iterator[ServiceRouteHTTPMatchHeader]:
 
 def _translate_tcp_route(document: Document, draft: Draft) -> None:
     """Store the ports, which have an effect where a TrafficTarget refers to them."""
-    spec, ports = _read_spec(document), []
+    spec, ports = _read_spec(document), dict[str, list[Any]]()
     value = spec.peek("matches")  # Values of other types stay unread.
     if isinstance(value, dict):
         matches = list(filter(None, [spec.object("matches")]))
@@ -71,9 +71,9 @@ def _translate_tcp_route(document: Document, draft: Draft) -> None:
         is_list = isinstance(value, list) and all(isinstance(item, dict) for item in value)
         matches = spec.objects("matches") if is_list else []
     for item in matches:
-        item.ignore("name")
+        listed = ports.setdefault(str(item.raw("name") or ""), [])
         if isinstance(item.peek("ports"), list):
-            ports += item.raw("ports")
+            listed += item.raw("ports")
     draft.tcp_routes[document.reference[2:]] = ports
     draft.unknown_fields[document.reference[1:]] = next(document.fields.unread_paths(), "")
 
@@ -207,12 +207,21 @@ def _read_target(document: Document, draft: Draft, spec: Fields) -> _Target:
         if kind == "TCPRoute":
             if (namespace, name) not in draft.tcp_routes:
                 document.reject(item.path_of("name"), f"is {name!r}, and there is no such TCPRoute")
-            port_sets.append(_read_ports(item, "name", draft.tcp_routes.get((namespace, name), ())))
-            item.ignore("kind", "name", "apiGroup", "matches")
+            port_sets.append(_resolve_ports(item, draft.tcp_routes.get((namespace, name), {})))
+            item.ignore("kind", "name", "apiGroup")
             continue
         requests += _resolve_matches(draft, _check_kind(item), namespace)
     ports = {port for item in port_sets for port in item or ()} if port_sets and all(port_sets) else None
     return _Target(accounts, requests, ports)
+
+
+def _resolve_ports(reference: Fields, route: dict[str, list[Any]]) -> set[int] | None:
+    """Return the ports of a reference to a TCPRoute: those of all its matches, or of those that it names."""
+    names = reference.strings("matches")
+    if any(route) and (missing := [name for name in names if name not in route]):
+        reference.document.reject(reference.path_of("matches"), f"names {missing[0]!r}, which the TCPRoute lacks")
+    chosen = [name for name in names if name in route] or route
+    return _read_ports(reference, "name", [port for name in chosen for port in route[name]])
 
 
 def _read_ports(fields: Fields, name: str, values: Sequence[Any]) -> set[int] | None:

@@ -45,9 +45,10 @@ class _UnsupportedFilter(Exception):
 def read_gateway_rule(fields: Fields, is_grpc: bool, references: RuleReferences) -> HTTPRouteRule:
     """Translate a rule. Requests without a valid backend get a 500, as the Gateway API requires."""
     fields.ignore("name")
-    matches = [
-        _read_grpc_match(item) if is_grpc else _read_http_match(item) for item in fields.objects("matches")
-    ] or None
+    written = fields.objects("matches")
+    matches = list(map(_read_grpc_match if is_grpc else _read_http_match, written)) or None
+    for match in written:
+        match.reject_unknown()
     try:
         filters, responses = _read_filters(fields, references)
     except _UnsupportedFilter:

@@ -1,11 +1,12 @@
 """Translates the Gateways of the Gateway API, their certificates, and references across namespaces."""
 
 from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
 from mesh.documents.definitions import Section
-from mesh.documents.document import Document, Fields, Reference
+from mesh.documents.document import DENIES_MORE, Document, Fields, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.istio.topology import PROXY_CONFIG, read_annotation
 from mesh.documents.selectors import LabelSelector, read_selector
@@ -27,6 +28,7 @@ CA_KEY = "ca.crt"
 """The ConfigMap key that holds CA certificates."""
 NAME_LABEL = "kubernetes.io/metadata.name"
 """The label in which every namespace has its name."""
+_ISTIO_TLS_MODE = "gateway.istio.io/tls-terminate-mode"
 _PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "TCP": "tcp", "TLS": "tls", "UDP": "udp"}
 
 
@@ -77,6 +79,12 @@ def translate_gateway(document: Document, draft: Draft) -> None:
         if protocol not in _PROTOCOLS:
             item.report_unsupported(f"has a protocol without counterpart, {protocol}")
             continue
+        if isinstance(own := item.peek("tls"), dict) and (
+            problem := client_validation_problem(own.get("frontendValidation"), own.get("options"))
+        ):
+            document.note(item.path, f"is closed: {problem}", DENIES_MORE)
+            item.ignore()
+            continue
         draft.definitions.route_namespaces[namespace, gateway, name] = _read_allowed_namespaces(item)
         listener = APIGatewayListener(
             name=name,
@@ -91,6 +99,7 @@ def translate_gateway(document: Document, draft: Draft) -> None:
         listeners.append(listener)
     backend = tls.object("backend")
     own_certificate = backend.object("clientCertificateRef") if backend is not None else None
+    tls.reject_unknown()
     infrastructure = spec.object("infrastructure") or Fields({}, "spec.infrastructure", document)
     annotations = infrastructure.object("annotations")
     entry = APIGatewayConfigEntry(
@@ -103,6 +112,13 @@ def translate_gateway(document: Document, draft: Draft) -> None:
     if listeners:
         draft.add(document, entry)
         draft.definitions.gateways[namespace, gateway] = entry
+
+
+def client_validation_problem(validation: Any, options: Any) -> str:
+    """Return why a listener with this `frontendValidation` and these `options` would admit too many clients, or ""."""
+    is_mutual = isinstance(options, dict) and options.get(_ISTIO_TLS_MODE) in ("MUTUAL", "ISTIO_MUTUAL")
+    field = "tls.frontendValidation" if validation else f"the option {_ISTIO_TLS_MODE}" if is_mutual else ""
+    return field and f"{field} has no counterpart; require client certificates in spec.tls.frontend"
 
 
 def _read_validations(draft: Draft, frontend: Fields | None) -> dict[int, ClientValidation | None]:

@@ -84,6 +84,7 @@ def translate_gateway_policy(document: Document, draft: Draft) -> None:
         policy = ListenerPolicy(_read_policy(spec.object("default")), _read_policy(spec.object("override")), document)
         if policy.default is None and policy.override is None:
             raise spec.refuse("", "needs jwt.providers in default or in override")
+        document.reject_unknown()
         if (other := policies.setdefault((namespace, name, section), policy).document) is not document:
             raise target.refuse("", f"is already the target of {other.reference}")
     except DocumentRefused as refusal:

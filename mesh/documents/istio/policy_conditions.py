@@ -1,6 +1,6 @@
 """Reads the rules of an AuthorizationPolicy, and turns them into those of a workload policy."""
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from mesh.computed_headers import parse_pattern
@@ -63,7 +63,7 @@ class Rule(NamedTuple):
     common: Sequence[Condition]
 
 
-def read_rule(rule: Fields, domains: Container[str]) -> Rule:
+def read_rule(rule: Fields, domains: Collection[str]) -> Rule:
     """Read a rule; `domains` are the names of the mesh's trust domain. Raises DocumentRefused."""
     empty = [item for name in ("from", "to") if rule.peek(name) == [] for item in _reject(rule, name, _EMPTY)]
     sources = [_read_part(item, "source", _SOURCE) for item in rule.objects("from")] or [[]]
@@ -96,7 +96,7 @@ def compose_rule(document: Document, draft: Draft, rule: Rule, allows: bool) -> 
     return extend_rule(document, draft, rule.field, composed, allows)
 
 
-def _check(condition: Condition, namespace: str, domains: Container[str]) -> Condition:
+def _check(condition: Condition, namespace: str, domains: Collection[str]) -> Condition:
     """Return a condition with its values in the form of workload policies; without a key if they are invalid."""
     values = condition.values
     if condition.key == keys.PRINCIPAL:

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.documents.document import DENIES_MORE, UNKNOWN, Fields
+from mesh.documents.document import DENIES_MORE, Fields
 from mesh.documents.gateway_api.route_rules import read_grpc_path
 from mesh.entries.external_hosts import is_host_name
 from mesh.entries.workload_policies import condition_problem
@@ -105,8 +105,7 @@ def _read_match(fields: Fields, is_grpc: bool) -> Match:
         certain, possible = [item[0] for item in queries], [item[1] for item in queries]
         value = value.rstrip("/") if kind == "below" else value
         match = Match(kind, value, fields.string("method"), headers, certain, possible)
-    for field in fields.unread_paths():
-        fields.document.reject(field, UNKNOWN)
+    fields.reject_unknown()
     if problem := next(filter(None, map(condition_problem, match.list_conditions())), ""):
         raise fields.refuse("", f"is not valid: {problem}")
     return match

@@ -5,7 +5,7 @@ Istio's. Conditions on accounts are resolved to their services, which only the c
 """
 
 import re
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
@@ -39,7 +39,7 @@ def principal_of(namespace: str, account: str) -> str:
     return f"{ACCOUNT_DOMAIN}/ns/{namespace}/sa/{account}"
 
 
-def in_own_domain(principal: str, domains: Container[str]) -> str:
+def in_own_domain(principal: str, domains: Collection[str]) -> str:
     """Return a principal, or a pattern of them, with the trust domain that accounts have here.
 
     Unless the mesh's `domains` are known, that of any account counts as the mesh's own.
@@ -47,7 +47,8 @@ def in_own_domain(principal: str, domains: Container[str]) -> str:
     kind, text = parse_pattern(principal.removeprefix("spiffe://"))
     domain, slash, rest = text.partition("/")
     if kind == "suffix":
-        return f"{ACCOUNT_DOMAIN}/{rest}" if text.count("/") == 4 else f"*{text}"
+        is_own = not domains or any(name.endswith(domain) for name in (ACCOUNT_DOMAIN, *domains))
+        return f"{ACCOUNT_DOMAIN}/{rest}" if text.count("/") == 4 and is_own else f"*{text}"
     is_own = domain in domains if domains else not "ns/".startswith(rest)
     text = f"{ACCOUNT_DOMAIN}/{rest}" if slash and is_own else text
     return text if kind == "exact" else f"{text}*"

@@ -8,6 +8,7 @@ from mesh.documents.state import FILES, Rejected
 from mesh.policies.paths import normalized_forms
 from mesh.policies.selection import Workload, mutual_tls_mode, select
 from tests.mesh.documents.fake_cluster import Written, read
+from tests.mesh.documents.gateway_api.samples import GATEWAY, route
 from tests.mesh.documents.translations import translated
 
 WEB = "selector: {matchLabels: {app: web}}"
@@ -182,3 +183,46 @@ def test_only_at_istios_gateways_the_port_8080_also_means_80() -> None:
         for item in found.entries
         for name in item.entry.selector.gateways or ()
     } == {"gateway.istio.istio.old": ["8080", "80"], "gateway.istio.new": ["8080"]}
+
+
+def test_a_target_opens_only_the_matches_of_a_tcp_route_that_it_names() -> None:
+    cluster, ports = Written(), document("TCPRoute", "matches: [{name: web, ports: [80]}, {name: admin, ports: [81]}]")
+    cluster.write(ports + target("rules: [{kind: TCPRoute, name: a, matches: [web]}]"))
+    assert [cluster.may("shop", "", port=port) for port in (80, 81)] == [True, False]
+    with pytest.raises(Rejected):
+        cluster.write(target("rules: [{kind: TCPRoute, name: a, matches: [wbe]}]"))
+
+
+@pytest.mark.parametrize("domain", ["east.example", "*.example"])
+def test_the_trust_domain_of_a_principal_is_compared_where_it_is_known(domain: str) -> None:
+    cluster, rule = (
+        Written(),
+        policy(f"rules: [{{from: [{{source: {{principals: ['{domain}/ns/default/sa/shop']}}}}]}}]"),
+    )
+    cluster.write(rule)
+    for own, is_allowed in (("west.test", False), ("east.example", True)):
+        cluster.write(document("IstioOperator", f"meshConfig: {{trustDomain: {own}}}").replace("security", "install"))
+        assert cluster.may("shop") == is_allowed
+
+
+@pytest.mark.parametrize(
+    "tls",
+    ["frontendValidation: {caCertificateRefs: [{name: ca}]}", "options: {gateway.istio.io/tls-terminate-mode: MUTUAL}"],
+)
+def test_a_listener_whose_client_certificates_cannot_be_checked_is_closed(tls: str) -> None:
+    found = translated(GATEWAY.replace("HTTP}\n---", f"HTTPS, tls: {{certificateRefs: [{{name: a}}], {tls}}}}}"))
+    assert [item.name for item in found.entries[0].entry.listeners] == ["web"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        GATEWAY.replace("---", "  tls: {frontend: {typo: {validation: {}}}}"),
+        GATEWAY + route("{name: edge, namespace: infra, sectionName: web}", "[{matches: [{typo: /a}]}]"),
+        document(
+            "GatewayPolicy", "targetRef: {name: edge}, default: {jwt: {providers: [{name: a}]}}, typo: {}"
+        ).replace("security.istio.io", "consul.hashicorp.com"),
+    ],
+)
+def test_a_misspelled_restriction_of_a_gateway_is_refused(text: str) -> None:
+    assert any(item.refused and item.field.endswith("typo") for item in translated(text).problems)
