@@ -155,7 +155,7 @@ class Draft:
         self.request_groups: dict[tuple[str, str], dict[str, ServiceRouteHTTPMatch]] = {}
         """Conditions that other documents refer to, by namespace, document and their own name."""
         self.tcp_routes: dict[tuple[str, str], dict[str, list[Any]]] = {}
-        """The ports of SMI's TCPRoutes as written, by namespace, document and the name of their match; empty means all."""
+        """The ports of SMI's TCPRoutes as written, by namespace, document and match; empty means all."""
         self.unknown_fields: dict[tuple[str, str, str], str] = {}
         """The first field of SMI's routes that is not understood, by their kind, namespace and name."""
         self.grants: set[tuple[tuple[str, str, str], tuple[str, str, str, str]]] = set()

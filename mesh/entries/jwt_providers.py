@@ -28,7 +28,7 @@ DEFAULT_LOCATIONS = (
     jwt.JWTLocation(header=jwt.JWTLocationHeader(name="Authorization", value_prefix="Bearer ")),
     jwt.JWTLocation(query_param=jwt.JWTLocationQueryParam(name="access_token")),
 )
-"""Where Envoy looks for the tokens of a provider without `Locations`."""
+"""Where Envoy looks for the tokens of a provider without `locations`."""
 _YEAR = 365 * 86400 * SECOND
 _DISCOVERY_TYPES = ("", "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
 

@@ -226,3 +226,11 @@ def test_a_listener_whose_client_certificates_cannot_be_checked_is_closed(tls: s
 )
 def test_a_misspelled_restriction_of_a_gateway_is_refused(text: str) -> None:
     assert any(item.refused and item.field.endswith("typo") for item in translated(text).problems)
+
+
+def test_any_write_corrects_what_an_earlier_release_generated(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Written()
+    with monkeypatch.context() as patch:
+        patch.setattr("mesh.documents.istio.jwt_rules._KEYS_TIMEOUT", 0)
+        cluster.write(document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}}}]"))
+    assert [str(change.key) for change in cluster.write(TCP_ROUTE).changes] == ["jwt-provider/a"]
