@@ -18,6 +18,7 @@ from kubernetes_controller.gateways.references import (
     resolve_authorities,
     resolve_certificate,
 )
+from mesh.documents.gateway_api.listeners import client_validation_problem
 from mesh.documents.gateway_api.service_routes import LINKERD
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
 from mesh.gateways.hosts import ANY, common_hosts
@@ -187,6 +188,8 @@ def _listener_accepted_condition(listener: objects.Listener, conflict: str) -> C
         return Condition("Accepted", False, "PortUnavailable", "the gateway itself uses this port")
     if listener.protocol == "HTTPS" and not listener.terminates_tls:
         return Condition("Accepted", False, "UnsupportedValue", "HTTP routes need a listener that terminates TLS")
+    if listener.tls and (problem := client_validation_problem(listener.tls.frontend_validation, listener.tls.options)):
+        return Condition("Accepted", False, "UnsupportedValue", problem)
     if listener.tls is not None and listener.tls.options:
         return Condition("Accepted", True, "Accepted", "tls.options have no effect")
     return Condition("Accepted", True, "Accepted")

@@ -109,6 +109,7 @@ class ListenerTls(_ApiStruct, frozen=True):
     mode: str = "Terminate"
     certificate_refs: list[SecretReference] = []
     options: dict[str, str] = {}
+    frontend_validation: dict[str, Any] = {}
 
 
 class Requirement(_ApiStruct, frozen=True):

@@ -146,3 +146,13 @@ def test_only_one_listener_per_host_and_port_is_accepted() -> None:
     ]
     found = [one.conditions[0].reason for one in gateway(*listeners).listeners]
     assert found == ["Accepted", "Accepted", "HostnameConflict", "Accepted"]
+
+
+def test_a_listener_whose_client_certificates_cannot_be_checked_is_not_accepted() -> None:
+    for field in (
+        {"frontendValidation": {"caCertificateRefs": [{"name": "good"}]}},
+        {"options": {"gateway.istio.io/tls-terminate-mode": "MUTUAL"}},
+    ):
+        tls = {"certificateRefs": [{"name": "good"}], **field}
+        (listener,) = gateway({"name": "https", "port": 443, "protocol": "HTTPS", "tls": tls}).listeners
+        assert "UnsupportedValue" in [item.reason for item in listener.conditions]
