@@ -78,6 +78,8 @@ def build_lictor_envoy(trees: Iterable[Path], directory: Path, compression: str 
             )
         unit = "lictor-envoy@.service"
         _write_file(root / "usr/lib/systemd/system" / unit, (ROOT / "deploy" / unit).read_bytes())
+        helper = "copy-credentials"
+        _write_file(root / INSTALL_DIRECTORY / "bin" / helper, (_TEMPLATES / helper).read_bytes(), 0o755)
         _write_documents(root, "lictor-envoy")
         _write_control(
             root, "lictor-envoy", f"lictor (= {VERSION})", "Envoy as the proxy of lictor's services", _ABOUT_ENVOY

@@ -11,6 +11,8 @@ DAY = 86400.0
 RENEW_BEFORE = 30 * DAY
 """Seconds before expiry at which a certificate loaded from a file must be replaced."""
 TLS_PROCEDURE = "docs/tls.md#turn-on-tls-in-a-running-cluster"
+AGENT_USER_DROP_INS = "/etc/systemd/system/lictor-envoy@*.service.d/00-agent-user.conf"
+"""The files with which an upgrade of the Debian package lets sidecars keep the agent's user."""
 
 
 class TokenState(enum.Enum):
@@ -59,6 +61,7 @@ class SecurityFacts(NamedTuple):
     """The settings of an agent; `acl` is None if ACLs are off.
 
     `exposed_http` is an address at which other hosts reach the API without TLS.
+    `shares_user`: there are `AGENT_USER_DROP_INS`.
     """
 
     acl: AclFacts | None = None
@@ -68,6 +71,7 @@ class SecurityFacts(NamedTuple):
     exposed_http: str = ""
     allows_script_checks: bool = False
     is_dev: bool = False
+    shares_user: bool = False
 
 
 def diagnose_acls(facts: SecurityFacts, node: str, datacenter: str) -> Iterator[Finding]:
@@ -94,6 +98,13 @@ def diagnose_acls(facts: SecurityFacts, node: str, datacenter: str) -> Iterator[
         text = f"the API listens at {facts.exposed_http} without TLS"
         advice = "Set addresses.http to 127.0.0.1 once other hosts use ports.https (docs/tls.md)."
         yield Finding(Result.WARNING, "HTTP", text, advice)
+    if facts.shares_user:
+        text = "some sidecars run as the agent's user, and can read its tokens and keys"
+        advice = (
+            "Give the user lictor-envoy access to their sockets and files, remove "
+            f"{AGENT_USER_DROP_INS}, run `systemctl daemon-reload`, and restart them."
+        )
+        yield Finding(Result.WARNING, "sidecars", text, advice)
 
 
 def _check_agent_token(state: TokenState, node: str, datacenter: str) -> Finding:

@@ -93,6 +93,36 @@ def call_a_sleeping_service_through_envoys(machine):
     assert "shop → report" in machine.type("lictor explain shop report")
 
 
+def hide_secrets_from_sidecars(machine):
+    """A sidecar gets the files that its variables name, although only the agent's user can read them."""
+    machine.type("(cd; lictor tls ca create; sudo install -Dm600 -o lictor -t /etc/lictor.d/tls consul-agent-ca*)")
+    machine.type("echo anonymous | sudo install -m600 -o lictor /dev/stdin /etc/lictor.d/shop.token")
+    variables = "CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/shop.token\nCONSUL_CAPATH=/etc/lictor.d/tls"
+    write(machine, "/etc/lictor.d/envoy-shop.env", variables)
+    for _ in range(2):
+        machine.type("sudo systemctl restart lictor-envoy@shop")
+        type_until_seen(machine, CALL, "Directory listing")
+    machine.type("pid() { systemctl show --value --property=MainPID $1; }; envoy=$(pid lictor-envoy@shop)")
+    as_envoy = "sudo nsenter --mount --target $envoy $(stat -c '--setuid %u --setgid %g' /proc/$envoy)"
+    places = "/etc/lictor.d /var/lib/lictor /proc/$(pid lictor)/root/var/lib/lictor /run/lictor-envoy/*shop"
+    readable = machine.type(f"{as_envoy} find {places} -type f -readable -printf '%f ' 2>/dev/null || echo")
+    assert set(readable.split()) == {"HTTP_TOKEN_FILE", "consul-agent-ca.pem", "environment"}
+
+
+def keep_the_user_of_sidecars_that_need_it(machine):
+    """As in an upgrade from 0.7, which had no user for sidecars."""
+    machine.type("sudo systemctl stop 'lictor-envoy@*'; sudo userdel lictor-envoy")
+    write(machine, "/etc/lictor.d/envoy-my-db.env", "CONSUL_HTTP_ADDR='unix:///run/lictor/http.sock'")
+    own = "/etc/systemd/system/lictor-envoy@shop.service.d/own.conf"
+    write(machine, own, "[Service]\nReadWritePaths=/var/log")
+    assert "Warning" in machine.type("sudo /var/lib/dpkg/info/lictor-envoy.postinst configure 0.7.0")
+    users = machine.type("systemctl show --value --property=User lictor-envoy@{my-db,shop,report}")
+    assert users.split() == ["lictor", "lictor", "lictor-envoy"]
+    machine.type(f"sudo systemctl start lictor-envoy@shop lictor-envoy@report; sudo rm {own}")
+    type_until_seen(machine, CALL, "Directory listing")
+    type_until_seen(machine, "lictor check", "00-agent-user.conf")
+
+
 def resolve_names(machine):
     (settings,) = code_blocks(PAGE, "ini")
     write(machine, "/etc/systemd/resolved.conf.d/consul.conf", settings)
@@ -120,15 +150,17 @@ def uninstall(machine):
     machine.type("test ! -e /usr/lib/lictor; sudo test -d /var/lib/lictor/raft")
     machine.type("sudo apt purge lictor --yes </dev/null")
     machine.type("sudo rm -r /etc/systemd/system/lictor.service.d")  # The operator's own.
-    assert machine.type("sudo find /etc /usr /var/lib -name '*lictor*'; getent passwd lictor || true").strip() == ""
+    assert machine.type("sudo find /etc /usr /var/lib -name '*lictor*'; grep lictor /etc/passwd || true").strip() == ""
 
 
 def test_the_packages_run_a_mesh_under_systemd_and_leave_nothing_behind(machine):
     install(machine)
     start_by_hand(machine)
     call_a_sleeping_service_through_envoys(machine)
+    hide_secrets_from_sidecars(machine)
     resolve_names(machine)
     upgrade(machine)
+    keep_the_user_of_sidecars_that_need_it(machine)
     uninstall(machine)
 
 

@@ -1,6 +1,7 @@
 """Collects the facts about an agent's tokens, TLS and certificates for `agent.http.api.ui.checkup`."""
 
 import asyncio
+import glob
 import ipaddress
 from collections.abc import Callable
 from pathlib import Path
@@ -8,7 +9,7 @@ from pathlib import Path
 from cryptography import x509
 
 from agent.config.settings import Config
-from agent.diagnostics.security import AclFacts, Certificate, SecurityFacts, TlsFacts, TokenState
+from agent.diagnostics.security import AGENT_USER_DROP_INS, AclFacts, Certificate, SecurityFacts, TlsFacts, TokenState
 from agent.http.context import AgentContext
 from agent.security.tls_contexts import is_certificate_valid_for
 from model.acl.authorizer import Authorizer
@@ -40,6 +41,7 @@ async def collect_security(agent: AgentContext, has_leader: bool) -> SecurityFac
         exposed_http=format_address(exposed[0], config.ports.http) if exposed else "",
         allows_script_checks=config.enable_script_checks,
         is_dev=config.dev,
+        shares_user=bool(await asyncio.to_thread(glob.glob, AGENT_USER_DROP_INS)),
     )
 
 
