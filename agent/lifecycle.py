@@ -247,8 +247,10 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
         tasks.keep("notifying systemd's watchdog", systemd.notify_watchdog_forever)
     lan, wan = create_join_plans(config)
     tasks.run("joining the cluster", _join(agent, lan, delegate.join, systemd.notify_ready))
-    if agent.server_role is not None:
-        agent.server_role.start_tasks(config)
+    if (role := agent.server_role) is not None:
+        role.start_tasks(config)
+        if config.acl.enabled:  # It exits with 0, or systemd would let it join the pool again and again.
+            tasks.keep("watching for this server's removal", lambda: role.stop_when_removed(agent.request_stop))
         tasks.run("joining the WAN pool", _join(agent, wan, delegate.join_wan))
 
 

@@ -1,5 +1,6 @@
 """The parts of an agent that only a server has. A client agent does not import this module, which saves 8 MB."""
 
+import logging
 from collections.abc import Callable
 
 import msgspec
@@ -18,11 +19,14 @@ from eventloop.tasks import Tasks
 from model.metrics import Metrics
 from rpc.grpc.server import Method
 from rpc.security import Security
+from server.endpoints.acl.removals import REMOVED, wait_for_removal
 from server.endpoints.grpc.dataplane import fair_share
 from server.endpoints.grpc.public_calls import public_calls
 from server.query.context import Limits
 from server.server import Server
 from server.server_config import ServerConfig, SnapshotTiming
+
+log = logging.getLogger("lictor.agent")
 
 
 class ServerRole:
@@ -69,6 +73,12 @@ class ServerRole:
             self._tasks.run("setting the feature gates", set_feature_gates(self.server, config.feature_gates))
         self._write_entries(config)
 
+    async def stop_when_removed(self, stop: Callable[[], None]) -> None:
+        """Call `stop` once this server turns out to be removed. It must not leave: a successor may have its name."""
+        await wait_for_removal(self.server, self.server.config.node_id)
+        log.error("stopping: %s", REMOVED)
+        stop()
+
     def _write_entries(self, config: Config) -> None:
         if config.config_entries:
             task = write_entries(self.server, config.config_entries)
@@ -92,6 +102,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
             wan=config.gossip.wan,
             data_dir=data.path,
             use_consul_data=config.use_consul_data,
+            is_invited=bool(config.tls.internal_rpc.ca_key_file),
             bootstrap=config.bootstrap,
             bootstrap_expect=config.bootstrap_expect,
             raft_multiplier=config.raft_multiplier,

@@ -101,6 +101,7 @@ from model.structs.cluster import (
     InvitationRequest,
     JoinRequest,
     JoinResponse,
+    RemovalRequest,
     RevokeInvitationRequest,
     SidecarTokenRequest,
 )
@@ -285,8 +286,10 @@ METHODS: dict[str, Method] = {
         Method("Catalog.VirtualIPForService", ServiceSpecificRequest, str),
         Method("Cluster.Authority", Empty, ClusterAuthority),
         Method("Cluster.Invite", InvitationRequest, CreatedInvitation),
+        Method("Cluster.IsRemoved", RemovalRequest, bool),
         Method("Cluster.Join", JoinRequest, JoinResponse),
         Method("Cluster.ListInvitations", DCSpecificRequest, IndexedInvitations),
+        Method("Cluster.RecordRemoval", RemovalRequest, list[str]),
         Method("Cluster.Revoke", RevokeInvitationRequest, bool),
         Method("Cluster.SidecarToken", SidecarTokenRequest, str),
         Method("Coordinate.ListDatacenters", Empty, list[DatacenterMap]),

@@ -57,6 +57,7 @@ from server.autopilot.health import Autopilot
 from server.bootstrap import Bootstrap
 from server.certificate_authority.authority import CertificateAuthority
 from server.changes.history import ChangeHistory
+from server.endpoints.acl.removals import REMOVED, query_removal
 from server.endpoints.grpc.peering import peering_calls
 from server.endpoints.grpc.subscribe import MAX_CALLS, subscription_methods
 from server.endpoints.loader import load_endpoints
@@ -195,7 +196,7 @@ class Server(GossipPools):
         """Open the ports, read the disk, and join the cluster.
 
         Raises:
-            OSError: a port is in use. CorruptLog: the disk's state is damaged.
+            OSError: a port is in use. CorruptLog: the disk's state is damaged. ConfigurationError: it was removed.
         """
         config = self.config
         advertise_wan = config.wan.advertise if config.wan is not None else ""
@@ -203,6 +204,8 @@ class Server(GossipPools):
         try:
             await self._start_raft()
             self._serving.set()
+            if config.is_invited and await query_removal(self, config.node_id, self.other_servers()):
+                raise ConfigurationError(REMOVED)  # Before clients find it in the pool, and read its old state.
             await self._start_pools()
         except BaseException:
             await self.stop()

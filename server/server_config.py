@@ -45,6 +45,8 @@ class ServerConfig:
     wan: PoolOptions | None = None
     data_dir: Path | None = None
     use_consul_data: bool = False
+    is_invited: bool = False
+    """True for a server that `lictor cluster` has set up: it does not start if it was removed."""
     bootstrap: bool = False
     bootstrap_expect: int = 0
     raft_multiplier: int = 5

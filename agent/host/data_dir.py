@@ -35,7 +35,7 @@ class DataDir:
                 problem = check_offline_time(self.path, config.server_rejoin_age_max)
                 if problem:
                     raise ConfigError(problem)
-            configured_id = config.node_id or (derive_host_id() if config.host_node_id else "")
+            configured_id = find_configured_id(config)
             self.node_id = (
                 resolve_node_id(self.path, configured_id)
                 if self.path is not None
@@ -73,6 +73,11 @@ def _lock_directory(path: Path) -> int:
             )
         raise ConfigError(f"data_dir {path}: {go_text(error)}{cure}") from None
     return lock
+
+
+def find_configured_id(config: Config) -> str:
+    """Return the node ID that a configuration fixes; "" if it is random."""
+    return config.node_id or (derive_host_id() if config.host_node_id else "")
 
 
 def resolve_node_id(directory: Path, configured_id: str) -> str:

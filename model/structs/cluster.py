@@ -61,7 +61,8 @@ class JoinRequest(Wire, frozen=True):
     """Arguments of `Cluster.Join`.
 
     The host chooses the secrets of its tokens, so that it alone can repeat a call whose reply was lost. With `dry_run`
-    nothing is changed; the leader then connects to the `ports` at `address`.
+    nothing is changed; the leader then connects to the `ports` at `address`. `node_id` is set only if the host's
+    configuration fixes it.
     """
 
     datacenter: str = ""
@@ -74,6 +75,7 @@ class JoinRequest(Wire, frozen=True):
     agent_secret: str = ""
     user_secret: str = ""
     dry_run: bool = False
+    node_id: str = ""
 
 
 class JoinResponse(Wire, frozen=True):
@@ -92,4 +94,13 @@ class SidecarTokenRequest(Wire, frozen=True):
     datacenter: str = ""
     node: str = ""
     service: str = ""
+    token: str = ""
+
+
+class RemovalRequest(Wire, frozen=True):
+    """Arguments of `Cluster.RecordRemoval` and, with `node_id`, of `Cluster.IsRemoved`."""
+
+    datacenter: str = ""
+    node: str = ""
+    node_id: str = ""
     token: str = ""

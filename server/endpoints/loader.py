@@ -11,6 +11,7 @@ _MODULES = {
         "invitations",
         "login",
         "policies",
+        "removals",
         "roles",
         "tokens",
     ),

@@ -25,6 +25,7 @@ from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
+from server.endpoints.acl.removals import is_removed
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.driver import RaftNode
@@ -165,6 +166,8 @@ class Reconciler:
     async def reconcile_member(self, member: Member) -> None:
         """Reconcile the catalog and Raft with one member (without a status if reaped). Raises RaftError, RpcError."""
         if member.status in (Status.ALIVE, Status.FAILED):
+            if self._keep_out(member):
+                return
             self._removals.pop(member.name, None)
             if member.status is Status.ALIVE:
                 await self._add_to_raft(member)
@@ -191,6 +194,17 @@ class Reconciler:
                 elif result is not None:
                     raise result
         return is_complete
+
+    def _keep_out(self, member: Member) -> bool:
+        """Return whether a member is a removed server. It stops by itself, and is then pruned from the pool."""
+        server = parse_server(member)
+        if server is None or not is_removed(self._context, server.name, server.id):
+            return False
+        if member.status is Status.FAILED:
+            self._context.force_leave(member.name, prune=True)
+        else:
+            log.warning("a removed server is running and cannot take part in Raft, stop it: name=%s", server.name)
+        return True
 
     async def _add_to_raft(self, member: Member) -> None:
         server = parse_server(member)

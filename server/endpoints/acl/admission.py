@@ -24,6 +24,7 @@ from model.structs.acl import ACLLink, ACLServiceIdentity, ACLToken
 from model.structs.base import Empty
 from model.structs.cluster import ClusterAuthority, Invitation, JoinRequest, JoinResponse, SidecarTokenRequest
 from server.endpoints.acl.invitations import HOST_POLICY, authenticate, require_offer, require_usable, store_invitation
+from server.endpoints.acl.removals import delete_tombstones
 from server.endpoints.acl.tokens import create_token
 from server.endpoints.acl.validation import check_enabled, is_uuid
 from server.query.authorizer import authorizer
@@ -123,6 +124,8 @@ async def _admit(context: Context, args: JoinRequest) -> None:
         require_usable(context, msgspec.structs.replace(invitation, max_uses=0))  # This use is already counted.
         if acl.token(user_accessor(args.node))[0] is not None:
             return
+    if invitation.role == SERVER:
+        await delete_tombstones(context, args.node, args.node_id)
     await create_token(context, _user_token(invitation, args, origin))
     log.info("admitted a host: node=%s role=%s invitation=%s", args.node, invitation.role, invitation.id)
 

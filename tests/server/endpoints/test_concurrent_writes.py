@@ -131,7 +131,8 @@ ELSEWHERE = {
     "ACL.TokenClone": "makes a token as ACL.TokenSet does",
     "ACL.BootstrapTokens": "below: one of them",
     **dict.fromkeys(
-        ("Cluster.Invite", "Cluster.Revoke", "Cluster.Join", "Cluster.SidecarToken"), "reads and writes one at a time"
+        ("Cluster.Invite", "Cluster.Revoke", "Cluster.RecordRemoval", "Cluster.Join", "Cluster.SidecarToken"),
+        "reads and writes one at a time",
     ),
     "ConnectCA.ConfigurationSet": "below: one root after the other",
     "FederationState.Apply": "replaces what one datacenter has told",

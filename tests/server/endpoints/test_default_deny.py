@@ -230,6 +230,8 @@ CASES: dict[str, list[Case]] = {
     "Cluster.Invite": [Case(REFUSED, {"role": "server", "ttl": 10**12})],
     "Cluster.Join": [Case(REFUSED, {"role": "server", "node": "new"})],
     "Cluster.ListInvitations": [Case(REFUSED)],
+    "Cluster.IsRemoved": [Case(PUBLIC, unknown=PUBLIC)],
+    "Cluster.RecordRemoval": [Case(REFUSED, {"node": "gone"})],
     "Cluster.Revoke": [Case(REFUSED, {"id": "00000000"})],
     "Cluster.SidecarToken": [Case(REFUSED, {"node": NODE, "service": "veiled"})],
     "Coordinate.ListDatacenters": [Case(DISCOVERY, unknown=DISCOVERY)],

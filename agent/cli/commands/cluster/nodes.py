@@ -1,5 +1,6 @@
 """`cluster allow` and `cluster remove`: the tokens of a host after it has joined."""
 
+import sys
 import time
 from typing import Any
 
@@ -8,6 +9,8 @@ from agent.cli.commands.cluster.invitations import check_services
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
+from model.errors import UnknownMethod
 from model.invitations import NODE_NAME, NODE_NAME_RULE, agent_accessor, sidecar_accessor, user_accessor
 
 REMOVAL_TIMEOUT = 30.0
@@ -59,6 +62,9 @@ def remove(flags: Flags) -> int:
             f"{node} is alive. Run `lictor cluster stop` there, and wait until `lictor members` shows that. "
             "With -force, its tokens are deleted anyway"
         )
+    invitations = api.find("/v1/cluster/invitations") or []  # Now, as the caller's own token may be deleted.
+    if member is None or member["Tags"].get("role") == "consul":  # A client does not start without its token.
+        _record_removal(api, node)
     # The user's token goes first, as it can create those of sidecars; the agent's last, as it reserves the name.
     deleted = _delete_tokens(api, tokens, {user_accessor(node)})
     tokens = _list_tokens(api)
@@ -67,6 +73,12 @@ def remove(flags: Flags) -> int:
     deleted += _delete_tokens(api, tokens, {agent_accessor(node)})
     if member is None and not deleted and api.get(f"/v1/catalog/node/{node}") is None:
         raise CommandError(f"There is no node named {node}: see `lictor members`")
+    for invitation in invitations:
+        print(
+            f"Warning: an invitation for {invitation['Role']}s is still valid. With it, {node} could join again and "
+            f"get the current gossip key: lictor cluster revoke {invitation['ID']}",
+            file=sys.stderr,
+        )
     if member is not None and member["Status"] == _ALIVE:
         print(f"Deleted {deleted} tokens of {node}. It is still a member, with the gossip key: see docs/cluster.md")
         return 0
@@ -81,6 +93,21 @@ def remove(flags: Flags) -> int:
         time.sleep(0.2)
     print(f"Removed {node} and its {deleted} tokens. A new host can join with this name.")
     return 0
+
+
+def _record_removal(api: ApiClient, node: str) -> None:
+    try:
+        older = ", ".join(api.put(f"/v1/cluster/removal/{node}")["OlderServers"])
+    except ApiError as error:
+        if error.status != 404 and not isinstance(error.cause, UnknownMethod):
+            raise
+        older = "this agent or the leader"
+    if older:
+        print(
+            f"Warning: if {node} is a server and starts again, releases before 0.8 ({older}) let it vote. "
+            "Delete its cluster.hcl and its data directory.",
+            file=sys.stderr,
+        )
 
 
 def _check_name(node: str) -> None:

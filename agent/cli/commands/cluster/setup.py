@@ -23,6 +23,7 @@ from agent.cli.flags import Flags
 from agent.cli.stored_token import StoredToken
 from agent.config.addresses import ANY, find_advertise_address, parse_address
 from agent.config.settings import Config, ConfigError
+from agent.host.data_dir import find_configured_id
 from agent.security.server_certificate import CLOCK_SKEW
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -203,6 +204,7 @@ def _prepare_join(
             agent_secret=settings.agent_secret,
             user_secret=str(uuid.uuid4()),
             dry_run=dry_run,
+            node_id=find_configured_id(config),
         )
 
     with hold_ports(config):

@@ -1,4 +1,4 @@
-"""/v1/cluster/…: invitations, and the tokens of sidecars on invited hosts. Consul has none of these."""
+"""/v1/cluster/…: invitations, removals, and the tokens of sidecars on invited hosts. Consul has none of these."""
 
 from typing import Any
 
@@ -12,6 +12,7 @@ from model.structs.cluster import (
     CreatedInvitation,
     Invitation,
     InvitationRequest,
+    RemovalRequest,
     RevokeInvitationRequest,
     SidecarTokenRequest,
 )
@@ -44,6 +45,13 @@ async def revoke_invitation(request: ApiRequest) -> Any:
     if not await request.call("Cluster.Revoke", args):
         raise HttpError(404, "There is no such invitation")
     return True
+
+
+@acl_route("PUT", "/v1/cluster/removal/", Operation("{node}", answer={"OlderServers": list[str]}), prefix=True)
+async def record_removal(request: ApiRequest) -> Any:
+    """Keep a server from returning to Raft once it is out. `OlderServers` would ignore that as leaders."""
+    args = RemovalRequest(datacenter=request.datacenter, node=request.require_rest("node name"))
+    return {"OlderServers": await request.call("Cluster.RecordRemoval", args) or []}
 
 
 @acl_route("PUT", "/v1/cluster/sidecar-token/", Operation("{service}", answer={"SecretID": str}), prefix=True)

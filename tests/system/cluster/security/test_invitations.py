@@ -97,7 +97,8 @@ def test_from_nothing_to_a_call_between_envoys_and_a_year_on(tmp_path):
         successor.environment |= {name: value for name, value in host2.environment.items() if name != "HOME"}
         successor.environment["LICTOR_INVITATION"] = host2.type("lictor cluster invite -server 2>/dev/null").strip()
         assert "lictor cluster remove host1" in successor.refused("lictor cluster join -server -node=host1")
-        host2.type("lictor cluster remove host1")
+        assert "lictor cluster revoke" in host2.type("lictor cluster remove host1 2>&1")
+        assert "was removed" in host1.refused("lictor cluster start")
         successor.type("lictor cluster join -server -node=host1")
         assert list_voters(successor) == ["host1", "host2", "host3"]
         host4.until("cat .local/state/lictor/known-servers", successor.host.address)

@@ -100,6 +100,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("PUT", "/v1/cluster/invitation"): [Case("", REFUSED, {"Role": "server", "TTL": "1h"})],
     ("GET", "/v1/cluster/invitations"): [Case("", REFUSED)],
     ("DELETE", "/v1/cluster/invitation/"): [Case("00000000", REFUSED)],
+    ("PUT", "/v1/cluster/removal/"): [Case("gone", REFUSED)],
     ("PUT", "/v1/cluster/sidecar-token/"): [Case("veiled", REFUSED)],
     ("PUT", "/v1/internal/ui/login-code"): [Case("", Open("a token's own secret is proof enough"))],
     ("POST", "/v1/internal/ui/login"): [Case("", REFUSED)],

@@ -1,0 +1,114 @@
+"""Cluster: keeps removed servers out of Raft, by tombstones in the system metadata.
+
+One tombstone has the server's node ID. Another has its name, until a new host is admitted with that: the gossip pool
+may have forgotten the ID, and a server that has lost only its data directory returns with a new one.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+
+from model.commands import CommandType
+from model.compat.log_formats import LogFormat
+from model.errors import RpcError
+from model.invitations import NODE_NAME, NODE_NAME_RULE, agent_accessor
+from model.structs.cluster import RemovalRequest
+from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
+from server.compat.older_servers import find_older_servers
+from server.endpoints.acl.validation import check_enabled
+from server.query.authorizer import authorizer
+from server.query.context import Context
+from server.query.registry import local, write
+from server.query.writes import confirm_leadership, propose, serialize_writes
+
+CALL_TIMEOUT = 1.0
+POLL_INTERVAL = 2.0
+REMOVED = (
+    "this server was removed with `lictor cluster remove`. Run `lictor cluster stop`. To use the host again, delete "
+    "its cluster.hcl and its data directory, and join with an invitation"
+)
+
+
+def _name_key(node: str) -> str:
+    return f"lictor-removed/name/{node.lower()}"
+
+
+def _id_key(node_id: str) -> str:
+    return f"lictor-removed/id/{node_id.lower()}"
+
+
+def _is_invited(context: Context, node: str) -> bool:
+    return context.fsm.store.acl.token(agent_accessor(node))[0] is not None
+
+
+def is_removed(context: Context, node: str, node_id: str) -> bool:
+    """Return whether a server must stay out of Raft. A tombstone evicts no member, which could cost the quorum."""
+    if any(server.id == node_id for server in context.raft.servers):
+        return False
+    metadata = context.fsm.store.metadata
+    # A leader before 0.8 admits a host without deleting the tombstone of its name.
+    return bool(
+        metadata.value(_id_key(node_id)) or (metadata.value(_name_key(node)) and not _is_invited(context, node))
+    )
+
+
+@write("Cluster.RecordRemoval")
+async def record_removal(context: Context, args: RemovalRequest) -> list[str]:
+    """Write the tombstones of a server that still has its tokens; returns the other servers that would ignore them."""
+    check_enabled(context)
+    authorizer(context, args).require("acl", "write")
+    if not NODE_NAME.fullmatch(args.node):
+        raise RpcError(f"Node: must be {NODE_NAME_RULE}")
+    await _write_tombstones(context, args.node)
+    return sorted(set(find_older_servers(context, LogFormat.RELEASE_0_8)) - {args.node})
+
+
+@serialize_writes
+async def _write_tombstones(context: Context, node: str) -> None:
+    keys = [_id_key(member.id) for member in context.server_members() if member.name == node]
+    if _is_invited(context, node):
+        keys.append(_name_key(node))
+    for key in keys:
+        entry = SystemMetadataEntry(key=key, value=node)
+        await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+
+
+async def delete_tombstones(context: Context, node: str, node_id: str) -> None:
+    """Let a newly invited server use a name and an ID; the caller is serialized by `serialize_writes`."""
+    for key in filter(context.fsm.store.metadata.value, (_name_key(node), _id_key(node_id))):
+        entry = SystemMetadataEntry(key=key)
+        await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="delete", entry=entry))
+
+
+@local("Cluster.IsRemoved")
+async def check_removal(context: Context, args: RemovalRequest) -> bool:
+    """Return whether this server leads, and keeps another one out. That has no token any more, so none is needed."""
+    if not (context.raft.is_leader and is_removed(context, args.node, args.node_id)):
+        return False
+    await confirm_leadership(context)
+    return is_removed(context, args.node, args.node_id)
+
+
+async def query_removal(context: Context, node_id: str, addresses: Iterable[str]) -> bool:
+    """Return whether one of the servers at `addresses` confirms that this one was removed."""
+    args = RemovalRequest(datacenter=context.datacenter, node=context.node_name, node_id=node_id)
+
+    async def query(address: str) -> bool:
+        with contextlib.suppress(OSError, RpcError):
+            async with asyncio.timeout(CALL_TIMEOUT):
+                return bool(await context.forward("Cluster.IsRemoved", args, address))
+        return False
+
+    return any(await asyncio.gather(*map(query, addresses)))
+
+
+async def wait_for_removal(context: Context, node_id: str) -> None:
+    """Return once this server turns out to be removed."""
+    while True:
+        await asyncio.sleep(POLL_INTERVAL)
+        if context.raft.leader is not None and context.raft.last_contact < POLL_INTERVAL:
+            continue
+        others = (member for member in context.server_members() if member.status == "alive" and member.id != node_id)
+        addresses = [member.address for member in others if member.log_format >= LogFormat.RELEASE_0_8]
+        if await query_removal(context, node_id, addresses):
+            return
