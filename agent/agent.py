@@ -424,7 +424,7 @@ class Agent:
         await self.local.stop()
         is_alone = self.delegate.gossip.size < 2
         if may_return and not is_alone and any(self._reads_http(key) is not None for key in self.local.services):
-            await self.local.announce_stop()
+            await self.local.announce_stop(is_leaving=True)
         await self.delegate.leave()
         if self.server is not None and not is_alone and self.config.leave_drain_time > 0:
             log.info("Waiting to drain RPC traffic: drain_time=%gs", self.config.leave_drain_time)

@@ -360,12 +360,12 @@ class LocalState:
         self._postponed.close()
         self._wake_waiters(self._change_count)
 
-    async def announce_stop(self) -> None:
-        """Signal callers of this host's proxies to prefer other instances; the next start undoes this."""
+    async def announce_stop(self, is_leaving: bool) -> None:
+        """Mark this node as one whose proxies outlive the agent; the next start undoes this."""
         try:
             async with asyncio.timeout(ANNOUNCE_TIMEOUT):
                 await self._catalog.register(
-                    self.node, None, [stopping_check(self.node.node)], True, self._tokens.agent
+                    self.node, None, [stopping_check(self.node.node, is_leaving)], True, self._tokens.agent
                 )
         except (RpcError, TimeoutError) as error:
             log.warning("Cannot notify callers that this agent is stopping: error=%s", str(error) or "timeout")
