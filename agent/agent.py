@@ -112,6 +112,7 @@ class Agent:
         self.data = data
         self.node_id = data.node_id
         self.tasks = Tasks(log)
+        self._has_left = False
         self.join_failure = ""
         self.shutdown_signal = ShutdownSignal()
 
@@ -423,12 +424,20 @@ class Agent:
         self.proxies.freeze()
         await self.local.stop()
         is_alone = self.delegate.gossip.size < 2
-        if may_return and not is_alone and any(self._reads_http(key) is not None for key in self.local.services):
-            await self.local.announce_stop(is_leaving=True)
+        if may_return:
+            await self.announce_stop(is_leaving=True)
+        self._has_left = True
         await self.delegate.leave()
         if self.server is not None and not is_alone and self.config.leave_drain_time > 0:
             log.info("Waiting to drain RPC traffic: drain_time=%gs", self.config.leave_drain_time)
             await asyncio.sleep(self.config.leave_drain_time)
+
+    async def announce_stop(self, is_leaving: bool) -> None:
+        """Request a grace period for the running proxies, if there are any; see `mesh.services.stopped_agents`."""
+        has_proxies = any(self._reads_http(key) is not None for key in self.local.services)
+        if has_proxies and self.delegate.gossip.size > 1 and not self._has_left:
+            await self.local.stop()  # A sync would remove the announcement.
+            await self.local.announce_stop(is_leaving)
 
     def request_stop(self) -> None:
         """Stop soon, without leaving the cluster."""

@@ -339,4 +339,6 @@ async def _wait_for_shutdown(agent: Agent, systemd: SystemdNotifier) -> int:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT + agent.config.leave_drain_time):
                 await agent.leave(may_return=True)
+    else:
+        await agent.announce_stop(is_leaving=False)
     return shutdown_signal.exit_code

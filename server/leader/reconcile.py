@@ -150,7 +150,9 @@ class Reconciler:
         self._last_attempts: dict[str, float] = {}
         self._excluded: set[str] = set()
         self._removals: dict[str, tuple[float, Member]] = {}
-        """When to remove the nodes of agents that have left while their proxies keep running, the earliest first."""
+        """When the grace periods of stopped agents end, the earliest first."""
+        self._overdue: set[str] = set()
+        """The failed members whose grace periods have ended, until the catalog shows that."""
 
     @property
     def seconds_until_removal(self) -> float:
@@ -161,12 +163,15 @@ class Reconciler:
         """Return the members whose nodes have stayed for long enough, to be reconciled."""
         now = self._clock()
         due = [member for time_to_remove, member in self._removals.values() if time_to_remove <= now]
-        return [replace(self._removals.pop(member.name)[1], status=Status.NONE) for member in due]
+        for member in due:
+            del self._removals[member.name]
+        self._overdue.update(member.name for member in due if member.status is Status.FAILED)
+        return [member if member.status is Status.FAILED else replace(member, status=Status.NONE) for member in due]
 
     async def reconcile_member(self, member: Member) -> None:
         """Reconcile the catalog and Raft with one member (without a status if reaped). Raises RaftError, RpcError."""
         if member.status in (Status.ALIVE, Status.FAILED):
-            if self._keep_out(member):
+            if self._keep_out(member) or (member.status is Status.FAILED and await self._keep_for_proxies(member)):
                 return
             self._removals.pop(member.name, None)
             if member.status is Status.ALIVE:
@@ -176,6 +181,7 @@ class Reconciler:
             if request is not None:
                 log.info("member %s: %s", "joined" if member.status is Status.ALIVE else "failed", member.name)
                 await propose(self._context, CommandType.REGISTER, request)
+            self._overdue.discard(member.name)
         elif member.status in (Status.LEFT, Status.NONE):
             await self.remove_member(member, is_reaped=member.status is Status.NONE)
 
@@ -312,7 +318,7 @@ class Reconciler:
             await propose(self._context, CommandType.DEREGISTER, request)
 
     async def _keep_for_proxies(self, member: Member) -> bool:
-        """Return whether the node of an agent that has left stays for now; see `mesh.services.stopped_agents`.
+        """Return whether an agent that has left or failed is in its grace period; see `mesh.services.stopped_agents`.
 
         Its check fails at once, which ends its sessions and frees its name.
         """
@@ -320,10 +326,14 @@ class Reconciler:
         row, current = catalog.node(node), catalog.check(node, SERF_HEALTH)
         if row is None or catalog.check(node, stopped_agents.CHECK_ID) is None:
             return False
-        if self._removals.setdefault(node, (now + stopped_agents.GRACE_PERIOD, member))[0] <= now:
+        if node in self._overdue or (current is not None and current.output == FAILED_OUTPUT):
+            return False
+        due, _ = self._removals.get(node, (now + stopped_agents.GRACE_PERIOD, member))
+        self._removals[node] = due, member  # A failed member may have been forced to leave since.
+        if due <= now:
             return False
         if current is None or not stopped_agents.is_stopping(current):
-            log.info("member left, keeping it for its proxies: member=%s", node)
+            log.info("member stopped, keeping it for its proxies: member=%s", node)
             check = msgspec.structs.replace(serf_check(node, alive=False), output=stopped_agents.STOPPED_OUTPUT)
             request = RegisterRequest(
                 datacenter=self._context.datacenter,

@@ -91,6 +91,28 @@ async def test_a_node_whose_proxies_keep_running_stays_for_a_while() -> None:
     assert catalog.node("n1") is None
 
 
+@pytest.mark.parametrize("last_status", [Status.FAILED, Status.LEFT])
+async def test_an_agent_that_stops_without_leaving_gets_one_grace_period(last_status: Status) -> None:
+    server, now = FakeServer(), 0.0
+    reconciler = Reconciler(server, server.raft, lambda: now)  # type: ignore[arg-type]
+    catalog, failed = server.store.catalog, dataclasses.replace(MEMBER, status=Status.FAILED)
+    announcement = stopping_check("n1", is_leaving=False)
+    assert announcement.status == "passing"
+    for _ in range(2):
+        await reconciler.reconcile_member(MEMBER)
+        await server.call("Catalog.Register", node="n1", id=NODE_ID, address="10.0.0.1", check=announcement)
+        await reconciler.reconcile_member(failed)
+        now += GRACE_PERIOD - 1
+        await reconciler.reconcile_member(dataclasses.replace(MEMBER, status=last_status))
+        assert is_stopping(check := catalog.check("n1", SERF_HEALTH)) and check.status == "critical"
+        now += 1
+        await reconciler.reconcile(reconciler.pop_removals())
+        await Reconciler(server, server.raft).reconcile_member(failed)  # The next leader.
+        check = catalog.check("n1", SERF_HEALTH)
+        assert check is None if last_status is Status.LEFT else not is_stopping(check)
+        assert reconciler.seconds_until_removal == math.inf
+
+
 async def test_an_agent_that_lost_its_data_replaces_its_old_node() -> None:
     server = FakeServer()
     reconciler = Reconciler(server, server.raft)  # type: ignore[arg-type]
