@@ -6,9 +6,10 @@ read it. Methods that visit every series are generators, so that a driver can pa
 
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 
 from mesh.traffic.counts import AUDITED, CONNECTIONS, DENIED, FORBIDDEN, LATENCIES, Counts, total
+from mesh.traffic.observations import MAX_OBSERVATIONS
 from mesh.traffic.reports import MAX_DELAY, SLOT, Detail, Pair, Party, ProxyName, Row
 from mesh.traffic.timeline import BLOCK, Timeline
 
@@ -20,6 +21,8 @@ SERIES_BYTES = 4096
 """The memory that is set aside for a new series."""
 MISSING_AFTER = 3
 """Slots without a report after which a proxy is missing."""
+INCOMPLETE_FOR = 60 // SLOT
+"""Slots for which a proxy is missing after some of its counts were left out: any query of the last minute sees that."""
 PRESENCE = Detail(False, route="\0")
 """The series of a service with itself that counts the slots for which any of its proxies has reported."""
 
@@ -45,13 +48,15 @@ class TrafficStore:
         self._pending: dict[int, dict[Pair, dict[Detail, Counts]]] = {}
         self._proxies: dict[Party, dict[ProxyName, tuple[int, str]]] = {}
         """The latest slot and report of each proxy."""
+        self._incomplete: dict[ProxyName, int] = {}
+        """The latest slot for which counts of a proxy were left out."""
         self._parties: dict[Party, Party] = {}
         self._series_counts: Counter[Party] = Counter()
         self._series_count = self._thinning = 0
 
     # Reports
 
-    def add(self, proxy: ProxyName, report: str, slot: int, rows: Iterable[Row]) -> int:
+    def add(self, proxy: ProxyName, report: str, slot: int, rows: Collection[Row]) -> int:
         """Add the counts of a proxy, unless this `report` is repeated. Returns the number of rows that do not fit."""
         service = Party(proxy.service, proxy.namespace)
         if not self._admit(Pair(service, service), PRESENCE, service):
@@ -74,6 +79,8 @@ class TrafficStore:
             details = pending.setdefault(row.pair, {})
             earlier = details.get(row.detail)
             details[row.detail] = row.counts if earlier is None else total((earlier, row.counts))
+        if (refused or len(rows) >= MAX_OBSERVATIONS) and proxy in proxies:  # Agents cut reports off at that length.
+            self._incomplete[proxy] = proxies[proxy][0]
         return refused
 
     def _admit(self, pair: Pair, detail: Detail, reporter: Party) -> bool:
@@ -99,9 +106,9 @@ class TrafficStore:
         self._series_count += change
 
     def is_reporting(self, proxy: ProxyName) -> bool:
-        """Return whether a proxy has reported lately."""
+        """Return whether a proxy has reported lately, and nothing of that was left out."""
         latest, _ = self._proxies.get(Party(proxy.service, proxy.namespace), {}).get(proxy, (0, ""))
-        return latest >= self.end - MISSING_AFTER
+        return latest >= self.end - MISSING_AFTER and self._incomplete.get(proxy, 0) < self.end - INCOMPLETE_FOR
 
     # Upkeep
 
@@ -142,6 +149,7 @@ class TrafficStore:
             else:
                 self.start = (self.start // BLOCK + 1) * BLOCK
             self.slots_start = max(self.slots_start, self.start)
+        self._incomplete = {name: slot for name, slot in self._incomplete.items() if slot >= self.end - INCOMPLETE_FOR}
         self._series_counts = +self._series_counts
         self._parties = {party: party for pair in self.series for party in pair}
         for service, proxies in list(self._proxies.items()):

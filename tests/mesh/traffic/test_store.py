@@ -8,9 +8,9 @@ import pytest
 from mesh.traffic import counts as at
 from mesh.traffic.counts import count
 from mesh.traffic.latency import bucket_of, percentiles
-from mesh.traffic.observations import Observation
+from mesh.traffic.observations import MAX_OBSERVATIONS, Observation
 from mesh.traffic.reports import Detail, Pair, Party, ProxyName, Row
-from mesh.traffic.store import DAY, HOUR, MAX_SERIES_PER_SERVICE, TrafficStore
+from mesh.traffic.store import DAY, HOUR, MAX_SERIES_PER_SERVICE, SERIES_BYTES, TrafficStore
 from mesh.traffic.summaries import Period, Steps, combine, figures, find_start
 from mesh.traffic.timeline import BLOCK, Timeline
 
@@ -132,3 +132,16 @@ def test_both_ends_of_a_call_count_as_one(source, destination, expected):
     series = {IN: counts(**destination), **({OUT: counts(**source)} if source else {})}
     (row,) = combine(series).values()
     assert (row[at.REQUESTS] + row[at.CONNECTIONS], row[at.ERRORS], row[at.DENIED]) == expected
+
+
+@pytest.mark.parametrize(("room", "callers"), [(3, 3), (10_000, MAX_OBSERVATIONS)])
+def test_a_proxy_is_missing_for_a_minute_after_counts_were_left_out(room, callers):
+    store = TrafficStore(room * SERIES_BYTES, BEGIN)
+    rows = [Row(Pair(Party(f"caller-{number}"), WEB), IN, counts([1])) for number in range(callers)]
+    run(store, [BEGIN], lambda slot: rows[:-1])
+    assert store.is_reporting(PROXY)
+    run(store, [BEGIN + 1], lambda slot: rows)
+    for slot in range(BEGIN + 2, BEGIN + 8):
+        assert not store.is_reporting(PROXY)
+        run(store, [slot], lambda slot: [])
+    assert store.is_reporting(PROXY)
