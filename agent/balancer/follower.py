@@ -1,7 +1,7 @@
 """Follows the agent with blocking queries, and keeps the kernel's tables current.
 
 While the agent or the servers do not respond, the tables stay as they are. When ACLs deny or filter a read, they refuse
-connections: what is hidden may be a proxy or an intention.
+connections: what is hidden may be a proxy, an intention or a policy.
 """
 
 import asyncio
@@ -14,12 +14,14 @@ import msgspec
 
 from agent.balancer.kernel import Kernel
 from agent.balancer.plan import Plan, Service
-from agent.balancer.selection import PORTS_KEY, Entry, Instance
+from agent.balancer.selection import PORTS_KEY, Entry, Instance, Intentions
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, ApiResponse, Params, blocking_params, join_path
+from model.go.json import JsonError, decode_json
 from model.kinds import EntryKind
-from model.namespaces import ANY_NAMESPACE
+from model.namespaces import ANY_NAMESPACE, stored
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 log = logging.getLogger("lictor.balancer")
 
@@ -32,6 +34,7 @@ ADDRESS_INTERVAL = 30.0
 NAMESPACES_INTERVAL = 10.0
 _PROBE = "/v1/agent/checks"
 """Read only to see whether the agent accepts a namespace, which needs no permissions and works with any release."""
+_POLICIES = f"/v1/config/{EntryKind.WORKLOAD_POLICY}"
 _FORBIDDEN, _ACLS_DISABLED = 403, 401
 
 
@@ -80,11 +83,12 @@ class Follower:
             return
         for task in self._list_tasks:
             task.cancel()
-        self._plan.with_intentions = None
+        self._plan.with_intentions = self._plan.policies = None
         self._list_params = params
         self._list_tasks = [
             self._follow(f"/v1/config/{EntryKind.SERVICE_DEFAULTS}", params, self._set_entries, denials),
             self._follow(f"/v1/config/{EntryKind.SERVICE_INTENTIONS}", params, self._set_intentions, denials),
+            self._follow(_POLICIES, params, self._set_policies, denials),
             self._follow("/v1/agent/services", params, self._set_local_services, denials, POLL_INTERVAL),
         ]
 
@@ -93,7 +97,13 @@ class Follower:
         self._plan.transparent_proxies = [name for name, proxy in proxies.items() if proxy.get("Mode") == "transparent"]
 
     def _set_intentions(self, body: bytes) -> None:
-        self._plan.with_intentions = {entry.service for entry in msgspec.json.decode(body, type=list[Entry])}
+        entries = msgspec.json.decode(body, type=list[Intentions])
+        self._plan.with_intentions = {entry.service for entry in entries if entry.is_enforced}
+
+    def _set_policies(self, body: bytes) -> None:
+        items = msgspec.json.decode(body, type=list[msgspec.Raw])
+        entries = (decode_json(WorkloadPolicyConfigEntry, bytes(item), unknown="ignore") for item in items)
+        self._plan.policies = [msgspec.structs.replace(entry, namespace=stored(entry.namespace)) for entry in entries]
 
     def _set_entries(self, body: bytes) -> None:
         entries = self._select_entries(msgspec.json.decode(body, type=list[Entry]))
@@ -155,7 +165,7 @@ class Follower:
                     if not (index or interval or self._has_token):  # Enabling ACLs takes a restart of the agent.
                         await self._require_no_acls()
                     accept(response.body)
-                except (ApiError, msgspec.DecodeError) as error:
+                except (ApiError, JsonError, msgspec.DecodeError) as error:
                     if isinstance(error, ApiError) and error.status == _FORBIDDEN:
                         denials[path] = str(error)
                     if str(error) != failure:
@@ -189,6 +199,8 @@ class Follower:
                 response = await self._api.request("GET", path, params)
         if path == _PROBE:
             return response._replace(body=b"") if response.status == 400 else response.require(200)
+        if path == _POLICIES and response.status != 200 and "invalid config entry kind" in response.text:
+            return response._replace(body=b"[]")  # Releases before 0.7 have none.
         if response.require(200).head.get("X-Consul-Results-Filtered-By-ACLs") == "true":
             raise ApiError("ACLs hide results: the token must read all services, intentions and nodes", _FORBIDDEN)
         return response

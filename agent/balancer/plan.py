@@ -7,8 +7,9 @@ import logging
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from agent.balancer.selection import PORTS_KEY, Entry, Instance, parse_ports, select_backends
+from agent.balancer.selection import PORTS_KEY, Entry, Instance, find_restricting_policy, parse_ports, select_backends
 from agent.balancer.tables import Table, compose_table
+from mesh.policies.selection import Policies
 
 log = logging.getLogger("lictor.balancer")
 
@@ -31,6 +32,7 @@ class Plan:
     def __init__(self, addresses: Iterable[str]) -> None:
         self.services: dict[str, Service] | None = None
         self.with_intentions: set[str] | None = None
+        self.policies: Policies | None = None
         self.transparent_proxies: list[str] | None = None
         self.denials: dict[str, str] = {}
         self._sources: dict[str, object] = dict.fromkeys(addresses)
@@ -68,12 +70,15 @@ class Plan:
     def _renew_table(self, service: Service, address: str) -> Table | None:
         """Return a service's new table; None if the present one stays."""
         reason = self._find_refusal(service)
-        facts = service.instances, service.has_proxies, self.with_intentions, self.transparent_proxies
-        if (not reason and None in facts) or not self._is_new(address, reason or (service.entry, service.instances)):
+        facts = service.instances, service.has_proxies, self.with_intentions, self.policies, self.transparent_proxies
+        source = reason or (service.entry, service.instances, self.policies)
+        if (not reason and None in facts) or not self._is_new(address, source):
             return None
         subject, instances = f"service={service.entry.service} address={address}", service.instances or []
         if any(instance.is_in_mesh for instance in instances):
             reason = "it is in the mesh"
+        elif policy := find_restricting_policy(self.policies or (), service.entry, instances):
+            reason = f"it has the workload policy {policy!r}, which only the mesh enforces"
         try:
             ports = parse_ports((service.entry.meta or {})[PORTS_KEY])
         except ValueError as error:

@@ -11,8 +11,10 @@ from collections.abc import Sequence
 import msgspec
 
 from agent.balancer.tables import MAPPED_PREFIX, Backend
+from mesh.policies.selection import Policies, Workload, may_select, selects
 from model.kinds import CRITICAL, WARNING
-from model.namespaces import DEFAULT_NAMESPACE
+from model.namespaces import DEFAULT_NAMESPACE, stored
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 PORTS_KEY = "balance-ports"
 """The key in the metadata of `service-defaults` that asks for balancing."""
@@ -38,6 +40,22 @@ class Entry(_Json, frozen=True):
         return (self.name if self.namespace in ("", DEFAULT_NAMESPACE) else f"{self.namespace}/{self.name}").lower()
 
 
+class _Source(_Json, frozen=True):
+    audit: bool = False
+
+
+class Intentions(Entry, frozen=True):
+    """A `service-intentions` entry."""
+
+    sources: list[_Source] | None = None
+    jwt: dict[str, object] | None = msgspec.field(name="JWT", default=None)
+
+    @property
+    def is_enforced(self) -> bool:
+        """Whether it has more than intentions in audit mode."""
+        return bool(self.jwt) or not all(source.audit for source in self.sources or ())
+
+
 class _Port(_Json, frozen=True):
     name: str
     port: int
@@ -59,6 +77,7 @@ class _Connect(_Json, frozen=True):
 class _Service(_Json, frozen=True):
     id: str = msgspec.field(name="ID", default="")
     kind: str = ""
+    meta: dict[str, str] | None = None
     address: str = ""
     tagged_addresses: dict[str, _Address] | None = None
     port: int = 0
@@ -88,6 +107,35 @@ class Instance(_Json, frozen=True):
     def is_in_mesh(self) -> bool:
         """Whether the instance itself is a proxy, a gateway, or a native member of the mesh."""
         return bool(self.service.kind or (self.service.connect and self.service.connect.native))
+
+
+def find_restricting_policy(policies: Policies, entry: Entry, instances: Sequence[Instance]) -> str:
+    """Return the name of a workload policy that restricts the calls to one of a service's instances; "" if none."""
+    namespace = stored(entry.namespace)
+    for policy in policies:
+        if may_select(policy, entry.name, namespace) and _is_specific(policy) and _restricts_calls(policy):
+            workloads = (Workload(entry.name, namespace, instance.service.meta or {}) for instance in instances)
+            if any(selects(policy, workload) for workload in workloads):
+                return policy.name
+    return ""
+
+
+def _is_specific(policy: WorkloadPolicyConfigEntry) -> bool:
+    """Return whether a policy selects by name or label. Others apply only in the mesh, like intentions for `*`."""
+    selector = policy.selector
+    names_hosts = any(not host.endswith("/*") for host in selector.hosts or ())
+    return bool(selector.services or selector.labels or selector.expressions or names_hosts)
+
+
+def _restricts_calls(policy: WorkloadPolicyConfigEntry) -> bool:
+    rules, tls = policy.authorization, policy.mutual_tls
+    return bool(
+        (rules is not None and rules.action != "audit" and not rules.dry_run)
+        or (tls is not None and "strict" in (tls.mode, *(tls.ports or {}).values()))
+        or policy.default_action == "deny"
+        or policy.jwt_providers
+        or any(extension.name == "builtin/ext-authz" for extension in policy.envoy_extensions or ())
+    )
 
 
 def parse_ports(text: str) -> dict[int, str]:

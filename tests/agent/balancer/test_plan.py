@@ -6,7 +6,9 @@ import msgspec
 import pytest
 
 from agent.balancer.plan import Plan, Service
-from agent.balancer.selection import Entry, Instance
+from agent.balancer.selection import Entry, Instance, Intentions
+from model.go.json import decode_json
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 WEB, OLD = "240.0.0.1", "240.0.0.2"
 
@@ -18,6 +20,7 @@ def instances(**service: Any) -> list[Instance]:
 def plan_with(*pinned: str, **facts: Any) -> Plan:
     plan, service = Plan(pinned), Service(Entry("Web", meta={"balance-ports": "80"}), WEB, instances(), False)
     plan.services, plan.with_intentions, plan.transparent_proxies = {"web": service}, {"*"}, []
+    plan.policies = []
     for name, value in facts.items():
         setattr(service if hasattr(service, name) else plan, name, value)
     return plan
@@ -33,7 +36,7 @@ def test_tables_are_written_once_and_leftovers_removed() -> None:
 
 
 @pytest.mark.parametrize(
-    "fact", ["services", "address", "instances", "has_proxies", "with_intentions", "transparent_proxies"]
+    "fact", ["services", "address", "instances", "has_proxies", "with_intentions", "policies", "transparent_proxies"]
 )
 def test_a_pinned_table_stays_until_every_fact_is_known(fact: str) -> None:
     assert plan_with(WEB, **{fact: None}).take_changes() == {}
@@ -67,3 +70,33 @@ def test_a_denied_list_refuses_everything_until_it_can_be_read() -> None:
 
 def test_a_transparent_proxy_gets_all_addresses() -> None:
     assert plan_with(WEB, OLD, transparent_proxies=["proxy"]).take_changes() == {WEB: None, OLD: None}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_refused"),
+    [
+        ({"Authorization": {"Action": "allow"}}, True),
+        ({"Authorization": {"Action": "deny", "DryRun": True}}, False),
+        ({"Authorization": {"Action": "audit"}}, False),
+        ({"MutualTLS": {"Mode": "permissive", "Ports": {"80": "strict"}}}, True),
+        ({"JWTProviders": ["corp"]}, True),
+        ({"Egress": {"OutboundPolicy": "registry-only"}}, False),
+        ({"DefaultAction": "deny", "Selector": {"Labels": {"app": "Web", "tier": "front"}}}, True),
+        ({"DefaultAction": "deny", "Selector": {"Labels": {"tier": "back"}}}, False),
+        ({"DefaultAction": "deny", "Selector": {"Services": ["db"]}}, False),
+        ({"DefaultAction": "deny", "Selector": {}}, False),
+    ],
+)
+def test_a_policy_that_restricts_the_service_refuses_connections(fields: dict[str, Any], is_refused: bool) -> None:
+    plan = plan_with(instances=instances(Meta={"tier": "front"}))
+    assert plan.take_changes()[WEB]
+    body = msgspec.json.encode({"Name": "closed", "Selector": {"Services": ["web"]}, **fields})
+    plan.policies = [decode_json(WorkloadPolicyConfigEntry, body)]
+    assert (plan.take_changes().get(WEB) == {}) is is_refused
+
+
+def test_intentions_in_audit_mode_are_not_enforced() -> None:
+    audited = {"Name": "web", "Sources": [{"Audit": True}]}
+    assert not msgspec.convert(audited, Intentions).is_enforced
+    assert msgspec.convert(audited | {"Sources": [{"Audit": True}, {}]}, Intentions).is_enforced
+    assert msgspec.convert(audited | {"JWT": {"Providers": [{"Name": "corp"}]}}, Intentions).is_enforced

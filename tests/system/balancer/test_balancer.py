@@ -175,6 +175,12 @@ def test_no_connection_leads_around_the_mesh(host: Host, caller: Caller, tmp_pat
         caller.expect(REFUSED, log="it is in the mesh")
         agent.json("PUT", "/v1/catalog/deregister", {"Node": "b"})
         caller.expect(FIRST)
+        policy = {"Kind": "workload-policy", "Name": "p", "Selector": {"Services": ["web"]}, "DefaultAction": "deny"}
+        agent.json("PUT", "/v1/config", policy)
+        caller.expect(REFUSED, log="it has the workload policy")
+        agent.json("PUT", "/v1/connect/intentions/exact?source=shop&destination=web", {"Action": "deny", "Audit": True})
+        agent.json("DELETE", "/v1/config/workload-policy/p")
+        caller.expect(FIRST)
         agent.json("PUT", "/v1/connect/intentions/exact?source=shop&destination=web", {"Action": "deny"})
         caller.expect(REFUSED, log="it has intentions")
         agent.json("DELETE", "/v1/config/service-intentions/web")
@@ -184,6 +190,11 @@ def test_no_connection_leads_around_the_mesh(host: Host, caller: Caller, tmp_pat
         agent.json("PUT", "/v1/config?ns=team", ENTRY)
         register(agent, "c", query="?ns=team", Port=8002)
         caller.expect(SECOND, address="240.0.0.2", log="service=team/web")
+        for namespace, address, before in (("team", "240.0.0.2", SECOND), ("default", "240.0.0.1", FIRST)):
+            agent.json("PUT", f"/v1/config?ns={namespace}", policy)
+            caller.expect(REFUSED, address=address)
+            agent.json("DELETE", f"/v1/config/workload-policy/p?ns={namespace}")
+            caller.expect(before, address=address)
         agent.json("PUT", "/v1/config", ENTRY | {"Name": "another"})
         caller.expect(FIRST, log="beyond -max-services: first=another")
 
