@@ -38,7 +38,7 @@ def check_support(directory: Path) -> None:
             ) from None
         raise KernelError(
             f"{platform.system()} {platform.release()} cannot run the balancer's programs ({error.strerror}): "
-            "they need Linux 5.18 or newer with CONFIG_CGROUP_BPF, on x86-64 or arm64"
+            "they need Linux 6.1 or newer with CONFIG_CGROUP_BPF, on x86-64 or arm64"
         ) from None
     if not _is_on(directory if directory.exists() else directory.parent, bpf.BPF_FS):
         raise KernelError(f"{directory} is not in a BPF file system: mount one with `mount -t bpf bpf DIRECTORY`")

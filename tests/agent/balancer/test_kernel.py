@@ -10,7 +10,7 @@ from agent.balancer.kernel import KernelError, check_support, remove_state
 
 
 @pytest.mark.parametrize(
-    ("number", "text"), [(errno.EPERM, "CAP_BPF"), (errno.EINVAL, "Linux 5.18"), (errno.ENOSYS, "Linux 5.18")]
+    ("number", "text"), [(errno.EPERM, "CAP_BPF"), (errno.EINVAL, "Linux 6.1"), (errno.ENOSYS, "Linux 6.1")]
 )
 def test_errors_say_what_is_needed(number: int, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*arguments: object) -> int:

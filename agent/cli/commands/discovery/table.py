@@ -222,7 +222,7 @@ Lets the kernel pick a healthy instance whenever a program in the given cgroups,
 NAME.virtual.consul. This applies to services outside the mesh whose service-defaults list the ports to dial, such as
 Meta = { balance-ports = "80, 9090=metrics" }.
 
-It needs Linux 5.18 or newer, and root or CAP_BPF and CAP_NET_ADMIN. It runs until it is stopped; the kernel then keeps
+It needs Linux 6.1 or newer, and root or CAP_BPF and CAP_NET_ADMIN. It runs until it is stopped; the kernel then keeps
 the last known instances until the next start, or -undo.
 
     $ lictor services balance -cgroup=/sys/fs/cgroup/system.slice
