@@ -28,7 +28,7 @@ from agent.on_demand.messages import (
     Status,
     encode,
 )
-from agent.on_demand.program import ProgramError
+from agent.on_demand.program import ProgramError, trim_logs
 from agent.on_demand.service import OnDemandService
 from eventloop.open_files import raise_file_limit
 from eventloop.tasks import run_until_signal
@@ -57,6 +57,7 @@ class Activator:
         server = await asyncio.start_unix_server(self._serve_agent, sock=listener, limit=MAX_MESSAGE)
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.to_thread(trim_logs, self._directory)
             self._removed = [service for service in self._removed if service.is_busy]
             services = self._services.values()
             if self._agent is not None or self._removed or any(service.is_busy for service in services):

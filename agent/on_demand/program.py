@@ -27,6 +27,8 @@ CHECK_INTERVAL = 0.1
 PROBE_TIMEOUT = 1.0
 MAX_OUTPUT = 500
 """Bytes from the end of a command's output that an error quotes."""
+MAX_LOG, KEPT_LOG = 1 << 20, 256 << 10
+"""The bytes at which a file of output is trimmed, and those of its end that stay."""
 NOT_LISTENING = (ConnectionRefusedError, FileNotFoundError)
 
 
@@ -139,7 +141,8 @@ class Program:
     def _spawn(self, verb: str, command: Sequence[str]) -> subprocess.Popen[bytes]:
         """Start a command. Its output is a file, as a pipe would break for a program that outlives this process."""
         try:
-            with open(f"{self._prefix}-{verb}.log", "wb") as output:
+            with open(f"{self._prefix}-{verb}.log", "ab") as output:  # Appending lets `trim_logs` truncate it.
+                output.truncate(0)
                 return subprocess.Popen(
                     command,
                     stdin=subprocess.DEVNULL,
@@ -163,6 +166,19 @@ class Program:
             if text := output.read(MAX_OUTPUT).decode(errors="replace").strip():
                 return f" (output: {text})"
         return ""
+
+
+def trim_logs(directory: Path) -> None:
+    """Drop the older output of commands, which may still be writing. Blocks."""
+    for path in (*directory.glob("*-start.log"), *directory.glob("*-stop.log")):
+        with contextlib.suppress(OSError):
+            # The file of a program that 0.7 has started is not appended to, so it grows back with a hole.
+            if min((status := path.stat()).st_size, status.st_blocks * 512) > MAX_LOG:
+                with path.open("a+b", buffering=0) as file:
+                    file.seek(-KEPT_LOG, os.SEEK_END)
+                    tail = file.read(KEPT_LOG)
+                    file.truncate(0)
+                    file.write(b"[earlier output was dropped]\n" + tail)
 
 
 async def _wait(process: subprocess.Popen[bytes]) -> int:

@@ -8,6 +8,7 @@ import pytest
 from agent.config.definitions.on_demand import OnDemand
 from agent.on_demand import service as module
 from agent.on_demand.messages import Definition, State
+from agent.on_demand.program import MAX_LOG, trim_logs
 from agent.on_demand.service import OnDemandService
 from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckType
@@ -258,3 +259,16 @@ async def test_the_ports_survive_a_new_definition_and_close_with_the_service(sta
     listener = next(iter(stage.service._listeners.values()))
     await stage.service.close()
     assert listener.fileno() == -1
+
+
+async def test_the_output_of_a_running_program_is_trimmed(stage):
+    gate = stage.folder / "gate"
+    script = f"seq 400000; touch {stage.up}; until test -e {gate}; do sleep 0.01; done; echo later"
+    await stage.define(start=("sh", "-c", script))
+    await stage.call()
+    trim_logs(stage.folder)
+    gate.touch()
+    (log,) = stage.folder.glob("*-start.log")
+    await until_async(lambda: log.read_bytes().endswith(b"later\n"))
+    assert log.stat().st_size < MAX_LOG and log.read_bytes().endswith(b"400000\nlater\n")
+    await stage.service.program.stop()
