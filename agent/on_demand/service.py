@@ -28,6 +28,8 @@ PROBE_TIME = 0.5
 FIRST_BACKOFF, LAST_BACKOFF = 5.0, 300.0
 RETRY_INTERVAL = 1.0
 """Seconds between attempts to accept connections, or to fall asleep without an agent."""
+PORT_INTERVAL = 2.0
+"""Seconds between checks whether the program of a sleeping service runs after all."""
 WARNING_INTERVAL = 10.0
 
 Publish = Callable[[Status], "asyncio.Future[bool]"]
@@ -99,7 +101,8 @@ class OnDemandService:
                 await self._fall_asleep()
             self._enter(State.ASLEEP)
             while not self._waiting:
-                await self._changes.wait()
+                if not await self._changes.wait(seconds=PORT_INTERVAL) and await self.program.is_listening():
+                    break  # Something else has started it.
             await self._wake(backoff)
 
     async def _wake(self, backoff: Backoff) -> None:

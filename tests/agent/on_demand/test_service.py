@@ -272,3 +272,11 @@ async def test_the_output_of_a_running_program_is_trimmed(stage):
     await until_async(lambda: log.read_bytes().endswith(b"later\n"))
     assert log.stat().st_size < MAX_LOG and log.read_bytes().endswith(b"400000\nlater\n")
     await stage.service.program.stop()
+
+
+async def test_a_program_that_is_started_by_hand_is_noticed_and_stopped_when_idle(stage, monkeypatch):
+    monkeypatch.setattr(module, "PORT_INTERVAL", 0.01)
+    await stage.define(start=("false",), idle_after=0.01)
+    stage.up.touch()
+    await until_async(lambda: stage.count(State.ASLEEP) == 2)
+    assert stage.count(State.AWAKE) == 1 and not stage.up.exists()
