@@ -71,7 +71,7 @@ def _invalid(text: str) -> DurationError:
 
 def add_duration_hint(problem: str) -> str:
     """Append the duration syntax to an error about a duration, as Go's message does not explain it."""
-    return f"{problem}; {_HINT}" if ' duration "' in problem else problem
+    return f"{problem}; {_HINT}" if ' duration "' in problem and _HINT not in problem else problem
 
 
 def _fraction_nanoseconds(unit: int, fraction: str) -> int:

@@ -9,6 +9,7 @@ from agent.config.definitions.services import DefinitionError, expand
 from agent.config.load import read_files, read_services
 from agent.config.settings import ConfigError
 from agent.config.validation import check_config, parse_definitions
+from model.go.durations import _HINT
 
 MESH = "port = 80  connect { sidecar_service {} }"
 
@@ -47,6 +48,7 @@ def test_the_service_and_its_sidecar_name_the_wake_timeout_in_any_spelling(tmp_p
         ('start = ["a"]  stop = []', "on_demand.stop names no program"),
         ('unit = "r"  idle_after = 5', 'on_demand.idle_after must be a duration, such as "5m"'),
         ('unit = "r"  idle_after = "5"', "on_demand.idle_after: time: missing unit"),
+        ('unit = "r"  idle_timeout = "5s"', "did you mean idle_after"),
         ('unit = "r"  idle_after = "0s"', "on_demand.idle_after must be positive"),
         ('unit = "r"  wake_timeout = "2h"', "on_demand.wake_timeout must be at most 3600s"),
         ('unit = "r"  idle = "2h"', "invalid config key service.on_demand.idle"),
@@ -70,3 +72,9 @@ def test_commands_need_the_permission_of_scripts_and_the_agents_own_files(tmp_pa
         read(tmp_path, 'on_demand { unit = "r" }', settings="")
     with pytest.raises(ConfigError, match="must be in the agent's own files"):
         read_services([("file", str(tmp_path / "report.hcl"))], "")
+
+
+def test_the_syntax_of_durations_is_explained_once(tmp_path):
+    with pytest.raises(ConfigError) as raised:
+        read(tmp_path, 'on_demand { unit = "r"  idle_after = "1d" }')
+    assert str(raised.value).count(_HINT) == 1
