@@ -9,7 +9,7 @@ import io
 import os
 import select
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import BinaryIO
 
@@ -39,11 +39,12 @@ def send(
     socket_path: str = "",
     source: BinaryIO | None = None,
     redirects: int = 0,
+    on_send: Callable[[], None] = lambda: None,
 ) -> Iterator[Response]:
     """Send a request, following up to `redirects` redirects; fails after `timeout` seconds without data.
 
     With `socket_path` it connects to that socket, regardless of the URL's host. The rest of the file `source` is
-    appended to the body. Raises ExchangeError when there is no response.
+    appended to the body. `on_send` is called before the first byte is sent. Raises ExchangeError without a response.
     """
     if source is not None:
         request = request._replace(extra_bytes=os.fstat(source.fileno()).st_size - source.tell())
@@ -53,6 +54,7 @@ def send(
         connection = _dial_socket(socket_path, timeout) if socket_path else _dial(route, timeout, tls)
         try:
             reader = ResponseReader(request.method)
+            on_send()
             _send_request(connection, _read_blocks(route.head + request.body, source), reader)
             while reader.head is None:
                 _receive(connection, reader)

@@ -10,14 +10,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from http_client.connection import Connection, connect, connect_socket
-from http_client.request import Request, Route, Tls, accepts_gzip, follow_redirect, make_route
+from http_client.request import SAFE_METHODS, Request, Route, Tls, accepts_gzip, follow_redirect, make_route
 from http_client.response import Decoder, ExchangeError, Head, ResponseReader
 
 MAX_IDLE = 16
 """Maximum idle connections to one server in a pool."""
 IDLE_TIMEOUT = 90.0
 """Seconds after which an idle connection is closed: a load balancer may have dropped it without notice."""
-_SAFE = ("GET", "HEAD")
 
 
 class Response:
@@ -136,6 +135,7 @@ async def send(
     socket_path: str = "",
     pool: ConnectionPool | None = None,
     check_peer: Callable[[str], None] | None = None,
+    on_send: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[Response]:
     """Send a request, following up to `redirects` redirects. The caller must enforce a timeout.
 
@@ -143,6 +143,7 @@ async def send(
     opened for this request only. Raises ExchangeError when there is no response.
 
     `check_peer` gets the server's IP address, or "" behind a proxy, and may raise to keep the request from being sent.
+    `on_send` is called before the first byte is sent; from then on the request may take effect.
     """
     remaining = redirects
     while True:
@@ -159,6 +160,7 @@ async def send(
         try:
             if check_peer is not None:
                 check_peer(connection.peer_address if route.proxy is None else "")
+            on_send()
             connection.write(route.head + request.body)
             while reader.head is None:
                 await _receive(connection, reader)
@@ -167,7 +169,7 @@ async def send(
                 yield Response(reader.head, reader, connection, accepts_gzip(request))
                 return
         except ExchangeError:
-            if is_new or reader.has_begun or request.method not in _SAFE:
+            if is_new or reader.has_begun or request.method not in SAFE_METHODS:
                 raise
             continue  # The server had closed the idle connection before it got this request.
         finally:

@@ -16,6 +16,8 @@ from http_client.tunnels import basic_auth, proxy_auth_headers
 if TYPE_CHECKING:
     import ssl
 
+SAFE_METHODS = ("GET", "HEAD")
+"""The methods that may be repeated. A PUT of Consul's API may create a token or a session each time."""
 USER_AGENT = "lictor"
 _PORTS = {"http": 80, "https": 443}
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z\-]+")

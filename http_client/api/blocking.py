@@ -109,10 +109,18 @@ class ApiClient:
     ) -> Iterator[Response]:
         """Yield the response, with any status, before its body is read.
 
-        A body that is a file is sent from its position to its end, and only to the first agent.
+        A body that is a file is sent from its position to its end, and only to the first agent. A write that one agent
+        may have received is not sent to another.
         """
         from http_client.blocking import send
+        from http_client.request import SAFE_METHODS
         from http_client.response import ExchangeError
+
+        may_repeat = True
+
+        def on_send() -> None:
+            nonlocal may_repeat
+            may_repeat = may_repeat and method in SAFE_METHODS
 
         config, failure = self.config, ApiError("no servers found")
         data, source = (body or b"", None) if isinstance(body, bytes | None) else (b"", body)
@@ -120,7 +128,7 @@ class ApiClient:
             request, may_repeat = config.compose_request(address, method, path, params, data), source is None
             tls = config.load_tls() if address.scheme == "https" else None
             try:
-                with send(request, self._timeout, tls, address.socket_path, source) as response:
+                with send(request, self._timeout, tls, address.socket_path, source, on_send=on_send) as response:
                     may_repeat = False
                     if reason := response.head.get(REASON_HEADER):
                         refusal = status_error(response.status, response.read())

@@ -8,6 +8,7 @@ import msgspec
 
 from http_client.api.protocol import Address, ApiConfig, ApiError, ApiResponse, Params, blocking_params
 from http_client.client import ConnectionPool, send
+from http_client.request import SAFE_METHODS
 from http_client.response import ExchangeError
 
 T = TypeVar("T")
@@ -75,21 +76,31 @@ class AsyncApiClient:
     async def _send(
         self, method: str, path: str, params: Params | None, body: Any, read: Callable[[ApiResponse], T]
     ) -> T:
-        """Try each agent until `read` can decode its response."""
+        """Try each agent until `read` can decode its response, or until one may have received a write."""
         data = b"" if body is None else msgspec.json.encode(body)
         failure = ApiError("no server addresses are configured")
+        may_repeat = True
+
+        def on_send() -> None:
+            nonlocal may_repeat
+            may_repeat = method in SAFE_METHODS
+
         for address in self._config.agents:
             request = self._config.compose_request(address, method, path, params, data)
             try:
                 async with (
                     asyncio.timeout(self._timeout),
-                    send(request, self._tls, socket_path=address.socket_path, pool=self._pool) as response,
+                    send(
+                        request, self._tls, socket_path=address.socket_path, pool=self._pool, on_send=on_send
+                    ) as response,
                 ):
                     content = await response.read(self._max_bytes)
                 return read(ApiResponse(response.status, content, response.head))
             except (ExchangeError, TimeoutError, msgspec.DecodeError) as error:
                 failure = UnreachableError(address, str(error) or "timeout")
                 self._config.agents.mark_failed(address)
+                if not may_repeat:
+                    break
         raise failure
 
 

@@ -11,6 +11,7 @@ import pytest
 from http_client.api.blocking import ApiClient
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, ApiError, parse_address
+from tests.support.process import free_ports
 
 SILENCE = b""
 LEADER = b'HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n"a"'
@@ -25,17 +26,20 @@ class FakeAgents:
         self._is_blocking = is_blocking
         self.asked: list[int] = []
 
-    async def start(self, *responses: bytes) -> Callable[[], Awaitable[Any]]:
-        """Return a function that sends a request with one client of all agents."""
+    async def start(self, *responses: bytes | None, method: str = "GET") -> Callable[[], Awaitable[Any]]:
+        """Return a function that sends a request with one client of all agents; those with None are down."""
         addresses = []
         for number, response in enumerate(responses):
+            if response is None:
+                addresses.append(parse_address(f"127.0.0.1:{free_ports(1)[0]}"))
+                continue
             server = await asyncio.start_server(partial(self._serve, number, response), "127.0.0.1", 0)
             await self._stack.enter_async_context(server)
             addresses.append(parse_address(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"))
         config = ApiConfig(Agents(addresses))
         if self._is_blocking:
-            return partial(asyncio.to_thread, ApiClient(config, 60).get, "/v1/status/leader")
-        return partial(AsyncApiClient(config, keep_alive=False).get, "/v1/status/leader")
+            return partial(asyncio.to_thread, ApiClient(config, 60).call, method, "/v1/status/leader")
+        return partial(AsyncApiClient(config, keep_alive=False).call, method, "/v1/status/leader")
 
     async def _serve(
         self, number: int, response: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -70,3 +74,12 @@ async def test_the_error_has_no_status_if_no_agent_responds(agents: FakeAgents) 
     with pytest.raises(ApiError, match="EOF") as raised:
         await get()
     assert (raised.value.status, agents.asked) == (0, [0, 1])
+
+
+@pytest.mark.parametrize("response", [SILENCE, LEADER[:-1], LEADER[:-1] + b"?"])
+async def test_a_write_goes_to_another_agent_only_if_it_was_not_sent(agents: FakeAgents, response: bytes) -> None:
+    put = await agents.start(None, response, LEADER, method="PUT")
+    with pytest.raises(ApiError):
+        await put()
+    assert agents.asked == [1]
+    assert (await put(), agents.asked) == ("a", [1, 2])
