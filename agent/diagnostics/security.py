@@ -1,11 +1,13 @@
 """Diagnoses an agent's security: ACLs and its own tokens, TLS and its certificates, gossip encryption. Pure."""
 
 import enum
+import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from agent.diagnostics.findings import Finding, Result
 from agent.diagnostics.membership import KEY_PROCEDURE
+from model.go.durations import SECOND, format_duration
 
 DAY = 86400.0
 RENEW_BEFORE = 30 * DAY
@@ -48,13 +50,14 @@ class TlsFacts(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """A certificate: its file or purpose, and its expiry (Unix time). An unreadable one has a `problem`."""
+    """A certificate: its file or purpose, and its validity (Unix times). An unreadable one has a `problem`."""
 
     name: str
     not_after: float
     problem: str = ""
     advice: str = "Replace the file, then `lictor reload`. `lictor tls cert create` creates one."
     renew_before: float = RENEW_BEFORE
+    not_before: float = 0.0
 
 
 class SecurityFacts(NamedTuple):
@@ -178,9 +181,15 @@ def diagnose_tls(facts: SecurityFacts, is_server: bool) -> Iterator[Finding]:
 def diagnose_certificates(certificates: Sequence[Certificate], now: float) -> Iterator[Finding]:
     """Return a finding for each certificate that needs attention, or else one for all."""
     problems = []
-    for name, not_after, problem, advice, renew_before in certificates:
+    for name, not_after, problem, advice, renew_before, not_before in certificates:
         if problem:
             problems.append(Finding(Result.FAULT, "certificates", f"{name}: {problem}", advice))
+        elif now < not_before:
+            text = (
+                f"{name} is not yet valid, for another {format_duration(math.ceil(not_before - now) * SECOND)}: "
+                "this host's clock is behind, or the issuer's was ahead"
+            )
+            problems.append(Finding(Result.FAULT, "certificates", text, f"Check the clock first. {advice}"))
         elif not_after < now:
             problems.append(Finding(Result.FAULT, "certificates", f"{name} has expired", advice))
         elif not_after - now < renew_before:

@@ -13,6 +13,7 @@ from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, issue_cer
 from mesh.identity.certificates import CertificateError, load_certificate, to_pem
 from model.durable_files import write_atomically
 from model.go.errors import go_text
+from model.go.time import GoTime
 
 log = logging.getLogger("lictor.agent")
 
@@ -42,6 +43,11 @@ def issue_server_certificate(config: Config, now: float) -> CertificateAndKey:
     authority = read_authority(config)
     spec = CertificateSpec("server", config.datacenter, config.domain.rstrip("."), config.node_name, days=VALID_DAYS)
     begin = load_certificate(authority.certificate).not_valid_before_utc.timestamp()
+    if now < begin:
+        raise ConfigError(
+            f"tls.internal_rpc.ca_file: the CA is not valid before {GoTime.from_unix(begin).rfc3339()}: this host's "
+            "clock is behind, or the clock was ahead when the CA was created"
+        )
     try:
         return issue_certificate(authority, spec, min(now, max(now - CLOCK_SKEW, begin + 60)))
     except CertificateError as error:

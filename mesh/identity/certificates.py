@@ -22,6 +22,8 @@ MAX_PEM = 1 << 20
 MAX_REQUEST = 64 << 10
 RSA_BITS = range(2048, 8193)
 """Accepted RSA key sizes in a request: smaller keys are weak, and larger ones slow down every peer."""
+CA_BACKDATING = 2 * 24 * 3600
+"""Seconds by which a CA's certificate is backdated: unlike a leaf, it is not replaced once a wrong clock is set."""
 _CURVES: dict[int, ec.EllipticCurve] = {
     224: ec.SECP224R1(),
     256: ec.SECP256R1(),
@@ -156,7 +158,7 @@ def create_root(
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(serial)
-        .not_valid_before(_to_datetime(now))
+        .not_valid_before(_to_datetime(now - CA_BACKDATING))
         .not_valid_after(_to_datetime(now + ttl))
         .add_extension(_CA_USAGE, critical=True)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
@@ -179,7 +181,7 @@ def cross_sign(
         .issuer_name(old_root.subject)
         .public_key(new_root.public_key())
         .serial_number(serial)
-        .not_valid_before(_to_datetime(now))
+        .not_valid_before(_to_datetime(now - CA_BACKDATING))
         .not_valid_after(_to_datetime(now + ttl))
     )
     for extension in new_root.extensions:
@@ -203,6 +205,8 @@ def create_intermediate(
     Times are in seconds. Only the key of the validated request is used.
     """
     trust_domain = authority.trust_domain
+    lifetime = min(ttl, root.not_valid_after_utc.timestamp() - now)
+    backdating = max(60, min(CA_BACKDATING, lifetime / 10))  # It is renewed halfway through its validity.
     identifier = key_identifier(request)
     name = f"sec-{identifier.hex()[:7]}.consul.ca.{trust_domain.partition('.')[0][:8]}.consul"
     return (
@@ -211,7 +215,7 @@ def create_intermediate(
         .issuer_name(root.subject)
         .public_key(request.public_key())
         .serial_number(serial)
-        .not_valid_before(_to_datetime(now - 60))
+        .not_valid_before(_to_datetime(now - backdating))
         .not_valid_after(min(_to_datetime(now + ttl), root.not_valid_after_utc))
         .add_extension(_CA_USAGE, critical=True)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)

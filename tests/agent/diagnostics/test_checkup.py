@@ -77,6 +77,7 @@ def test_what_needs_a_leader_is_not_reported_as_fine_without_one() -> None:
         ({"dns_error": "no such host", "dns_port": -1}, "warning", "cannot resolve .consul names", "ports.dns"),
         ({"free_disk": 100 << 20}, "fault", "100 MB free in /data", "Free some space"),
         ({"free_disk": 1 << 30}, "warning", "1.0 GB free in /data", "Free some space"),
+        ({"certificates": [Certificate("a.pem", 2e9, not_before=1e9 + 60)]}, "fault", "not yet valid", "clock"),
         ({"certificates": [Certificate("a.pem", 1e9 - 1)]}, "fault", "a.pem has expired", "lictor reload"),
         (
             {"certificates": [Certificate("a.pem", 1e9 + 3 * DAY)]},

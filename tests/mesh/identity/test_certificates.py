@@ -15,9 +15,10 @@ from mesh.identity import certificates
 from mesh.identity.allowed_names import Gateway, allowed_names, find_gateway, requested_names
 from mesh.identity.certificates import CertificateError
 from mesh.lookup import bind_lookup
-from mesh.naming import AgentIdentity, ServiceIdentity
+from mesh.naming import AgentIdentity, CaIdentity, ServiceIdentity
 from model.names import EntryKey
 from model.structs.config_entries import IngressGatewayConfigEntry, IngressListener, IngressService
+from server.certificate_authority.roots import is_renewal_due
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 AGENT = AgentIdentity(DOMAIN, "dc1", "c")
@@ -150,3 +151,14 @@ def test_keys_are_of_a_kind_and_size_that_can_be_used() -> None:
             certificates.load_request(requested(AGENT.uri, key=key))
     with pytest.raises(CertificateError, match="larger than"):
         certificates.load_request(requested(AGENT.uri) + " " * 70_000)
+
+
+def test_authorities_that_were_created_in_any_wrong_time_zone_are_valid() -> None:
+    key, now, authority = certificates.generate_key(), 1.8e9, CaIdentity(DOMAIN)
+    ahead = now + 26 * 3600
+    root = certificates.create_root(key, DOMAIN, 1, ahead, 1e9, "test")
+    request, _ = certificates.load_request(certificates.create_request(key, authority))
+    intermediate = certificates.create_intermediate(request, root, key, authority, 2, ahead, 365 * 86400)
+    for certificate in (root, intermediate, certificates.cross_sign(root, root, key, 3, ahead, 3600)):
+        assert certificate.not_valid_before_utc.timestamp() < now
+    assert not is_renewal_due(certificates.create_intermediate(request, root, key, authority, 4, now, 3 * 3600), now)

@@ -26,7 +26,12 @@ from agent.diagnostics.snapshot_agents import (
     SnapshotAgent,
     read_snapshot_agents,
 )
-from agent.http.api.ui.checkup_security import check_token, collect_security, read_certificates
+from agent.http.api.ui.checkup_security import (
+    check_token,
+    collect_security,
+    find_invalid_authorities,
+    read_certificates,
+)
 from agent.http.context import AgentContext
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import ApiRequest, route
@@ -191,7 +196,7 @@ async def collect_facts(
         data_dir=config.data_dir,
         free_disk=free_disk,
         disk_problem=disk_problem,
-        certificates=certificates,
+        certificates=certificates + (await find_invalid_authorities(agent) if unavailability == "" else []),
         idle_sidecars=[service for proxy, service in sidecars.items() if agent.proxies.reads_http(proxy) is None],
         sidecars=len(sidecars),
         sidecar_problems=_find_sidecar_problems(agent, sidecars),

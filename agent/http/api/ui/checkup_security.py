@@ -3,6 +3,7 @@
 import asyncio
 import glob
 import ipaddress
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,13 +13,16 @@ from agent.config.settings import Config
 from agent.diagnostics.security import AGENT_USER_DROP_INS, AclFacts, Certificate, SecurityFacts, TlsFacts, TokenState
 from agent.http.context import AgentContext
 from agent.security.tls_contexts import is_certificate_valid_for
+from mesh.identity.certificates import load_certificate
 from model.acl.authorizer import Authorizer
 from model.errors import ACLNotFound, RpcError
 from model.go.errors import format_address, go_text
+from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.security import TlsRules
 
 TOKEN_TIMEOUT = 4.0
-"""Timeout for resolving a token, in seconds."""
+"""Timeout for resolving a token or reading the roots, in seconds."""
+_NEW_ROOT = "Replace the root: give `lictor connect ca set-config` a new PrivateKey."
 _NEW_CA = "Add a new CA to this file on all agents (`lictor tls ca create`), then replace their certificates."
 
 
@@ -109,10 +113,35 @@ def read_certificates(config: Config, rules: TlsRules) -> list[Certificate]:
 def _read_certificate(path: str, is_ca: bool = False) -> Certificate:
     """Read the first certificate of a chain, or the CA that lasts longest: a file has several during a rotation."""
     try:
-        expiries = [item.not_valid_after_utc for item in x509.load_pem_x509_certificates(Path(path).read_bytes())]
+        chain = x509.load_pem_x509_certificates(Path(path).read_bytes())
     except (OSError, ValueError) as error:
         problem = go_text(error) if isinstance(error, OSError) else "it is not a certificate"
         return Certificate(path, 0.0, problem, "Restore the file: the agent cannot reload or restart without it.")
     if is_ca:
-        return Certificate(path, max(expiries).timestamp(), advice=_NEW_CA)
-    return Certificate(path, expiries[0].timestamp())
+        return _describe(path, max(chain, key=lambda item: item.not_valid_after_utc))._replace(advice=_NEW_CA)
+    return _describe(path, chain[0])
+
+
+def _describe(name: str, certificate: x509.Certificate) -> Certificate:
+    begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
+    return Certificate(name, end, not_before=begin)
+
+
+async def find_invalid_authorities(agent: AgentContext) -> list[Certificate]:
+    """Return the certificates of the mesh's active CA that are not valid now; none if no server responds."""
+    try:
+        async with asyncio.timeout(TOKEN_TIMEOUT):
+            args = DCSpecificRequest(datacenter=agent.config.datacenter, allow_stale=True)
+            roots = (await agent.delegate.call("ConnectCA.Roots", args)).roots or ()
+    except (RpcError, TimeoutError):
+        return []
+    now, invalid = time.time(), []
+    for root in (root for root in roots if root.active):
+        own = _describe("the mesh's root certificate", load_certificate(root.root_cert))
+        if not own.not_before <= now <= own.not_after:
+            invalid.append(own)
+        for pem in root.intermediate_certs or ():  # Those that have expired may have been replaced.
+            intermediate = _describe("an intermediate certificate of the mesh", load_certificate(pem))
+            if now < intermediate.not_before:
+                invalid.append(intermediate)
+    return [item._replace(advice=_NEW_ROOT) for item in invalid]
