@@ -1,7 +1,6 @@
 """The Pods of the mesh as policies see them: their labels, accounts and services."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import NamedTuple
 
@@ -13,6 +12,7 @@ from kubernetes_controller.pods.annotations import PREFIX, Defaults, parse_annot
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
 from mesh.naming import service_label
+from model.wildcards import matches_wildcards
 
 
 class PodTemplates:
@@ -150,7 +150,7 @@ class Workloads:
             match = ACCOUNT_PATTERN.fullmatch(pattern)
             for namespace in [match[1]] if match else self._accounts:
                 for service, accounts in self._accounts.get(namespace, {}).items():
-                    if found := {x for x in (service, *accounts) if fnmatchcase(f"/ns/{namespace}/sa/{x}", pattern)}:
+                    if found := {x for x in (service, *accounts) if _matches_account(pattern, namespace, x)}:
                         matching.setdefault((namespace, service), set()).update(found)
             is_named = match and match[2] != "*" and not match[2].startswith(GATEWAY_PREFIX)
             if match and is_named and self._may_lack_accounts(match[1]) and not self._owner_of(match[2], match[1]):
@@ -164,7 +164,7 @@ class Workloads:
         for gateway in self.gateways:
             own = gateway.service.split(".")[1]
             is_istios, is_own = (
-                any(fnmatchcase(f"/ns/{namespace}/sa/{account}", pattern) for pattern in patterns)
+                any(_matches_account(pattern, namespace, account) for pattern in patterns)
                 for namespace, account in (gateway.identity, (own, gateway.service))
             )
             # Istio's ingress gateway belongs to no application's namespace, and no such namespace may pass for it.
@@ -172,3 +172,7 @@ class Workloads:
             possible |= {gateway.service} if is_istios or is_own else set()
             certain |= {gateway.service} if is_own or (is_istios and own in INGRESS_NAMESPACES) else set()
         return Callers(sorted(certain), sorted(possible), self._has_accounts)
+
+
+def _matches_account(pattern: str, namespace: str, account: str) -> bool:
+    return matches_wildcards(pattern.split("*"), f"/ns/{namespace}/sa/{account}")
