@@ -1,8 +1,8 @@
 """Decides about a call without Envoy, from as much as is known about it."""
 
 import ipaddress
-import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from mesh.computed_headers import parse_pattern
@@ -10,12 +10,13 @@ from mesh.intentions import PLAIN_CALLERS, WILDCARD, IntentionLike
 from mesh.policies import conditions as keys
 from mesh.policies.decision import NO_ALLOWANCE, Evaluator, IntentionResult, PolicyResult, evaluate, find_denials
 from mesh.policies.formulas import UNKNOWN, Formula, any_of
-from mesh.policies.identities import matches, matches_peer, name_patterns
+from mesh.policies.identities import matches, matches_name, matches_peer, name_patterns
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
 from mesh.policies.selection import Policies, default_action, select, workload_of
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE
 from mesh.snapshot.requests import Condition, Policy
 from model.budget import charge
+from model.go.regexp import RegexpError, compile_regexp
 from model.namespaces import spelled
 from model.structs.catalog import NodeService, ServiceRef
 
@@ -39,7 +40,7 @@ class Call(NamedTuple):
 
     def matches(self, condition: Condition, values: Sequence[str]) -> Formula:
         """Return whether the attribute of a condition matches one of some values."""
-        charge(3 * len(values))
+        charge(3 * len(values) + sum(map(len, values)) / 20)
         attribute = condition.attribute
         if attribute in keys.IDENTITY_KEYS:
             return any_of(self._matches_identity(attribute, value) for value in values)
@@ -60,13 +61,14 @@ class Call(NamedTuple):
             return UNKNOWN if source is None else False
         if self.peer_domain:
             return matches_peer(attribute, value, self.peer_domain)
-        if (patterns := name_patterns(attribute, value)) is None:
-            return False
+        is_match = partial(matches_name, attribute, value)
         if attribute in (keys.SERVICE, keys.TRUST_DOMAIN) or value == WILDCARD or self.account == "":
-            return patterns.match(spelled(source.namespace), source.name)
+            return is_match(spelled(source.namespace), source.name)
         if attribute == keys.SERVICE_WITHOUT_ACCOUNT:
-            return UNKNOWN if self.account is None and patterns.match(spelled(source.namespace), source.name) else False
-        return UNKNOWN if self.account is None else patterns.match(*self.account.split("/", 1))
+            return UNKNOWN if self.account is None and is_match(spelled(source.namespace), source.name) else False
+        if self.account is None:
+            return False if name_patterns(attribute, value) is None else UNKNOWN
+        return is_match(*self.account.split("/", 1))
 
 
 def call_from(source: ServiceRef, instance: NodeService) -> Call:
@@ -85,7 +87,10 @@ def _matches_text(attribute: str, value: str, actual: str) -> Formula:
     if attribute in (keys.PATH_REGEX, keys.HEADER_REGEX):
         return UNKNOWN  # Python's engine may take exponential time.
     if attribute == keys.PATH and keys.is_template(value):
-        return re.fullmatch(keys.template_expression(value), actual) is not None
+        try:
+            return compile_regexp(f"^{keys.template_expression(value)}$").matches(actual)
+        except RegexpError:  # It is too long.
+            return UNKNOWN
     if attribute == keys.HOST:
         value, actual = value.lower(), actual.lower()
     return (attribute, value) == (keys.HEADER, WILDCARD) or matches(parse_pattern(value), actual)

@@ -10,36 +10,44 @@ from typing import NamedTuple
 from mesh.computed_headers import Pattern, parse_pattern
 from mesh.naming import ACCOUNT_DOMAIN
 from mesh.policies import conditions as keys
+from model.wildcards import matches_wildcards
 
 _ANY = Pattern("any", "")
+_Glob = list[str] | None
+"""The literals between wildcards, which match no slash; None for any name."""
 
 
 class NamePatterns(NamedTuple):
-    """Regular expressions for a namespace, and for a name in it."""
+    """Envoy's regular expressions for a namespace, and for a name in it."""
 
     namespace: str
     name: str
 
-    def match(self, namespace: str, name: str) -> bool:
-        """Return whether both match."""
-        return bool(re.fullmatch(self.namespace, namespace) and re.fullmatch(self.name, name))
-
 
 def name_patterns(attribute: str, value: str) -> NamePatterns | None:
     """Return the local accounts that a value matches, or the services for their keys; None if there are none."""
+    globs = _name_globs(attribute, value)
+    return None if globs is None else NamePatterns(*map(_expression, globs))
+
+
+def matches_name(attribute: str, value: str, namespace: str, name: str) -> bool:
+    """Return whether an account or a service is among the `name_patterns` of a value."""
+    globs = _name_globs(attribute, value)
+    return globs is not None and all(map(_matches_glob, globs, (namespace, name)))
+
+
+def _name_globs(attribute: str, value: str) -> tuple[_Glob, _Glob] | None:
     if attribute == keys.NAMESPACE:  # Here alone, Istio accepts an asterisk anywhere.
-        parts = map(re.escape, re.sub(r"\*+", "*", value).split("*"))
-        return None if "/" in value else NamePatterns("[^/]*".join(parts), _expression(_ANY))
+        return None if "/" in value else (re.split(r"\*+", value), None)
     if attribute == keys.TRUST_DOMAIN:
-        is_local = matches(parse_pattern(value), ACCOUNT_DOMAIN)
-        return NamePatterns(_expression(_ANY), _expression(_ANY)) if is_local else None
+        return (None, None) if matches(parse_pattern(value), ACCOUNT_DOMAIN) else None
     if attribute == keys.PRINCIPAL:
-        return _principal_patterns(parse_pattern(value))
+        return _principal_globs(parse_pattern(value))
     namespace, _, name = value.partition("/")
-    return NamePatterns(_expression(parse_pattern(namespace)), _expression(parse_pattern(name)))
+    return _glob(parse_pattern(namespace)), _glob(parse_pattern(name))
 
 
-def _principal_patterns(pattern: Pattern) -> NamePatterns | None:
+def _principal_globs(pattern: Pattern) -> tuple[_Glob, _Glob] | None:
     literals = (ACCOUNT_DOMAIN, "ns", None, "sa", None)
     segments = [Pattern("exact", text) for text in pattern.text.split("/")]
     rest = [_ANY] * (len(literals) - len(segments))
@@ -53,12 +61,22 @@ def _principal_patterns(pattern: Pattern) -> NamePatterns | None:
         return None
     if not all(text is None or matches(segment, text) for segment, text in zip(segments, literals, strict=True)):
         return None
-    return NamePatterns(_expression(segments[2]), _expression(segments[4]))
+    return _glob(segments[2]), _glob(segments[4])
 
 
-def _expression(pattern: Pattern) -> str:
-    forms = {"exact": "{}", "prefix": "{}[^/]*", "suffix": "[^/]*{}", "any": "[^/]+"}
-    return forms[pattern.kind].format(re.escape(pattern.text))
+def _glob(pattern: Pattern) -> _Glob:
+    text = pattern.text
+    return {"exact": [text], "prefix": [text, ""], "suffix": ["", text], "any": None}[pattern.kind]
+
+
+def _expression(glob: _Glob) -> str:
+    return "[^/]+" if glob is None else "[^/]*".join(map(re.escape, glob))
+
+
+def _matches_glob(glob: _Glob, text: str) -> bool:
+    if glob is None:
+        return bool(text) and "/" not in text
+    return matches_wildcards(glob, text) and text.count("/") == "".join(glob).count("/")
 
 
 def matches_peer(attribute: str, value: str, trust_domain: str) -> bool:

@@ -32,6 +32,7 @@ _IDENTIFIER = re.compile(r"[^\W\d][\w.\-]*")
 _NUMBER = re.compile(r"-?(?:0x[0-9a-f]+|(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:e[+-]?[0-9]+)?)", re.IGNORECASE | re.ASCII)
 _NUMBER_END = re.compile(r"[\w.]")
 _HEREDOC = re.compile(r"<<(-?)(\w+)\n")
+_HEREDOC_END = re.compile(r"^([ \t]*)(\w+)$", re.MULTILINE)
 _PLAIN_CHARACTERS = re.compile(r'[^"\\\n$\x00]+')
 _ESCAPE = re.compile(r"\\(?:([abfnrtv\\\"])|([0-7]{3})|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8}))")
 _SIMPLE_ESCAPES = {
@@ -228,7 +229,7 @@ def _parse_heredoc(text: str, start: int, opening: re.Match[str]) -> tuple[str, 
     After `<<-`, the marker's indentation is removed if all lines have it.
     """
     indented, mark = opening.groups()
-    closing = re.compile(rf"^([ \t]*){mark}$", re.MULTILINE).search(text, opening.end())
+    closing = next((line for line in _HEREDOC_END.finditer(text, opening.end()) if line[2] == mark), None)
     if not closing:
         _fail(text, start, f"the heredoc is not closed: no line with {mark} alone")
     body, indentation = text[opening.end() : closing.start()], closing.group(1)

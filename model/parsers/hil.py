@@ -8,7 +8,7 @@ HIL's arithmetic and conditions are not supported: Consul's templates do not nee
 import re
 from typing import NamedTuple
 
-_EXPRESSION = re.compile(r"\s*([A-Za-z_][\w.-]*)\s*(?:(\()\s*(-?\d{1,18})?\s*\))?\s*", re.ASCII)
+_EXPRESSION = re.compile(r"\s*([A-Za-z_][\w.-]*)\s*+(?:(\()\s*+(-?\d{1,18})?\s*\))?\s*", re.ASCII)
 
 
 class HilError(ValueError):
