@@ -20,6 +20,7 @@ from mesh.entries.plan import Change, format_entry
 from model.acl.authorizer import Access
 from model.compat.log_formats import LogFormat
 from model.errors import InvalidNamespace, PermissionDenied, RpcError
+from model.kinds import EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, NAMESPACES_IN_JSON
 from model.store.watches import Watch
@@ -33,7 +34,8 @@ from model.structs.config_rpc import (
     IndexedConfigDocuments,
 )
 from server.compat.older_servers import require_current_servers
-from server.endpoints.mesh.config_entries import check_overrides
+from server.endpoints.mesh.config_entries import apply, check_overrides
+from server.endpoints.mesh.entry_changes import check_audit
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_entry, require_read
 from server.endpoints.mesh.stored_documents import (
     MAX_ATTEMPTS,
@@ -92,7 +94,8 @@ async def _apply_documents(
             _check_rights(context.fsm.store, authz, submitted, outcome)
             idle = await find_idle_policies(context.fsm.store, submitted.submission, outcome)
             outcome = outcome._replace(problems=[*outcome.problems, *idle])
-            problems = [*outcome.problems, *await _find_invalid_overrides(outcome)]
+            explicit = _find_explicit_entries(submitted, outcome)
+            problems = [*outcome.problems, *await _find_invalid_entries(context, outcome, explicit)]
             if _is_refused(submitted, problems):
                 return await _reply(submitted, None, problems)
             if submitted.body.dry_run:
@@ -104,7 +107,7 @@ async def _apply_documents(
             if outcome.is_handover:
                 require_current_servers(context, "workload policies in place of intentions", LogFormat.RELEASE_0_7)
             try:
-                write_change = partial(_write_entry, context, args.token)
+                write_change = partial(_write_entry, context, args.token, explicit)
                 rejections = await write_outcome(context, write_change, submitted.submission, outcome, rows, written)
             except ConcurrentChange:
                 continue
@@ -225,8 +228,23 @@ def _has_newer_denials(entry: Any) -> bool:
     )
 
 
-async def _find_invalid_overrides(outcome: Outcome) -> list[SubmissionProblem]:
-    """Return the problems that only Envoy's own fields reveal.
+def _find_explicit_entries(submitted: ParsedSubmission, outcome: Outcome) -> set[EntryKey]:
+    """Return the entries in which a submission can put intentions into audit mode.
+
+    In others, a manual one only returns when a policy's rule for its caller is removed, which must not be refused.
+    """
+    return set(submitted.submission.entries) | {
+        change.key
+        for change in outcome.changes
+        if (record := outcome.records.get(change.key))
+        and any(
+            reference.kind in ("ServiceIntentions", EntryKind.SERVICE_INTENTIONS) for _, reference in record.documents
+        )
+    }
+
+
+async def _find_invalid_entries(context: Context, outcome: Outcome, explicit: set[EntryKey]) -> list[SubmissionProblem]:
+    """Return the problems that only Envoy's own fields reveal, and those of audit mode.
 
     Such entries would be stored, and then rejected repeatedly.
     """
@@ -235,23 +253,22 @@ async def _find_invalid_overrides(outcome: Outcome) -> list[SubmissionProblem]:
         if change.key in outcome.concerned and change.after is not None:
             try:
                 await check_overrides(change.after)
+                if change.key in explicit:
+                    await check_audit(context, change.after)
             except RpcError as error:
                 problems += explain_refusal(outcome, change.key, error)
     return problems
 
 
-async def _write_entry(context: Context, token: str, change: Change) -> bool:
+async def _write_entry(context: Context, token: str, explicit: set[EntryKey], change: Change) -> bool:
     """Write or delete an entry through the ordinary endpoint; False when it was changed concurrently."""
     index = change.before.modify_index if change.before is not None else 0
     if change.after is None:
         request = ConfigEntryRequest(op="delete-cas", entry=change.before, token=token, namespace=DEFAULT_NAMESPACE)
         return bool((await WRITES["ConfigEntry.Delete"](context, request)).deleted)
     entry = msgspec.structs.replace(change.after, modify_index=index)
-    return bool(
-        await WRITES["ConfigEntry.Apply"](
-            context, ConfigEntryRequest(op="upsert-cas", entry=entry, token=token, namespace=DEFAULT_NAMESPACE)
-        )
-    )
+    request = ConfigEntryRequest(op="upsert-cas", entry=entry, token=token, namespace=DEFAULT_NAMESPACE)
+    return await apply(context, request, checks_audit=change.key in explicit)
 
 
 async def _reply(

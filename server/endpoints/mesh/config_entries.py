@@ -52,7 +52,7 @@ from server.state.config_entries import EVERY_DESTINATION, entry_key, entry_name
 
 
 @write("ConfigEntry.Apply")
-async def apply(context: Context, args: ConfigEntryRequest) -> bool:
+async def apply(context: Context, args: ConfigEntryRequest, checks_audit: bool = True) -> bool:
     """Write an entry; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
@@ -69,7 +69,7 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
         check_limit(context, args.token, entry)
     await check_overrides(entry)
     request = ConfigEntryRequest(op=args.op or "upsert", datacenter=args.datacenter or context.datacenter, entry=entry)
-    return await _write(context, authz, request)
+    return await _write(context, authz, request, checks_audit)
 
 
 def _may_be_any(kind: str, name: str) -> bool:
@@ -86,13 +86,13 @@ def _place_entry(context: Context, args: ConfigEntryRequest) -> tuple[Any, Autho
     return msgspec.structs.replace(args.entry, namespace=namespace), authz
 
 
-async def _write(context: Context, authz: Authorizer, request: ConfigEntryRequest) -> bool:
+async def _write(context: Context, authz: Authorizer, request: ConfigEntryRequest, checks_audit: bool = False) -> bool:
     """Write or delete an entry. A refusal says nothing about what the token may not read in other namespaces."""
     own = request.entry.namespace
     if own != ANY_NAMESPACE:
         context.fsm.store.namespaces.require_writable(own)
     try:
-        return await write_entry(context, request)
+        return await write_entry(context, request, checks_audit)
     except Conflict as conflict:
         others = (item for item in conflict.involved if item.namespace != own)
         if all(authz.within(item.namespace).service_read(item.name) for item in others):

@@ -16,6 +16,8 @@ import msgspec
 from mesh.entries.graph import check_change
 from mesh.intention_changes import apply_change
 from mesh.intention_changes import check_change as check_intention
+from mesh.intentions import has_audited
+from mesh.policies.audit_mode import check_audited
 from model.commands import CommandType
 from model.errors import RpcError, StaleCommand
 from model.kinds import SHARED_KINDS
@@ -58,12 +60,15 @@ class _Entries:
         return map(self._by_key.__getitem__, sorted(self._by_key))
 
 
-async def write_entry(context: Context, request: ConfigEntryRequest) -> bool:
+async def write_entry(context: Context, request: ConfigEntryRequest, checks_audit: bool = False) -> bool:
     """Write or delete an entry; returns whether it took effect, which a check-and-set may not.
 
-    Raises RpcError when the entries would contradict each other afterwards.
+    Raises RpcError when the entries would contradict each other afterwards, and with `checks_audit`
+    as `check_audit` does.
     """
-    return bool(await _validate_and_propose(context, CommandType.CONFIG_ENTRY, request, lambda _: lambda: request))
+    return bool(
+        await _validate_and_propose(context, CommandType.CONFIG_ENTRY, request, lambda _: lambda: request, checks_audit)
+    )
 
 
 async def copy_entry(context: Context, request: ConfigEntryRequest) -> bool:
@@ -84,8 +89,20 @@ async def change_intention(context: Context, request: IntentionRequest) -> None:
         return ConfigEntryRequest("upsert" if entry.sources else "delete", request.datacenter, entry)
 
     await _validate_and_propose(
-        context, CommandType.INTENTION, request, lambda entries: partial(derive, entries.changed_by(mutation))
+        context,
+        CommandType.INTENTION,
+        request,
+        lambda entries: partial(derive, entries.changed_by(mutation)),
+        checks_audit=True,
     )
+
+
+async def check_audit(context: Context, entry: Any) -> None:
+    """Raise RpcError if an entry has intentions in audit mode whose writing may change a decision."""
+    if isinstance(entry, ServiceIntentionsConfigEntry) and has_audited(entry):
+        entries, default_allow = context.fsm.store.config_entries, context.acl.settings.allows_connections
+        policies = entries.policies_in(entry.namespace, None)
+        await asyncio.to_thread(check_audited, entry, entries.lookup(), policies, default_allow)
 
 
 async def _validate_and_propose(
@@ -93,6 +110,7 @@ async def _validate_and_propose(
     command: CommandType,
     request: ConfigEntryRequest | IntentionRequest,
     prepare: Callable[[ConfigEntries], Derivation] | None,
+    checks_audit: bool = False,
 ) -> Any:
     """Propose a request, after the validation of the change that it amounts to; without `prepare`, at once."""
     async with context.entry_edits:
@@ -101,9 +119,11 @@ async def _validate_and_propose(
             judged_at = context.raft.applied_index + 1
             if prepare is not None:  # In a thread, as a change of all proxies touches the chain of every service.
                 entries = _Entries(store, entry_key(request.entry) if isinstance(request, ConfigEntryRequest) else None)
-                await asyncio.to_thread(
+                entry = await asyncio.to_thread(
                     _validate, entries, prepare(store.config_entries), store.catalog.has_first_release
                 )
+                if checks_audit:
+                    await check_audit(context, entry)
             try:
                 return await propose(context, command, msgspec.structs.replace(request, judged_at=judged_at))
             except StaleCommand:
@@ -111,16 +131,17 @@ async def _validate_and_propose(
     raise RpcError("the configuration entries keep being modified concurrently; try again")
 
 
-def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) -> None:
+def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) -> Any:
+    """Return the entry that a valid change stores, if any. Raises RpcError."""
     if (change := derive()) is None:
-        return
+        return None
     key = entry_key(change.entry)
     old = entries.lookup(*key)
     if change.op.endswith("-cas") and change.entry.modify_index != (old.modify_index if old is not None else 0):
-        return  # It will have no effect.
+        return None  # It will have no effect.
     is_removal = change.op.startswith("delete")
     if is_removal and old is None:
-        return
+        return None
     entry = None if is_removal else change.entry
     check_change(entries.lookup, entries, key, entry, change.datacenter)
     if has_first_release and not key.namespace:
@@ -130,3 +151,4 @@ def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) ->
             )
         except RpcError as error:
             raise error.prefixed("not possible until all servers are upgraded: ") from None
+    return entry

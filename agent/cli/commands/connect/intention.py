@@ -130,7 +130,8 @@ def _write_intention(api: ApiClient, body: dict[str, Any], replace: bool) -> Non
     try:
         api.call("POST", "/v1/connect/intentions", None, body)
     except ApiError as error:
-        raise CommandError(f"Error creating intention {go_quote(description)}: {error}") from None
+        reason = f"it exists; use -replace\n{error}" if "more than once" in str(error) else error
+        raise CommandError(f"Error creating intention {go_quote(description)}: {reason}") from None
     print(f"Created: {description}")
 
 

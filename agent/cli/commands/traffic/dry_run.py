@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from agent.cli.client import create_client
 from agent.cli.commands.traffic.queries import (
@@ -21,7 +21,10 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 
+T = TypeVar("T")
+
 DENIALS_EXIT_CODE = 2
+_SIDES = ("SourceNS", "SourceName", "DestinationNS", "DestinationName")
 _TIMEOUT = 60.0
 _RULE_KINDS = (EntryKind.SERVICE_INTENTIONS, EntryKind.WORKLOAD_POLICY, EntryKind.SAMENESS_GROUP)
 _DEFAULTS_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS)
@@ -29,9 +32,28 @@ _DEFAULTS_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS)
 
 
 def deny_by_default(flags: Flags) -> int:
-    """Show what a default of deny would break."""
+    """Show what a default of deny would break, in place of the intentions that allow every call too."""
     limit_arguments(flags)
-    return report_dry_run(create_client(flags), flags, {"Default": "deny"})
+    api = create_client(flags)
+    denials = [
+        {**{field: row.get(field, "") for field in _SIDES}, "Action": "deny"}
+        for row in _in_all_namespaces(api, lambda client: client.get("/v1/connect/intentions")) or ()
+        if (row["SourceName"], row["DestinationName"], row.get("Action")) == ("*", "*", "allow")
+        and (row["SourceNS"] == row["DestinationNS"] or "*" in (row["SourceNS"], row["DestinationNS"]))
+        and not any(map(row.get, ("Audit", "SourcePeer", "SourceSamenessGroup")))
+    ]
+    note = "The intention {SourceNS}/* => {DestinationNS}/* (allow) hides the default, so it is tried as a denial too."
+    print_notes([note.format_map(row) for row in denials])
+    return report_dry_run(api, flags, {"Default": "deny", **({"WriteIntentions": denials} if denials else {})})
+
+
+def _in_all_namespaces(api: ApiClient, read: Callable[[ApiClient], T]) -> T:
+    try:
+        return read(api.within("*"))
+    except ApiError as error:
+        if error.status != 400:  # The cluster has no namespaces.
+            raise
+        return read(api)
 
 
 def report_dry_run(api: ApiClient, flags: Flags, change: dict[str, Any]) -> int:
@@ -72,12 +94,7 @@ def warn_of_denials(flags: Flags, entries: Sequence[Row], plan: Callable[[ApiCli
 def _run(api: ApiClient, since: int, change: dict[str, Any]) -> tuple[list[Any], list[str], list[str]]:
     """Return the verdicts, their lines, and what the statistics do not cover."""
     observed = fetch(api, "dry-run", since, change)
-    try:
-        services = fetch(api.within("*"), "services", since)
-    except ApiError as error:
-        if error.status != 400:  # The cluster has no namespaces.
-            raise
-        services = fetch(api, "services", since)
+    services = _in_all_namespaces(api, lambda client: fetch(client, "services", since))
     gaps = observed.describe_gaps(services.rows)
     if not observed.rows:
         return [], [f"None of the calls observed in {observed.period} would be denied."], gaps

@@ -11,9 +11,9 @@ COMMANDS: dict[str, Command] = {
         "Shows which observed calls a default of deny would break",
         (FORMAT, SINCE),
         """
-Shows the observed calls that work only because calls without an intention are allowed. The exit code is 0 if there are
-none, 2 if there are some, and 1 for an error. To try another change, use -dry-run with `lictor intention create`,
-`lictor intention delete`, `lictor config write` or `lictor config apply`.
+Shows the observed calls that work only because the default, or an intention * => *, allows them. The exit code is 0 if
+there are none, 2 if there are some, and 1 for an error. To try another change, use -dry-run with
+`lictor intention create`, `lictor intention delete`, `lictor config write` or `lictor config apply`.
 
     $ lictor intention dry-run -since=12h
 """,

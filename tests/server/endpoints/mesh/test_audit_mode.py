@@ -1,12 +1,21 @@
 """Intentions in audit mode decide nothing, and are hidden from callers that would enforce them."""
 
+import contextlib
+import json
 from typing import Any
 
 import pytest
 
 from model.errors import IntentionNotFound, RpcError
 from model.parsers.config_entry_input import parse_entry
-from model.structs.intentions import IntentionMatchEntry, IntentionQueryCheck, IntentionQueryExact, IntentionQueryMatch
+from model.structs.intentions import (
+    Intention,
+    IntentionMatchEntry,
+    IntentionQueryCheck,
+    IntentionQueryExact,
+    IntentionQueryMatch,
+)
+from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
 
 KIND = "service-intentions"
@@ -62,3 +71,55 @@ async def test_they_cannot_require_tokens(server: FakeServer) -> None:
         await write(
             server, "api", {"Name": "web", "Action": "allow", "Audit": True}, JWT={"Providers": [{"Name": "x"}]}
         )
+
+
+async def submit(server: FakeServer, *documents: Any, **body: Any) -> None:
+    body["Documents"] = [{"Document": document} for document in documents]
+    reply = await server.call("ConfigEntry.ApplyDocuments", body=json.dumps(body).encode(), token=ROOT)
+    for problem in json.loads(reply.body)["Problems"]:
+        if problem["Refused"]:
+            raise RpcError(problem["Reason"])
+
+
+@pytest.mark.parametrize("route", ["entry", "name", "id", "submitted entry", "applied entry", "document"])
+async def test_no_route_replaces_the_intention_that_allows_the_calls(route: str) -> None:
+    server = await acl_server()
+
+    async def put(action: str, audit: bool, identifier: str = "") -> Any:
+        entry = {"Kind": KIND, "Name": "*", "Sources": [{"Name": "*", "Action": action, "Audit": audit}]}
+        if route == "entry":
+            return await server.call("ConfigEntry.Apply", entry=parse_entry(entry), token=ROOT)
+        if route.endswith("entry"):
+            return await submit(server, entry, **({"Source": "git"} if route == "applied entry" else {}))
+        if route == "document":
+            spec = {"destination": {"name": "*"}, "sources": [{"name": "*", "action": action, "audit": audit}]}
+            kind = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceIntentions"}
+            return await submit(server, {**kind, "metadata": {"name": "all"}, "spec": spec})
+        source = "renamed" if identifier else "*"
+        intention = Intention(id=identifier, source_name=source, destination_name="*", action=action, audit=audit)
+        op = "upsert" if route == "name" else "update" if identifier else "create"
+        return await server.call("Intention.Apply", op=op, intention=intention, token=ROOT)
+
+    identifier = await put("allow", False)
+    index = server.store.indexes.highest()
+    with pytest.raises(RpcError, match="Audit: this would replace an enforced intention"):
+        await put("deny", True, identifier)
+    assert server.store.indexes.highest() == index
+
+
+@pytest.mark.parametrize(
+    ("action", "other", "is_refused"),
+    [
+        ("allow", {"Kind": KIND, "Name": "*", "Sources": [{"Name": "web", "Action": "allow"}]}, False),
+        ("allow", {"Kind": KIND, "Name": "*", "Sources": [{"Name": "web", "Action": "deny"}]}, True),
+        ("deny", {"Kind": KIND, "Name": "*", "Sources": [{"Name": "*", "Action": "deny"}]}, False),
+        ("deny", {"Kind": KIND, "Name": "*", "Sources": [{"Name": "*", "Action": "deny", "Audit": True}]}, True),
+        ("allow", {"Kind": "workload-policy", "Name": "closed", "DefaultAction": "deny"}, True),
+    ],
+)
+async def test_only_a_redundant_intention_can_be_replaced(action: str, other: Any, is_refused: bool) -> None:
+    server = FakeServer()
+    await server.call("ConfigEntry.Apply", entry=parse_entry(other))
+    await write(server, "db", {"Name": "*", "Action": action})
+    with pytest.raises(RpcError, match="Audit: ") if is_refused else contextlib.nullcontext():
+        await write(server, "db", {"Name": "*", "Action": "deny", "Audit": True})

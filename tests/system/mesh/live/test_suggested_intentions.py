@@ -68,6 +68,10 @@ def test_suggested_intentions_break_no_observed_call(
         until(lambda pair=pair: works(pair), logs=mesh.logs)
     until(lambda: find_pairs("stat") == OBSERVED, logs=mesh.logs)
     assert find_pairs("intention", "dry-run", code=2) == OBSERVED
+    lictor("intention", "create", "*", "*")
+    assert find_pairs("intention", "dry-run", code=2) == OBSERVED
+    assert "exists; use -replace" in lictor("intention", "create", "-audit", "-deny", "*", "*", code=1)[1]
+    lictor("intention", "delete", "*", "*")
     (tmp_path / "policy.yaml").write_text(POLICY)
     assert "depends" in lictor("config", "write", "-dry-run", str(tmp_path / "policy.yaml"))[1]
 

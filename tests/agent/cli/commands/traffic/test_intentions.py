@@ -43,7 +43,7 @@ def test_a_dry_run_writes_nothing_and_names_the_gaps(api: FakeApi) -> None:
     assert result.code == 2 and "web     api          7 requests  denied   No intention" in result.out
     assert "db (db-proxy on n1)" in result.err
     assert all("/v1/traffic/" in line for line, _ in api.requests)
-    api.responses[DRY_RUN] = []
+    api.responses |= {DRY_RUN: [], "/v1/connect/intentions": []}
     assert api.run("intention", "dry-run")[:2] == (0, "None of the calls observed in the last 24h would be denied.\n")
     assert api.requests[-2][1] == {"Default": "deny"}
 
