@@ -10,13 +10,27 @@ Sources: recorded snapshots, and Consul's `api` module at the version of 1.16.
 import functools
 import typing
 from collections.abc import Iterator
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 import msgspec
 
 from model.codec.wire import Field, Wire, fields_of
 from model.kinds import EntryKind
-from model.structs import acl, api_gateway, catalog, config_entries, intentions, jwt, kv, operator, peering, routing
+from model.structs import (
+    acl,
+    api_gateway,
+    catalog,
+    config_entries,
+    intentions,
+    jwt,
+    kv,
+    operator,
+    peering,
+    queries,
+    routing,
+)
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 RECORD_TYPES = frozenset(
     (0, 2, 3, 4, 5, 6, 7, 9, 11, 12, 13, 14, 15, 16, 17, 19, 22, 23, 25, 27, 29, 30, 31, 32, 33, 35, 38, 40)
@@ -44,13 +58,20 @@ ENTRY_KINDS = frozenset(
 )
 """The kinds of configuration entries that Consul restores."""
 
-RESTRICTION, FEATURE = True, False
-"""Whether Consul, without the setting, may allow something that lictor refuses.
 
-This covers authentication, encryption, and the conditions under which a request reaches a service.
-"""
+class Loss(Enum):
+    """What it means that Consul lacks a setting."""
 
-UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
+    RESTRICTION = auto()
+    """It may allow what lictor refuses: authentication, encryption, and the conditions for reaching a service."""
+    OUTAGE = auto()
+    """Calls or queries that work in lictor fail there, or are denied."""
+    FEATURE = auto()
+
+
+RESTRICTION, OUTAGE, FEATURE = Loss.RESTRICTION, Loss.OUTAGE, Loss.FEATURE
+
+UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, Loss]] = {
     acl.ACLBindingRule: {"bind_vars": FEATURE},
     acl.ACLRole: {"templated_policies": FEATURE},
     acl.ACLToken: {"service_account": FEATURE, "templated_policies": FEATURE},
@@ -77,10 +98,15 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     api_gateway.HTTPRouteRule: {"response_filters": FEATURE},
     api_gateway.HTTPService: {
         **dict.fromkeys(("refuse", "tls"), RESTRICTION),
-        **dict.fromkeys(("as_http", "limits", "outside", "port", "response_filters"), FEATURE),
+        **dict.fromkeys(("as_http", "limits", "port", "response_filters"), FEATURE),
+        "outside": OUTAGE,
     },
     api_gateway.TCPRouteConfigEntry: {"ports": RESTRICTION, "server_names": RESTRICTION, "protocol": FEATURE},
-    api_gateway.TCPService: {"refuse": RESTRICTION, **dict.fromkeys(("limits", "outside", "port", "weight"), FEATURE)},
+    api_gateway.TCPService: {
+        "refuse": RESTRICTION,
+        "outside": OUTAGE,
+        **dict.fromkeys(("limits", "port", "weight"), FEATURE),
+    },
     api_gateway.URLRewrite: {"host": FEATURE, "regex": FEATURE, "whole": FEATURE},
     catalog.ConnectProxyConfig: {"local_service_ports": FEATURE},
     catalog.HealthCheckDefinition: {"session_name": FEATURE},
@@ -89,10 +115,10 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
         ("callers", "decisions", "has_namespaces", "namespace_decisions", "ports"), FEATURE
     ),
     catalog.ServiceDefinition: {"ports": FEATURE},
-    catalog.Upstream: {"destination_port": FEATURE},
+    catalog.Upstream: {"destination_port": OUTAGE},
     config_entries.IngressGatewayConfigEntry: {"client_address": FEATURE},
     config_entries.IngressService: {"port": FEATURE},
-    config_entries.LinkedService: {"disable_auto_host_rewrite": FEATURE, "external": FEATURE},
+    config_entries.LinkedService: {"disable_auto_host_rewrite": FEATURE, "external": OUTAGE},
     config_entries.MeshConfigEntry: {"client_address": FEATURE, "validate_clusters": FEATURE},
     config_entries.MeshDirectionalTLSConfig: {"ecdh_curves": RESTRICTION},
     config_entries.MeshHTTPConfig: {"incoming": RESTRICTION},
@@ -102,8 +128,8 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     config_entries.ServiceConfigEntry: {"declared": FEATURE, "max_request_headers_kb": FEATURE, "ports": FEATURE},
     config_entries.UpstreamConfiguration: {"routers": FEATURE},
     intentions.IntentionHTTPHeaderPermission: {"contains": RESTRICTION, "ignore_case": RESTRICTION},
-    intentions.SourceIntention: {"audit": RESTRICTION},
     jwt.JWTProviderConfigEntry: {"claim_headers": RESTRICTION, "forward_token": FEATURE},
+    intentions.SourceIntention: {"audit": OUTAGE},
     jwt.RemoteJWKS: {"use_sni": FEATURE},
     kv.DirEntry: {"expiration_time": FEATURE},
     peering.StreamStatus: {"refused_services": FEATURE, "withheld_services": FEATURE},
@@ -118,12 +144,13 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     routing.ServiceRouteMatch: {"callers": RESTRICTION, "dialed_port": FEATURE, "port": FEATURE},
     routing.ServiceSplit: {"port": FEATURE},
 }
-"""By struct and attribute, the fields that Consul drops, and whether each is a restriction."""
+"""By struct and attribute, the fields that Consul drops, and what that means."""
 
 _SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
     (acl.ACLAuthMethod, "type"): ("aws-iam", "jwt", "kubernetes"),
     (acl.ACLBindingRule, "bind_type"): ("node", "role", "service"),
     (api_gateway.APIGatewayListener, "protocol"): ("http", "tcp"),
+    (api_gateway.ResourceReference, "kind"): tuple(ENTRY_KINDS),
     (catalog.EnvoyExtension, "name"): tuple(
         f"builtin/{name}" for name in ("aws/lambda", "ext-authz", "lua", "property-override", "wasm")
     ),
@@ -132,6 +159,7 @@ _SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
     (intentions.SourceIntention, "sameness_group"): (),
     (operator.AutopilotConfig, "redundancy_zone_tag"): (),
     (operator.AutopilotConfig, "upgrade_version_tag"): (),
+    (queries.ServiceQuery, "sameness_group"): (),
     (routing.PrioritizeByLocality, "mode"): ("none",),
     (routing.ServiceResolverFailover, "sameness_group"): (),
     (routing.ServiceResolverFailoverPolicy, "mode"): ("sequential",),
@@ -151,18 +179,18 @@ _RESTRICTING_VALUES = frozenset(
 
 
 class UnsupportedSetting(NamedTuple):
-    """A setting that has no effect in Consul, by its path such as `Listeners[0].Default`.
+    """A setting that Consul does not support, by its path such as `Listeners[0].Default`.
 
     `value` is set if Consul keeps the field, but does not support that value.
     """
 
     path: str
-    is_restriction: bool
+    loss: Loss
     value: str = ""
 
 
 def find_unsupported(row: Wire) -> list[UnsupportedSetting]:
-    """Return the settings of a row or a request that have no effect in Consul."""
+    """Return the settings of a row or a request that Consul does not support."""
     return list(_find_in(row, ""))
 
 
@@ -185,13 +213,46 @@ def _find_in(value: Any, path: str) -> Iterator[UnsupportedSetting]:
             if not _is_set(field, item):
                 continue
             inner = f"{path}.{field.name}" if path else field.name
-            if (is_restriction := UNSUPPORTED_FIELDS.get(cls, {}).get(field.attribute)) is not None:
-                yield UnsupportedSetting(inner, is_restriction)
+            if (loss := UNSUPPORTED_FIELDS.get(cls, {}).get(field.attribute)) is not None:
+                is_allowance = isinstance(value, intentions.SourceIntention) and value.action == "allow"
+                yield UnsupportedSetting(inner, RESTRICTION if is_allowance else loss)
             elif (supported := _SUPPORTED_VALUES.get((cls, field.attribute))) is None:
                 yield from _find_in(item, inner)
             elif item not in supported:
-                # Consul takes the source of an intention in a sameness group for a service of its own.
-                yield UnsupportedSetting(inner, item in _RESTRICTING_VALUES or cls is intentions.SourceIntention, item)
+                yield UnsupportedSetting(inner, _rate_value(value, field.attribute), item)
+
+
+def _rate_value(row: Wire, attribute: str) -> Loss:
+    """Return what it means that Consul does not support the value of a field."""
+    if isinstance(row, intentions.SourceIntention):
+        return RESTRICTION  # Consul takes a source in a sameness group for a service of its own.
+    if isinstance(row, catalog.EnvoyExtension):
+        return RESTRICTION if row.name in _RESTRICTING_VALUES else OUTAGE if row.required else FEATURE
+    is_of_listener = isinstance(row, api_gateway.APIGatewayListener | api_gateway.ResourceReference)
+    return OUTAGE if is_of_listener or attribute == "sameness_group" else FEATURE
+
+
+def find_policy_losses(policy: WorkloadPolicyConfigEntry) -> Iterator[UnsupportedSetting]:
+    """Yield the settings of a workload policy that decide which calls work. Consul lacks the whole entry."""
+    rules, tls, egress = policy.authorization, policy.mutual_tls, policy.egress
+    action = rules.action if rules and not rules.dry_run else ""
+    modes = {tls.mode, *(tls.ports or {}).values()} if tls else set()
+    outbound = egress.outbound_policy if egress else ""
+    has_hosts = egress and (egress.hosts is not None or egress.external_hosts is not None)
+    guards = _RESTRICTING_VALUES | {f"builtin/{name}" for name in ("ext-authz", "lua", "property-override", "wasm")}
+    extensions = {extension.name for extension in policy.envoy_extensions or ()}
+    for path, restricts, permits in (
+        ("Authorization", action not in ("", "audit"), action == "allow" and rules and rules.rules),
+        ("DefaultAction", policy.default_action == "deny", policy.default_action == "allow"),
+        ("Egress", has_hosts or outbound == "registry-only", outbound == "allow-any"),
+        ("EnvoyExtensions", extensions & guards, "builtin/aws/lambda" in extensions),
+        ("JWTProviders", policy.jwt_providers, False),
+        ("MutualTLS", "strict" in modes, "permissive" in modes),
+    ):
+        if restricts:
+            yield UnsupportedSetting(path, RESTRICTION)
+        if permits:
+            yield UnsupportedSetting(path, OUTAGE)
 
 
 def _is_set(field: Field, value: Any) -> bool:

@@ -87,7 +87,8 @@ def _encode(row: Any) -> SystemMetadataEntry:
     return SystemMetadataEntry(key=PREFIX + name, value=base64.b64encode(pack_builtins(to_wire(row))).decode())
 
 
-def _decode(stashed: SystemMetadataEntry) -> Any:
+def decode_stashed(stashed: SystemMetadataEntry) -> Any:
+    """Return a row of the stash. Raises WireError."""
     try:
         value = unpack_builtins(base64.b64decode(stashed.value, validate=True))
     except ValueError as error:
@@ -112,7 +113,7 @@ def _locate(store: Store, row: Any) -> tuple[Table[Any, Any], Any]:
 
 def plan_recovery(store: Store, stashed: SystemMetadataEntry) -> Recovery:
     """Compare a stashed row with the current one. Raises WireError for one that this release cannot read."""
-    row = _decode(stashed)
+    row = decode_stashed(stashed)
     table, key = _locate(store, row)
     present = table.get(key)
     if present is None:

@@ -125,7 +125,7 @@ def _check_kubernetes(flags: Flags) -> int:
 
 
 def _check_return(flags: Flags) -> int:
-    """Print what migrating back to Consul would lose; the exit code is 2 if that includes a restriction."""
+    """Print what migrating back to Consul would lose; the exit code is 2 for a restriction or an outage."""
     if flags.arguments or flags["data-dir"] or (flags["offline"] and not flags["snapshot"]):
         return fail("-back checks a running cluster or a -snapshot, and no other files")
     losses = _find_losses(flags)

@@ -7,7 +7,14 @@ from agent.cli.commands.migrate.findings import DIFFERS, MUST, Finding
 from mesh.documents.submissions import DOCUMENTS
 from model.codec.wire import Wire, from_wire
 from model.commands import CommandType
-from model.compat.consul_support import ENTRY_KINDS, RECORD_TYPES, find_unsupported
+from model.compat.consul_support import (
+    ENTRY_KINDS,
+    RECORD_TYPES,
+    Loss,
+    UnsupportedSetting,
+    find_policy_losses,
+    find_unsupported,
+)
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.json import decode_json
 from model.kinds import EntryKind
@@ -16,6 +23,7 @@ from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
 from model.structs.kv import DirEntry
 from model.structs.operator import AutopilotConfig, Retention, SystemMetadataEntry
+from model.structs.queries import PreparedQuery
 from server.endpoints.operator.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
 from server.fsm import read_records
 from server.state import stash
@@ -30,9 +38,15 @@ _ROW_TYPES: dict[int, tuple[type[Wire], str]] = {
     CommandType.ACL_TOKEN: (ACLToken, "token {0.accessor_id}"),
     CommandType.AUTOPILOT: (AutopilotConfig, "autopilot"),
     CommandType.KVS: (DirEntry, "key {0.key}"),
+    CommandType.PREPARED_QUERY: (PreparedQuery, "prepared query {0.id} {0.name}"),
 }
 """Maps each record type to its struct and its name in findings."""
-_RESTRICTION_ADVICE = "Consul may allow what lictor refuses. Replace the setting, or remove what it protects."
+_LOSSES = {
+    Loss.RESTRICTION: (MUST, "Consul may allow what lictor refuses. Replace the setting, or remove what it protects."),
+    Loss.OUTAGE: (MUST, "This stops working in Consul: calls or queries may fail or be denied. Replace or remove it."),
+    Loss.FEATURE: (DIFFERS, ""),
+}
+"""The level and the advice for each kind of loss."""
 _NAMESPACES_ADVICE = (
     "Move what you need to default, save that with `lictor snapshot save -namespace=default FILE`, and check the file"
     " with -snapshot."
@@ -69,7 +83,7 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
         elif kind in _ROW_TYPES:
             cls, name = _ROW_TYPES[kind]
             row = from_wire(cls, value)
-            yield from _check_row(name.format(row), row)
+            yield from _check_row(name.format(row).rstrip(), row)
     for key, names in spellings.items():
         if len(names) > 1:
             yield _describe_collision(key[0], names, key in restricting)
@@ -98,9 +112,12 @@ def _describe_collision(kind: str, names: list[str], restricts: bool) -> Finding
 
 
 def _check_row(subject: str, row: Wire) -> Iterator[Finding]:
-    settings = find_unsupported(row)
-    for level, advice in ((MUST, _RESTRICTION_ADVICE), (DIFFERS, "")):
-        matching = [setting for setting in settings if setting.is_restriction == (level == MUST)]
+    return _describe_settings(subject, find_unsupported(row))
+
+
+def _describe_settings(subject: str, settings: list[UnsupportedSetting]) -> Iterator[Finding]:
+    for loss, (level, advice) in _LOSSES.items():
+        matching = [setting for setting in settings if setting.loss is loss]
         if dropped := [setting.path for setting in matching if not setting.value]:
             yield Finding(level, subject, f"Consul drops {', '.join(dropped)}", advice)
         if values := [f'{setting.path} "{setting.value}"' for setting in matching if setting.value]:
@@ -125,7 +142,10 @@ def _check_registration(registration: RegisterRequest) -> Iterator[Finding]:
 def _check_metadata(metadata: SystemMetadataEntry) -> Iterator[Finding]:
     if metadata.key.startswith(stash.PREFIX):
         subject = metadata.key.removeprefix(stash.PREFIX)
-        if subject.partition("/")[0] in CONFIG_ENTRY_KINDS.keys() - ENTRY_KINDS:
+        kind = subject.partition("/")[0]
+        if kind == EntryKind.WORKLOAD_POLICY and (lost := list(find_policy_losses(stash.decode_stashed(metadata)))):
+            yield from _describe_settings(subject, lost)
+        elif kind in CONFIG_ENTRY_KINDS.keys() - ENTRY_KINDS:
             yield Finding(DIFFERS, subject, "Consul does not support this kind of entry, so it has no effect there")
     elif metadata.key == POLICY:
         yield Finding(DIFFERS, "feature gates", "have no effect in Consul")

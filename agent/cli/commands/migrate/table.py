@@ -37,7 +37,8 @@ Given manifests in YAML (- for standard input), or with -kubernetes, it lists wh
 Istio or Linkerd.
 
 With -back, it lists the entries, fields, tokens, roles, services and keys of a lictor cluster that Consul 1.16 does not
-support. Those that restrict access need a change first. This reads a snapshot, so the token needs acl:write.
+support. Those that restrict access, or without which calls or queries fail, need a change first. This reads a snapshot,
+so the token needs acl:write.
 
 The exit code is 0 if nothing has to be changed first, 2 if something does, and 1 if not everything could be checked.
 

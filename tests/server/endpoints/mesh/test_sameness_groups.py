@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from model.compat.consul_support import find_unsupported
+from model.compat.consul_support import RESTRICTION, find_unsupported
 from model.compat.log_formats import LogFormat
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryCheck, IntentionQueryMatch
 from server.leader.configuration_replication import diff_entries
@@ -118,7 +118,7 @@ async def test_groups_wait_for_the_upgrade_of_all_servers() -> None:
 
 
 def test_an_intention_for_a_group_counts_as_a_restriction_that_consul_lacks() -> None:
-    assert find_unsupported(entry(**INTENTIONS)) == [("Sources[0].SamenessGroup", True, "all")]
+    assert find_unsupported(entry(**INTENTIONS)) == [("Sources[0].SamenessGroup", RESTRICTION, "all")]
 
 
 def test_replication_deletes_a_group_after_the_entries_that_named_it() -> None:

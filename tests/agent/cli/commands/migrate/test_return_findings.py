@@ -9,11 +9,13 @@ import pytest
 
 from agent.cli.run import run
 from model.commands import CommandType
+from model.compat.consul_support import OUTAGE, RESTRICTION, find_unsupported
 from model.go.time import GoTime
 from model.parsers.config_entry_input import parse_entry
 from model.structs.acl import ACLRole, ACLRoleBatchSetRequest, ACLTemplatedPolicy, ACLToken, ACLTokenBatchSetRequest
 from model.structs.catalog import NodeService, ServicePort
 from model.structs.config_rpc import ConfigEntryRequest
+from model.structs.queries import PreparedQuery, ServiceQuery
 from server.snapshot_archive import ArchiveMeta, write_archive
 from tests.server.state.helpers import Machine
 
@@ -55,7 +57,7 @@ def test_lost_restrictions_must_be_changed_first(check: Any) -> None:
         2,
         {
             ("must-change", "api-gateway/edge", "Consul drops Listeners[0].Default"),
-            ("differs", "api-gateway/edge", 'Consul does not support Listeners[0].Protocol "grpc"'),
+            ("must-change", "api-gateway/edge", 'Consul does not support Listeners[0].Protocol "grpc"'),
             ("must-change", "service-defaults/api", 'Consul does not support EnvoyExtensions[0].Name "lictor/jwt"'),
         },
     )
@@ -108,3 +110,47 @@ def test_entries_that_differ_in_case_are_listed(check: Any, fields: dict[str, An
     machine = machine_with(*({**fields, "Name": name} for name in ("db", "DB", "other")))
     exit_code, [(_, subject, finding)] = check(machine.fsm.export_archive())
     assert exit_code == code and subject == "{Kind}/DB and {Kind}/db".format(**fields) and finding.endswith(text)
+
+
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({"Authorization": {"Action": "deny", "Rules": [{}]}}, 2),
+        ({"Authorization": {"Action": "allow"}}, 2),
+        ({"Authorization": {"Action": "deny", "DryRun": True}}, 0),
+        ({"Authorization": {"Action": "audit"}}, 0),
+        ({"DefaultAction": "deny"}, 2),
+        ({"DefaultAction": "allow"}, 2),
+        ({"JWTProviders": ["okta"]}, 2),
+        ({"MutualTLS": {"Ports": {"80": "strict"}}}, 2),
+        ({"Egress": {"OutboundPolicy": "registry-only"}}, 2),
+        ({"EnvoyExtensions": [{"Name": "builtin/ext-authz"}]}, 2),
+        ({"EnvoyExtensions": [{"Name": "lictor/tracing"}]}, 0),
+    ],
+)
+def test_policies_that_decide_about_calls_prevent_the_return(check: Any, fields: dict[str, Any], code: int) -> None:
+    machine = machine_with({"Kind": "workload-policy", "Name": "p", **fields})
+    exit_code, [(_, subject, _)] = check(machine.fsm.export_archive())
+    assert (exit_code, subject) == (code, "workload-policy/p")
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "loss"),
+    [
+        ("service-resolver", {"Failover": {"*": {"SamenessGroup": "eu"}}}, OUTAGE),
+        ("service-resolver", {"Redirect": {"SamenessGroup": "eu"}}, OUTAGE),
+        ("exported-services", {"Services": [{"Name": "web", "Consumers": [{"SamenessGroup": "eu"}]}]}, OUTAGE),
+        ("api-gateway", {"Listeners": [{"TLS": {"Certificates": [{"Kind": "file-system-certificate"}]}}]}, OUTAGE),
+        ("service-intentions", {"Sources": [{"Name": "*", "Action": "deny", "Audit": True}]}, OUTAGE),
+        ("service-intentions", {"Sources": [{"Name": "*", "Action": "allow", "Audit": True}]}, RESTRICTION),
+    ],
+)
+def test_outages_are_distinguished_from_lost_restrictions(kind: str, fields: dict[str, Any], loss: Any) -> None:
+    assert [item.loss for item in find_unsupported(parse_entry({"Kind": kind, "Name": "web", **fields}))] == [loss]
+
+
+def test_a_query_for_a_sameness_group_prevents_the_return(check: Any) -> None:
+    machine = Machine()
+    machine.store.queries.rows.put(PreparedQuery(id="1", name="near", service=ServiceQuery(sameness_group="eu")))
+    finding = "must-change", "prepared query 1 near", 'Consul does not support Service.SamenessGroup "eu"'
+    assert check(machine.fsm.export_archive()) == (2, {finding})
