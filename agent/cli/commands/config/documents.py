@@ -64,7 +64,7 @@ def read_documents(name: str) -> list[SourceDocument]:
     """Read the documents of a file (HCL, JSON or YAML). Raises CommandError."""
     text = read_text(name)
     try:
-        if not name.endswith((".yaml", ".yml")) and not _YAML.match(text):
+        if not name.lower().endswith((".yaml", ".yml")) and not _YAML.match(text):
             documents = [SourceDocument(name, parse_hcl(text))]
         else:
             documents = [SourceDocument(name, item.value, item.line_of) for item in parse_yaml(text)]

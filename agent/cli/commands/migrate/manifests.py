@@ -34,7 +34,7 @@ def are_manifests(names: Sequence[str]) -> bool:
 
     def has_manifests(path: Path) -> bool:
         if not path.is_dir():
-            return path.suffix in _YAML or str(path) == "-"
+            return path.suffix.lower() in _YAML or str(path) == "-"
         with contextlib.suppress(OSError):
             return not any(path.glob("*.hcl")) and any(b"apiVersion" in file.read_bytes() for file in _list_files(path))
         return False
@@ -45,7 +45,7 @@ def are_manifests(names: Sequence[str]) -> bool:
 def _list_files(top: Path, suffixes: Sequence[str] = _YAML) -> Iterator[Path]:
     for path in sorted(top.rglob("*")):
         if (
-            path.suffix in suffixes
+            path.suffix.lower() in suffixes
             and path.is_file()
             and not any(part.startswith(".") for part in path.relative_to(top).parts)
         ):

@@ -1,11 +1,13 @@
 """`migrate check`: findings in Consul's responses."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from agent.cli.commands.migrate import findings as migration_findings
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from agent.cli.commands.migrate.manifests import are_manifests, read_manifests
 
 
 def agent_self(version: str = "1.16.4", **settings: Any) -> dict[str, Any]:
@@ -68,3 +70,9 @@ def test_the_exit_code_shows_whether_migration_is_blocked() -> None:
     assert migration_findings.exit_code([]) == migration_findings.exit_code([Finding(DIFFERS, "", "")]) == 0
     assert migration_findings.exit_code([Finding(UNKNOWN, "", "")]) == 1
     assert migration_findings.exit_code([Finding(UNKNOWN, "", ""), Finding(MUST, "", "")]) == 2
+
+
+def test_the_suffix_of_manifests_may_be_in_upper_case(tmp_path: Path) -> None:
+    (file := tmp_path / "SHOP.YAML").write_text("{apiVersion: v1, kind: Namespace, metadata: {name: shop}}")
+    for name in map(str, (file, tmp_path)):
+        assert are_manifests([name]) and len(read_manifests([name])[0]) == 1
