@@ -6,7 +6,7 @@ read it. Methods that visit every series are generators, so that a driver can pa
 
 import sys
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 from mesh.traffic.counts import AUDITED, CONNECTIONS, DENIED, FORBIDDEN, LATENCIES, Counts, total
 from mesh.traffic.observations import MAX_OBSERVATIONS
@@ -172,6 +172,17 @@ class TrafficStore:
                 del self.series[pair]
             yield
         self.size = size
+
+    def forget(self, is_obsolete: Callable[[Party], bool]) -> Iterator[None]:
+        """Drop all that is known about some services, including the calls from and to them."""
+        for pair in list(self.series):
+            if any(map(is_obsolete, pair)):
+                for detail in self.series.pop(pair, ()):
+                    self._count(pair, detail, -1)
+                for pending in self._pending.values():
+                    pending.pop(pair, None)
+            yield
+        self._proxies = {service: proxies for service, proxies in self._proxies.items() if not is_obsolete(service)}
 
     # Copies between servers
 
