@@ -11,13 +11,15 @@ from typing import Any, Protocol
 import msgspec
 
 from eventloop.fairness import Slices
-from mesh.traffic.reports import SEND_WINDOW, SLOT, Detail, Pair, encode
+from mesh.traffic.reports import MAX_DELAY, SEND_WINDOW, SLOT, Detail, Pair, encode
 from mesh.traffic.store import TrafficStore
 from mesh.traffic.summaries import Period
 from mesh.traffic.timeline import BLOCK, Timeline
 from model.codec.wire import Wire
 from model.errors import RpcError
+from model.namespaces import stored
 from model.structs.traffic import TrafficCopy, TrafficCopyRequest
+from server.fsm import Fsm
 
 log = logging.getLogger("lictor.server.traffic")
 
@@ -35,6 +37,8 @@ _decode_pairs = msgspec.msgpack.Decoder(list[tuple[Pair, list[tuple[Detail, byte
 class Host(Protocol):
     """The parts of `server.server.Server` that are needed."""
 
+    @property
+    def fsm(self) -> Fsm: ...
     @property
     def management_secret(self) -> str: ...
     def other_servers(self) -> Collection[str]: ...
@@ -70,6 +74,10 @@ class TrafficKeeper:
         self._has_probed = asyncio.Event()
         self._periods: dict[int, Period] = {}
         self._warned_at = 0.0
+        self._namespace_ids: dict[str, str] = {}
+        self._namespaces_version: tuple[float, int] | None = None
+        self._deleted_at: dict[str, int] = {}
+        """The slots in which namespaces were deleted, while reports from before may still arrive."""
 
     def start(self) -> None:
         """Begin to settle slots, unless that has begun."""
@@ -82,6 +90,26 @@ class TrafficKeeper:
         self.start()
         await self._has_probed.wait()
         return self.donor
+
+    async def sync_namespaces(self) -> None:
+        """Drop the series under the names of namespaces that were deleted or created since the last call."""
+        fsm = self._host.fsm
+        if (version := (fsm.replaced_at, fsm.store.namespaces.index)) == self._namespaces_version:
+            return
+        async with self.lock:
+            ids = {row.name: row.id for row in fsm.store.namespaces.rows if stored(row.name)}
+            if changed := {name for name, _ in ids.items() ^ self._namespace_ids.items()}:
+                now = int(time.time() // SLOT)
+                recent = {name: slot for name, slot in self._deleted_at.items() if slot >= self.store.end - MAX_DELAY}
+                self._deleted_at = recent | dict.fromkeys(changed & self._namespace_ids.keys(), now)
+                await run_in_slices(self.store.forget(lambda party: party.namespace in changed and not party.peer))
+                self._periods.clear()
+            self._namespace_ids, self._namespaces_version = ids, version
+
+    def is_obsolete(self, pair: Pair, slot: int) -> bool:
+        """Return whether the calls of a slot may be from or to a namespace that has been deleted since."""
+        deleted = self._deleted_at
+        return bool(deleted) and any(slot <= deleted.get(party.namespace, 0) and not party.peer for party in pair)
 
     def period(self, start: int) -> Period:
         """Return the sums from a slot on, which queries share."""
@@ -119,6 +147,7 @@ class TrafficKeeper:
             await self._settle()
 
     async def _settle(self) -> None:
+        await self.sync_namespaces()
         async with self.lock:
             store, block = self.store, self.store.end // BLOCK
             await run_in_slices(store.settle(int((time.time() - SETTLE_DELAY) // SLOT)))
@@ -146,6 +175,7 @@ class TrafficKeeper:
         return oldest if oldest and starts[oldest] < self.store.start else ""
 
     async def _copy(self) -> None:
+        await self.sync_namespaces()
         after, slices = None, Slices()
         while True:
             args = TrafficCopyRequest(self._host.management_secret, after)
@@ -164,6 +194,7 @@ class TrafficKeeper:
 
     async def dump(self, args: TrafficCopyRequest) -> TrafficCopy:
         """Return a page of the history for another server."""
+        await self.sync_namespaces()
         store = self.store
         if self.donor or not any(timeline.last for item in store.series.values() for timeline in item.values()):
             return TrafficCopy()

@@ -167,7 +167,8 @@ class ChangeHistory:
         siblings.append(record)
         if len(siblings) > MAX_PER_SUBJECT:
             dropped = records.pop(siblings.pop(0).number)
-            siblings[0].omitted = dropped.omitted + 1
+            if siblings[0].generation == dropped.generation:
+                siblings[0].omitted = dropped.omitted + 1
         oldest = next(iter(records.values()))
         if len(records) > MAX_PER_KIND or oldest.time < record.time - RETENTION:
             self._drop(oldest)

@@ -238,6 +238,7 @@ def _endpoint(method: str, compute: Callable[[_Query], Iterator[None]]) -> Calla
             with contextlib.suppress(OSError):
                 reply: TrafficReply = await context.forward(method, args, donor)
                 return reply
+        await query.keeper.sync_namespaces()
         async with query.keeper.lock:
             await run_in_slices(compute(query))
             return query.reply()

@@ -37,6 +37,7 @@ async def report(context: Context, args: TrafficReport) -> Empty:
     for proxy in proxies:
         if context.acl.remote_tokens is not None:
             await context.acl.prepare(proxy.token)
+        await keeper.sync_namespaces()
         if problem := _add(context, keeper, proxy, args.id, slot):
             keeper.warn(problem, proxy.proxy.service)
         if slices.is_over:
@@ -62,8 +63,9 @@ def _add(context: Context, keeper: TrafficKeeper, report: ProxyReport, report_id
     believed = [
         row for row in rows if row.reporter == own or (row.detail.is_inbound and _may_report(authz, row.reporter))
     ]
+    current = [row for row in believed if not keeper.is_obsolete(row.pair, slot)]
     keeper.start()
-    if keeper.store.add(report.proxy, report_id, slot, believed):
+    if keeper.store.add(report.proxy, report_id, slot, current):
         return "there are too many pairs for one service, or for traffic_stats.max_memory_mb"
     return "a proxy has reported the traffic of another service" if len(believed) < len(rows) else ""
 

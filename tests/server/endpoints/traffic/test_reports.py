@@ -5,7 +5,10 @@ import time
 import msgspec
 
 from mesh.traffic.reports import SLOT, Detail, Pair, Party, ProxyName, ProxyReport, Row, encode
+from model.commands import CommandType
 from model.go.durations import SECOND
+from model.structs.namespace import Namespace, NamespaceRequest
+from server.query.writes import propose
 from server.traffic import TrafficKeeper
 from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
 
@@ -82,3 +85,20 @@ async def test_invalid_reports_and_disabled_statistics_are_errors():
     assert "invalid report of traffic" in await refusal(server.call("Traffic.Report", proxies=b"\x91\x01"))
     server.traffic = None
     assert "traffic_stats.enabled" in await refusal(server.call("Traffic.Pairs", token=ROOT))
+
+
+async def test_a_namespace_that_is_created_again_has_no_earlier_traffic():
+    server, shop, slot = await start(), Namespace(name="shop"), int(time.time() // SLOT)
+    callers = Party("own", "shop"), Party("remote", "shop", datacenter="dc2"), Party("peered", "shop", "west")
+    rows = encode([Row(Pair(caller, Party("db")), Detail(True), [1] + [0] * 7) for caller in callers])
+    proxies = encode([ProxyReport(ProxyName("n1", "db", "db", ""), ROOT, msgspec.Raw(rows))])
+    await server.call("Namespace.Write", row=shop, token=ROOT)
+    await server.call("Traffic.Report", id="first", slot=slot, now=time.time(), proxies=proxies)
+    await server.call("Namespace.Write", row=Namespace(name="shop", description="changed"), token=ROOT)
+    assert len(await pairs(server)) == 3
+    await server.call("Namespace.Delete", row=shop, token=ROOT)
+    while "shop" in server.store.namespaces.rows:
+        await propose(server, CommandType.NAMESPACE, NamespaceRequest(op="purge", row=shop))
+    await server.call("Namespace.Write", row=shop, token=ROOT)
+    await server.call("Traffic.Report", id="late", slot=slot, now=time.time(), proxies=proxies)
+    assert await pairs(server) == [("peered", "db")]
