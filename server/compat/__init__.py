@@ -13,6 +13,7 @@ While any server is older than the format that a write needs:
 While older agents or servers read intentions:
 
     `server.compat.audit_mode`      hides those in audit mode from them
+    `server.endpoints.mesh.intentions`   lets agents before 0.7 admit no caller once namespaces are enabled
 
 Before namespaces are enabled:
 

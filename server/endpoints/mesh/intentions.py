@@ -35,12 +35,16 @@ from server.compat.audit_mode import hide_audited
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
-from server.endpoints.mesh.policies import calls_from, instances_of, policies_of, substitute_denials
+from server.endpoints.mesh.policies import calls_from, deny_all_callers, instances_of, policies_of, substitute_denials
 from server.query.authorizer import Authorizer, Scope, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.selection import Selection
 from server.state.store import Store
+
+LACKS_NAMESPACES = (
+    "this agent cannot distinguish the callers of different namespaces: upgrade it to lictor 0.7 or later"
+)
 
 
 def all_intentions(
@@ -196,6 +200,7 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         services.append(ServiceRef(entry.name, namespace))
     matches, index = [], store.config_entries.index_in()
     policies: list[WorkloadPolicyConfigEntry] = []
+    is_refused = store.namespaces.enabled and _is_from_older_agent(args)
     for service in services:
         if args.match.type == "source":
             intentions, changed = intentions_from(store, service, watch)
@@ -205,6 +210,11 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
             denials: list[Intention] = []
             if args.enforces_policies:
                 policies += _narrow(policies_of(store, service, watch), args.kubernetes_namespace)
+            elif is_refused:
+                if context.acl.settings.allows_connections:  # In its Envoys, a denial covers only `default`.
+                    raise RpcError(LACKS_NAMESPACES)
+                denials, peered = deny_all_callers(store, service, LACKS_NAMESPACES, watch)
+                changed = max(changed, peered)
             else:
                 denials, registered = substitute_denials(store, service, watch)
                 changed = max(changed, registered)
@@ -220,6 +230,15 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         policies=policies or None,
         audit_matches=audited if any(audited) else None,
     )
+
+
+def _is_from_older_agent(args: IntentionQueryRequest) -> bool:
+    """Return whether a match may be for lictor before 0.7, which ignores the namespaces of sources and of callers.
+
+    That always names `default` and no partition. Consul's agents, which decide correctly, name both for their proxies.
+    """
+    entries = (args.match.entries if args.match and not args.knows_audit else None) or ()
+    return any(entry.namespace == DEFAULT_NAMESPACE and not entry.partition for entry in entries)
 
 
 def _narrow(policies: list[WorkloadPolicyConfigEntry], kubernetes_namespace: str) -> list[WorkloadPolicyConfigEntry]:

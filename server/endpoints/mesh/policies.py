@@ -55,9 +55,17 @@ def substitute_denials(store: Store, service: ServiceRef, watch: Watch | None) -
     # An agent may serve a proxy that is not in the catalog yet.
     if not any(_is_restricted(entries, instance) for instance in (_stand_in(service), *instances)):
         return [], index
+    denials, changed = deny_all_callers(store, service, NOT_ENFORCED, watch)
+    return denials, max(index, changed)
+
+
+def deny_all_callers(
+    store: Store, service: ServiceRef, reason: str, watch: Watch | None
+) -> tuple[list[Intention], int]:
+    """Return intentions that deny all callers of a service, including those of peers, and their index."""
     peerings, changed = store.peerings.list_all(watch)
     peers = ("", *(row.name for row in peerings))
-    return list(_deny_all(service, peers, store.namespaces.enabled)), max(index, changed)
+    return list(_deny_all(service, peers, store.namespaces.enabled, reason)), changed
 
 
 def _is_restricted(entries: Sequence[WorkloadPolicyConfigEntry], instance: NodeService) -> bool:
@@ -66,10 +74,10 @@ def _is_restricted(entries: Sequence[WorkloadPolicyConfigEntry], instance: NodeS
     return default_action(selected) == "deny" or may_deny(compile_policies(selected, named_ports(instance)))
 
 
-def _deny_all(service: ServiceRef, peers: Sequence[str], has_namespaces: bool) -> Iterator[Intention]:
+def _deny_all(service: ServiceRef, peers: Sequence[str], has_namespaces: bool, reason: str) -> Iterator[Intention]:
     denial = Intention(
         action="deny",
-        description=NOT_ENFORCED,
+        description=reason,
         destination_name=service.name,
         destination_ns=spelled(service.namespace),
         source_name=WILDCARD,

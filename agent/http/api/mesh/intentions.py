@@ -227,7 +227,9 @@ async def match(request: ApiRequest) -> ApiResponse:
         matches = [intentions or None for intentions in reply.matches or ()]
         return request.json(dict(zip(names, matches, strict=False)), reply)
 
-    args = IntentionQueryRequest(match=query, enforces_policies=request.has(POLICIES.name), **request.query_options())
+    args = IntentionQueryRequest(
+        match=query, enforces_policies=request.has(POLICIES.name), knows_audit=True, **request.query_options()
+    )
     return await request.answer("Intention.Match", args, respond, cached=True)
 
 
