@@ -184,6 +184,12 @@ class QuotaExceeded(KnownError):
     TEXT = "Quota exceeded"
 
 
+class OtherBytesExceeded(QuotaExceeded):
+    """Unlike the other quotas, this one may refuse a check, or a change of an instance that is in the catalog."""
+
+    TEXT = "Quota exceeded for OtherBytes"
+
+
 class NamespaceNotFound(KnownError):
     """The namespace does not exist, or is being deleted."""
 

@@ -54,6 +54,7 @@ from model.structs.config_entries import (
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import Intention, IntentionHTTPHeaderPermission, IntentionRequest, SourceIntention
 from model.structs.jwt import JWTProviderConfigEntry, RemoteJWKS
+from model.structs.namespace import NamespaceQuotas, NamespaceRequest
 from model.structs.routing import (
     HTTPCors,
     HTTPFault,
@@ -153,6 +154,7 @@ _WRITTEN_ROWS: dict[type[Wire], Callable[[Any], Iterable[Any]]] = {
     ACLTokenSetRequest: lambda args: (args.acl_token,),
     ConfigEntryRequest: lambda args: () if args.op.startswith("delete") else (args.entry,),
     IntentionRequest: lambda args: () if args.op == "delete" else (args.intention,),
+    NamespaceRequest: lambda args: (args.row.quotas,),
     RegisterRequest: lambda args: (args.check, *(args.checks or ())),
     TxnRequest: lambda args: (op.check.check for op in args.ops or () if op and op.check),
 }
@@ -177,6 +179,8 @@ def find_requirement(row: Any) -> Requirement | None:
     """Return the format that a row needs; None if every release stores it intact."""
     if isinstance(row, HealthCheck):
         return Requirement("checks of the type session", LogFormat.RELEASE_0_4) if row.definition.session_name else None
+    if isinstance(row, NamespaceQuotas):
+        return Requirement("quotas with OtherBytes", LogFormat.RELEASE_0_8) if row.other_bytes else None
     if isinstance(row, ACLToken) and row.service_account:
         return Requirement("tokens with a service account", LogFormat.RELEASE_0_7)
     if isinstance(row, ACLToken | ACLRole):

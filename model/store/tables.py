@@ -162,6 +162,9 @@ class Table(Generic[Key, Row]):
         self._rows: dict[Key, Row] = {}
         self._keys = SortedKeys()
         self._indexes: list[SecondaryIndex[Any, Row]] = []
+        self._measure: Callable[[Row], tuple[str, int]] | None = None
+        self.sizes: dict[str, int] = {}
+        """The total size of the rows of each owner; see `count_sizes`."""
         self.get: Callable[[Key], Row | None] = self._rows.get
         """Returns the row with a key, or None."""
 
@@ -171,6 +174,11 @@ class Table(Generic[Key, Row]):
         index = SecondaryIndex(self._rows, values_of)
         self._indexes.append(index)
         return index
+
+    def count_sizes(self, measure: Callable[[Row], tuple[str, int]]) -> None:
+        """Keep `sizes` up to date; `measure` returns a row's owner and size. The table must still be empty."""
+        assert not self._rows
+        self._measure = measure
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -240,7 +248,7 @@ class Table(Generic[Key, Row]):
         A hundred thousand rows take about 30 ms, as the work is done in bulk wherever possible.
         """
         start, end = prefix or None, _prefix_end(prefix)
-        if self._keys.count_between(start, end) < _BULK_THRESHOLD:
+        if self._measure or self._keys.count_between(start, end) < _BULK_THRESHOLD:
             return [row for key in list(self._keys.between(start, end)) if (row := self.delete(key)) is not None]
         keys = list(self._keys.between(start, end))
         deleted = list(map(self._rows.pop, keys))
@@ -259,6 +267,11 @@ class Table(Generic[Key, Row]):
 
     def _set(self, key: Key, row: Row | None) -> None:
         old = self._rows.get(key)
+        if self._measure is not None:
+            for version, sign in ((old, -1), (row, 1)):
+                owner, size = self._measure(version) if version is not None else ("", 0)
+                if size and (total := self.sizes.pop(owner, 0) + sign * size):
+                    self.sizes[owner] = total
         for index in self._indexes:
             values_of = index.values_of
             after = values_of(row) if row is not None else ()

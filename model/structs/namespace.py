@@ -26,6 +26,8 @@ class NamespaceQuotas(Wire, frozen=True):
     key_bytes: Annotated[int, OMIT] = 0
     instances: Annotated[int, OMIT] = 0
     sessions: Annotated[int, OMIT] = 0
+    other_bytes: Annotated[int, OMIT, WIRE_OMIT] = 0
+    """For all rows but keys; if it is 0, `instances` implies a limit."""
 
 
 class NamespaceUsage(Wire, frozen=True):
@@ -34,6 +36,7 @@ class NamespaceUsage(Wire, frozen=True):
     key_bytes: int = 0
     instances: int = 0
     sessions: int = 0
+    other_bytes: int = 0
 
 
 class Namespace(Wire, frozen=True):

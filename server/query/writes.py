@@ -1,12 +1,13 @@
 """The steps that writes have in common: proposing a command, confirming leadership, and running one at a time."""
 
 import functools
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar, cast
 
 from model.codec.wire import Wire, WireError, pack_builtins
 from model.commands import CommandType, encode_command
 from model.errors import NoLeader, WriteFailed
+from server.query.byte_quota import reserve_bytes
 from server.query.context import Context
 from server.raft.errors import LeadershipLost, ProposalTimeout
 
@@ -14,14 +15,20 @@ _NAMESPACE_FIELD = pack_builtins("Namespace")
 """A command that names a namespace contains these bytes; the field is left out for `default`."""
 
 
-async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
-    """Replicate a command and return the result of applying it. Raises RpcError."""
+async def propose(context: Context, kind: CommandType, request: Wire, rows: Sequence[Any] = ()) -> Any:
+    """Replicate a command and return the result of applying it. Raises RpcError.
+
+    `rows` are those that it stores for a client, other than keys: they must fit into their namespace's quota.
+    """
     try:
         encoded = encode_command(kind, request)
     except WireError as error:  # Such as a number of more than 64 bits.
         raise WriteFailed(f"failed to encode request: {error}") from None
     if context.fsm.store.namespaces.enabled and _NAMESPACE_FIELD in encoded:
         encoded = bytes((CommandType.IN_NAMESPACE,)) + encoded
+    if rows and context.fsm.store.namespaces.has_quotas:
+        with reserve_bytes(context.fsm.store, rows):
+            return await context.raft.propose(encoded)
     return await context.raft.propose(encoded)
 
 

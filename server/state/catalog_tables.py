@@ -31,6 +31,7 @@ from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedI
 from model.store.topics import Topic
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceRef
+from server.state.row_sizes import size_by_namespace
 
 LOCAL = "peer.~:"
 """The prefix of index rows about this cluster's own nodes, as opposed to imported ones."""
@@ -131,6 +132,9 @@ class CatalogTables:
         self._checks_by_instance = index_checks(lambda row: (instance_key(row.node, row.service_id),))
         self._checks_by_status = index_checks(lambda row: (row.status.lower(),))
         self.checks_by_session = index_checks(lambda row: (name,) if (name := row.definition.session_name) else ())
+        if namespace:
+            self.instances.count_sizes(lambda row: size_by_namespace(row.service))
+            self.checks.count_sizes(size_by_namespace)
 
     @property
     def _root(self) -> "CatalogTables":

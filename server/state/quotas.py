@@ -20,6 +20,8 @@ from model.structs.txn import TxnRequest
 from server.state.store import Store
 
 _UNLIMITED = NamespaceQuotas()
+BASE_BYTES, INSTANCE_BYTES, SESSION_BYTES = 4 << 20, 64 << 10, 2 << 10
+"""The parts of the default for `other_bytes`."""
 
 
 def _count_instances(store: Store, namespace: str) -> int:
@@ -38,7 +40,25 @@ _COUNTERS: dict[str, Callable[[Store, str], int]] = {
 
 def measure(store: Store, namespace: str) -> NamespaceUsage:
     """Return what a namespace, given in stored form, uses in this datacenter."""
-    return NamespaceUsage(**{quota: count(store, namespace) for quota, count in _COUNTERS.items()})
+    counts = {quota: count(store, namespace) for quota, count in _COUNTERS.items()}
+    return NamespaceUsage(**counts, other_bytes=count_other_bytes(store, namespace))
+
+
+def count_other_bytes(store: Store, namespace: str) -> int:
+    """Return the size of a namespace's rows other than keys, with the prepared queries of its sessions."""
+    if not namespace:
+        return 0
+    catalog, queries = store.catalog.within(namespace), store.queries.rows.sizes
+    sessions = queries.keys() & store.sessions.by_namespace.keys.get(namespace, {}).keys()
+    tables = *store.sized_tables, catalog.instances, catalog.checks
+    return sum(table.sizes.get(namespace, 0) for table in tables) + sum(queries[session] for session in sessions)
+
+
+def find_byte_limit(store: Store, namespace: str) -> int:
+    """Return the limit of `count_other_bytes`, or 0. A quota of instances implies one, as it bounds nothing without."""
+    quotas = _find_quotas(store, namespace) if namespace else _UNLIMITED
+    implied = BASE_BYTES + quotas.instances * INSTANCE_BYTES + quotas.sessions * SESSION_BYTES
+    return quotas.other_bytes or (implied if quotas.instances else 0)
 
 
 def start_counting(store: Store, namespaces: Iterable[str]) -> None:

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from enum import Enum
 from typing import Any
@@ -13,7 +14,7 @@ from kv.history import HISTORY_START
 from kv.sessions import Sessions
 from kv.store import KvStore
 from model.commands import StatePart
-from model.store.tables import Indexes, Journal
+from model.store.tables import Indexes, Journal, Table
 from model.store.watches import WatchRegistry
 from model.structs.acl import ACLPolicyBatchSetRequest
 from server.state.acl import Acl
@@ -26,6 +27,7 @@ from server.state.namespaces import Namespaces
 from server.state.peerings import Peerings
 from server.state.prepared_queries import Queries
 from server.state.routed_addresses import RoutedAddresses
+from server.state.row_sizes import size_by_namespace, size_of
 from server.state.small_tables import Autopilot, Coordinates, Metadata
 from server.state.terminating_addresses import TerminatingAddresses
 from server.state.virtual_ips import VirtualIps
@@ -98,6 +100,16 @@ class Store:
             *(self.connect_ca, self.config_entries, self.metadata, self.acl, self.peerings, self.federation_states),
             self.namespaces,
         )
+        self.sized_tables: tuple[Table[Any, Any], ...] = (
+            *(acl.tokens, acl.policies, acl.roles, acl.methods, acl.rules),
+            *(sessions.rows, self.config_entries.rows),
+        )
+        """The tables with the rows of all namespaces, whose `sizes` are by namespace."""
+        for table in self.sized_tables:
+            table.count_sizes(size_by_namespace)
+        self.queries.rows.count_sizes(lambda row: (row.session, size_of(row)))
+        self.reserved_bytes = Counter[str]()
+        """By namespace, what this server's proposals are about to add; not replicated."""
         self.unknown_records: list[tuple[int, Any]] = []
         """Records of a restored snapshot with unknown types (type, value); they are written back unchanged."""
 

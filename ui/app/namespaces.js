@@ -13,6 +13,7 @@ const QUOTAS = {
   KeyBytes: { label: "Bytes of keys and values", told: (amount) => `${amount.toLocaleString()} bytes of keys` },
   Instances: { label: "Service instances", told: (amount) => count(amount, "instance") },
   Sessions: { label: "Sessions", told: (amount) => count(amount, "session") },
+  OtherBytes: { label: "Bytes of everything else", told: (amount) => `${amount.toLocaleString()} other bytes`, unset: "follows the instances" },
 };
 
 const metaLines = (meta) => Object.entries(meta || {}).map(([key, value]) => `${key}=${value}`);
@@ -44,7 +45,7 @@ function fields(held) {
   const links = (label, kind, noun, list) => chips(label, (list || []).map((one) => one.Name || one.ID), { placeholder: `Name of a ${noun} in default`,
     suggestions: json("GET", `/v1/acl/${kind}${place.enabled ? `?ns=${DEFAULT}` : ""}`).then((found) => found.map((one) => one.Name)) });
   const policies = links("Default policies", "policies", "policy", held.ACLs?.PolicyDefaults), roles = links("Default roles", "roles", "role", held.ACLs?.RoleDefaults);
-  const quotas = Object.keys(QUOTAS).map((key) => el("input", { name: key, inputmode: "numeric", pattern: "[0-9]{1,15}", placeholder: "no limit", value: String(held.Quotas?.[key] || "") }));
+  const quotas = Object.keys(QUOTAS).map((key) => el("input", { name: key, inputmode: "numeric", pattern: "[0-9]{1,15}", placeholder: QUOTAS[key].unset ?? "no limit", value: String(held.Quotas?.[key] || "") }));
   const used = (key) => (held.Usage ? ` (now ${held.Usage[key].toLocaleString()})` : "");
   // A link whose name the token may not see is shown, and kept, by its ID.
   const linked = (box, before) => box.read().map((text) => (before?.some((one) => one.ID === text) ? { ID: text } : { Name: text }));

@@ -87,7 +87,9 @@ async def set_method(context: Context, args: ACLAuthMethodSetRequest) -> ACLAuth
     async with context.edits:
         _validate_method(context, method)  # It may have been created or deleted meanwhile.
         try:
-            await propose(context, CommandType.ACL_AUTH_METHOD, ACLAuthMethodBatchSetRequest(auth_methods=[method]))
+            await propose(
+                context, CommandType.ACL_AUTH_METHOD, ACLAuthMethodBatchSetRequest(auth_methods=[method]), [method]
+            )
         except RpcError as error:
             raise error.prefixed("Failed to apply auth method upsert request: ") from None
     return context.fsm.store.acl.method(method.name, namespace=namespace)[0] or method
@@ -193,7 +195,9 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
         raise RpcError(str(error)) from None
     require_known_fields(context, rule)
     try:
-        await propose(context, CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[rule]))
+        await propose(
+            context, CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[rule]), [rule]
+        )
     except RpcError as error:
         raise error.prefixed("Failed to apply binding rule upsert request: ") from None
     return acl.binding_rule(rule.id, namespace=namespace)[0] or rule

@@ -116,7 +116,7 @@ async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
     except RulesError as error:
         raise RpcError(str(error)) from None
     policy = msgspec.structs.replace(policy, hash=policy_hash(policy))
-    await propose(context, CommandType.ACL_POLICY, ACLPolicyBatchSetRequest(policies=[policy]))
+    await propose(context, CommandType.ACL_POLICY, ACLPolicyBatchSetRequest(policies=[policy]), [policy])
     stored, _ = context.fsm.store.acl.policy(policy.id, namespace=namespace)
     return stored or policy
 

@@ -111,7 +111,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
     )
     role = msgspec.structs.replace(role, hash=role_hash(role))
     try:
-        await propose(context, CommandType.ACL_ROLE, ACLRoleBatchSetRequest(roles=[role]))
+        await propose(context, CommandType.ACL_ROLE, ACLRoleBatchSetRequest(roles=[role]), [role])
     except RpcError as error:
         raise error.prefixed("Failed to apply role upsert request: ") from None
     stored, _ = context.fsm.store.acl.role(role.id, namespace=namespace)

@@ -316,7 +316,9 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
     )
     token = msgspec.structs.replace(token, hash=token_hash(token))
     try:
-        written = await propose(context, CommandType.ACL_TOKEN, ACLTokenBatchSetRequest(tokens=[token], cas=True))
+        written = await propose(
+            context, CommandType.ACL_TOKEN, ACLTokenBatchSetRequest(tokens=[token], cas=True), [token]
+        )
     except RpcError as error:
         raise error.prefixed("Failed to apply token write request: ") from None
     if not written:

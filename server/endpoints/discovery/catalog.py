@@ -92,7 +92,8 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
         require_check_write(store, authz, check, request.service)
     for row in filter(None, (request.service, *(request.checks or ()))):
         store.namespaces.require_writable(row.namespace)
-    await propose(context, CommandType.REGISTER, request)
+    instances = [Instance(request.node, request.service)] if request.service is not None else []
+    await propose(context, CommandType.REGISTER, request, [*instances, *(request.checks or ())])
     return Empty()
 
 

@@ -85,7 +85,7 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
     try:
         _check_session(context, args, query)
         request = msgspec.structs.replace(args, query=query, token="", namespace="")
-        await propose(context, CommandType.PREPARED_QUERY, request)
+        await propose(context, CommandType.PREPARED_QUERY, request, () if args.op == "delete" else [query])
     except RpcError as error:
         raise error.prefixed("raft apply failed: ") from None
     return query.id

@@ -50,7 +50,7 @@ async def apply(context: Context, args: SessionRequest) -> str:
         await prepare_checks(context, session)
     try:
         request = msgspec.structs.replace(args, session=session, token="")
-        result = await propose(context, CommandType.SESSION, request)
+        result = await propose(context, CommandType.SESSION, request, [session] if args.op == "create" else ())
     except RpcError as error:
         if args.op == "create":
             await restore_checks(context, session)

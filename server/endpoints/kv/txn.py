@@ -1,7 +1,7 @@
 """Txn: transactions."""
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 import msgspec
@@ -9,6 +9,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError, StaleCommand
 from model.store.watches import Watch
+from model.structs.catalog import HealthCheck
 from model.structs.txn import (
     TxnError,
     TxnOp,
@@ -42,6 +43,7 @@ from server.query.reads import Refusal
 from server.query.registry import read, write
 from server.query.writes import confirm_namespaces, propose
 from server.state import txn
+from server.state.catalog_tables import Instance
 from server.state.store import Store
 
 _NO_OPERATION = TxnOp()
@@ -212,12 +214,20 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
         return TxnResponse(errors=errors)
     author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
     command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged, namespace="")
-    result = await propose(context, CommandType.TXN, command)
+    result = await propose(context, CommandType.TXN, command, list(_catalog_rows(ops)))
     assert isinstance(result, TxnResponse)
     if result.results and not authz.allows_all:
         seen = [row for row in result.results if _can_read_result(row, authz)]
         return msgspec.structs.replace(result, results=seen)
     return result
+
+
+def _catalog_rows(ops: Iterable[TxnOp]) -> Iterator[Instance | HealthCheck]:
+    for op in ops:
+        if op.service is not None and op.service.verb in ("set", "cas"):
+            yield Instance(op.service.node, op.service.service)
+        if op.check is not None and op.check.verb in ("set", "cas"):
+            yield op.check.check
 
 
 def _can_read_result(row: TxnResult, authz: Authorizer) -> bool:

@@ -115,7 +115,7 @@ async def _validate_and_propose(
     """Propose a request, after the validation of the change that it amounts to; without `prepare`, at once."""
     async with context.entry_edits:
         for _ in range(MAX_ATTEMPTS):
-            store = context.fsm.store
+            store, entry = context.fsm.store, None
             judged_at = context.raft.applied_index + 1
             if prepare is not None:  # In a thread, as a change of all proxies touches the chain of every service.
                 entries = _Entries(store, entry_key(request.entry) if isinstance(request, ConfigEntryRequest) else None)
@@ -125,7 +125,8 @@ async def _validate_and_propose(
                 if checks_audit:
                     await check_audit(context, entry)
             try:
-                return await propose(context, command, msgspec.structs.replace(request, judged_at=judged_at))
+                validated = msgspec.structs.replace(request, judged_at=judged_at)
+                return await propose(context, command, validated, [entry] if entry else ())
             except StaleCommand:
                 continue
     raise RpcError("the configuration entries keep being modified concurrently; try again")

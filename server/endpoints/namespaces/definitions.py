@@ -13,6 +13,7 @@ from model.namespaces import DEFAULT_NAMESPACE, check_name, partition_problem, s
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceQuotas, NamespaceRequest
+from server.compat.newer_fields import require_known_fields
 from server.endpoints.acl.validation import generate_id
 from server.endpoints.mesh.stored_documents import extend_to_namespaces, has_documents
 from server.endpoints.namespaces.acl_defaults import normalize_defaults, with_link_names
@@ -48,11 +49,19 @@ def read_namespace(context: Context, args: NamespaceQuery, watch: Watch | None) 
 
 
 def _track_usage(store: Store, namespace: str, watch: Watch | None) -> int:
-    """Track the keys, instances and sessions of a namespace, and return the index of their last change."""
+    """Track the rows of a namespace, and return the index of their last change."""
     if watch is not None:
-        watch.track(topics.within(namespace, topics.prefix("")))
-    instances_index = store.catalog.within(namespace).service_names(watch)[1]
-    return max(store.kv.within(namespace).index, instances_index, store.sessions.all(watch, namespace)[1])
+        watch.track(*(topics.within(namespace, topic) for topic in (topics.prefix(""), topics.CHECKS, topics.ENTRIES)))
+    acl, catalog = store.acl, store.catalog.within(namespace)
+    return max(
+        store.kv.within(namespace).index,
+        catalog.service_names(watch)[1],
+        catalog.checks_index(),
+        store.sessions.all(watch, namespace)[1],
+        store.queries.list_all(watch)[1],
+        store.config_entries.index_in(namespace),
+        *(table.track(namespace, watch) for table in (acl.tokens, acl.policies, acl.roles, acl.methods, acl.rules)),
+    )
 
 
 @read("Namespace.List")
@@ -83,6 +92,7 @@ async def write_namespace(context: Context, args: NamespaceRequest) -> Namespace
     authz, store, wanted = authorizer(context, args), context.fsm.store, args.row
     authz.require("namespace", "write", wanted.name)
     _check_definition(wanted)
+    require_known_fields(context, wanted.quotas)
     old = store.namespaces.get(wanted.name)[0]
     if old is not None:
         store.namespaces.require_writable(stored(old.name))
@@ -182,5 +192,7 @@ def _check_definition(row: Namespace) -> None:
         raise InvalidNamespace(f"Meta must have at most {MAX_PAIRS} pairs")
     if row.quotas is not None and min(msgspec.structs.astuple(row.quotas)) < 0:
         raise InvalidNamespace("Quotas must not be negative")
+    if row.quotas is not None and row.quotas.other_bytes and row.name == DEFAULT_NAMESPACE:
+        raise InvalidNamespace(f'Quotas.OtherBytes cannot be set for "{row.name}", which has the rows of the cluster')
     if problem := partition_problem(row.partition) or pairs_problem(row.meta):
         raise InvalidNamespace(problem)

@@ -85,7 +85,7 @@ async def test_instances_and_sessions_are_limited_and_can_still_be_updated() -> 
     with pytest.raises(QuotaExceeded, match="Sessions"):
         await propose(server, CommandType.SESSION, second)
     [row] = (await server.call("Namespace.Read", name="shop", with_usage=True)).namespaces
-    assert row.usage == NamespaceUsage(key_bytes=0, instances=1, sessions=1)
+    assert row.usage == NamespaceUsage(key_bytes=0, instances=1, sessions=1, other_bytes=row.usage.other_bytes)
 
 
 async def test_a_full_default_still_takes_the_servers_own_service() -> None:

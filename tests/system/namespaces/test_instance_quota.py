@@ -32,3 +32,11 @@ def test_a_registration_over_the_quota_is_refused_and_changes_nothing(tmp_path: 
 
         reason = 'Namespace not found: namespace "missing" does not exist'
         agent.until(lambda: read_findings() == [f"missing/filed stays out of the catalog: {reason}"])
+
+        agent.json("PUT", "/v1/namespace", {"Name": "shop", "Quotas": {"OtherBytes": 1}})
+        before, check = read_state(), {"Name": "more", "ServiceID": "web", "TTL": "1h"}
+        assert agent.request("PUT", "/v1/agent/check/register?ns=shop", check)[0] == 422
+        assert agent.request("PUT", register, {"Name": "new", "Check": {"TTL": "1h"}})[0] == 422
+        assert read_state() == before
+        agent.request("PUT", "/v1/agent/check/pass/service:web?ns=shop&note=fine")
+        agent.until(lambda: agent.json("GET", "/v1/health/checks/web?ns=shop")[0]["Status"] == "passing")

@@ -115,6 +115,7 @@ def _read_quotas(flags: Flags) -> dict[str, int]:
         "KeyBytes": None if flags["max-key-bytes"] is None else read_size(flags, "max-key-bytes"),
         "Instances": flags["max-instances"],
         "Sessions": flags["max-sessions"],
+        "OtherBytes": None if flags["max-other-bytes"] is None else read_size(flags, "max-other-bytes"),
     }
     return {name: limit for name, limit in quotas.items() if limit is not None}
 

@@ -14,6 +14,7 @@ _DEFINITION = (
     FORMAT,
     Flag("max-instances", "Quota of service instances, including sidecars; 0 for none.", "count", None),
     Flag("max-key-bytes", "Quota of the bytes in keys and their values, such as 16MB; 0 for none.", default=None),
+    Flag("max-other-bytes", "Quota of the bytes in all but keys; 0 derives it from -max-instances.", default=None),
     Flag("max-sessions", "Quota of sessions; 0 for none.", "count", None),
     Flag("meta", "Metadata of the namespace, as key=value.", "map"),
     Flag("name", "Name of the namespace: lower-case letters, digits and hyphens. Required."),

@@ -14,7 +14,7 @@ from agent.http.api.agent.lookups import (
 )
 from agent.http.api.agent.presentation import filter_rows, unknown
 from agent.http.api.agent.registration_rights import require_check_id
-from agent.http.api.agent.services import commit_and_sync
+from agent.http.api.agent.services import commit_and_sync, commit_within_quota
 from agent.http.descriptions import FILTER, NOTE, Operation
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.changes import Change
@@ -99,7 +99,7 @@ async def register_check(request: ApiRequest) -> ApiResponse:
         require_check_id(agent, authz, row)
         return Change(checks={check_key(row): (row, base, definition.token or request.own_token)})
 
-    return await commit_and_sync(request, plan)
+    return await commit_within_quota(request, plan)
 
 
 @route("PUT", "/v1/agent/check/deregister/", Operation("{id}", statuses={404: NO_CHECK}), prefix=True)

@@ -31,7 +31,7 @@ from agent.services.changes import Change, Plan
 from agent.services.content_hash import compute_content_hash
 from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
-from model.errors import NamespaceNotFound, QuotaExceeded
+from model.errors import NamespaceNotFound, OtherBytesExceeded, QuotaExceeded
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
 from model.namespaces import spelled
@@ -124,11 +124,13 @@ async def register_service(request: ApiRequest) -> ApiResponse:
         parts = [authorize_service(agent, authz, part, restricts_code) for part in parts]
         return agent.registrations.plan_registration(parts, replace, definition.token or request.own_token)
 
-    return await (_commit_within_quota if agent.namespaces.enabled else commit_and_sync)(request, plan)
+    return await commit_within_quota(request, plan)
 
 
-async def _commit_within_quota(request: ApiRequest, plan: Plan) -> ApiResponse:
+async def commit_within_quota(request: ApiRequest, plan: Plan) -> ApiResponse:
     """Commit a registration. If the catalog has no room for it, take it back and raise QuotaExceeded."""
+    if not request.agent.namespaces.enabled:
+        return await commit_and_sync(request, plan)
     registrations = request.agent.registrations
     change = undo = Change()
 
@@ -139,8 +141,10 @@ async def _commit_within_quota(request: ApiRequest, plan: Plan) -> ApiResponse:
         return change
 
     response = await commit_and_sync(request, plan_with_undo)
-    for service_id in change.services:
-        if isinstance(refusal := request.agent.local.refusals.get(service_id), QuotaExceeded):
+    owners = [ScopedID(check.service_id, check.namespace) for check, _, _ in change.checks.values()]
+    for service_id in change.services or owners:
+        refusal = request.agent.local.refusals.get(service_id)
+        if isinstance(refusal, QuotaExceeded if change.services else OtherBytesExceeded):
             await commit_and_sync(request, partial(registrations.plan_revert, change, undo))
             raise copy.copy(refusal)
     return response
@@ -216,7 +220,7 @@ async def service_maintenance(request: ApiRequest) -> ApiResponse:
         _require_service_write(request, authz, service_id)
         return registrations.plan_maintenance(service_id, enable, request.param("reason"), request.own_token)
 
-    return await commit_and_sync(request, plan)
+    return await commit_within_quota(request, plan)
 
 
 @route("PUT", "/v1/agent/maintenance", Operation(query=(ENABLE, REASON)))
