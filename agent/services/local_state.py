@@ -24,7 +24,7 @@ from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
 from mesh.services.central_defaults import EffectiveProxy
 from mesh.services.stopped_agents import stopping_check
-from model.errors import ClusterUnavailable, NoLeader, RpcError
+from model.errors import ClusterUnavailable, NoLeader, OtherBytesExceeded, RpcError
 from model.kinds import PASSING
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
@@ -537,6 +537,8 @@ class LocalState:
                 else:
                     calls.append(call)
         await gather_limited(calls)
+        oversized = (key for key in {*services, *checks} if isinstance(self.refusals.get(key), OtherBytesExceeded))
+        await gather_limited([self._sync_health(key) for key in oversized])
         if update_node and services and all(service_id in self._postponed for service_id in services):
             await attempt.attempt(f"node={self.node.node}", self._register_node)
 
@@ -551,6 +553,14 @@ class LocalState:
     async def _register_check(self, check: HealthCheck, skip: bool) -> None:
         await self._catalog.register(self.node, None, [check], skip, self.check_token(check_key(check)))
         log.debug("Synced check: check=%s", check_key(check))
+
+    async def _sync_health(self, service_id: ScopedID) -> bool:
+        """Update the checks of a service that does not fit its quota: the catalog may have an earlier form of it."""
+        for key in [check_key(check) for check in self.checks_of(service_id)]:
+            if (check := self.checks.get(key)) is not None:
+                with contextlib.suppress(RpcError):  # The service is retried, and its refusal has been logged.
+                    await self._register_check(check, skip=True)
+        return True
 
     async def _register_node(self) -> None:
         await self._catalog.register(self.node, None, [], False, self._tokens.agent)

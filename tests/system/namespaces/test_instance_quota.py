@@ -40,3 +40,18 @@ def test_a_registration_over_the_quota_is_refused_and_changes_nothing(tmp_path: 
         assert read_state() == before
         agent.request("PUT", "/v1/agent/check/pass/service:web?ns=shop&note=fine")
         agent.until(lambda: agent.json("GET", "/v1/health/checks/web?ns=shop")[0]["Status"] == "passing")
+
+
+def test_a_service_whose_change_does_not_fit_still_reports_its_health(tmp_path: Path) -> None:
+    web = {"name": "web", "namespace": "shop", "check": {"ttl": "1h", "status": "passing"}}
+    with dev_agent(tmp_path, services=[web], check_output_max_size=100_000) as agent:
+        agent.json("PUT", "/v1/namespace", {"Name": "shop", "Quotas": {"OtherBytes": 20_000}})
+        agent.json("PUT", "/v1/agent/check/register?ns=shop", {"Name": "long", "ServiceID": "web", "TTL": "1h"})
+
+        def read_statuses() -> list[str]:
+            return [check["Status"] for check in agent.json("GET", "/v1/health/checks/web?ns=shop")]
+
+        agent.until(lambda: read_statuses() == ["critical", "passing"])
+        agent.json("PUT", "/v1/agent/check/update/long?ns=shop", {"Status": "passing", "Output": "x" * 50_000})
+        agent.json("PUT", "/v1/agent/check/fail/service:web?ns=shop")
+        agent.until(lambda: read_statuses() == ["critical", "critical"])
