@@ -90,7 +90,7 @@ async def test_no_route_replaces_the_intention_that_allows_the_calls(route: str)
         if route == "entry":
             return await server.call("ConfigEntry.Apply", entry=parse_entry(entry), token=ROOT)
         if route.endswith("entry"):
-            return await submit(server, entry, **({"Source": "git"} if route == "applied entry" else {}))
+            return await submit(server, entry, **({"Owner": "git"} if route == "applied entry" else {}))
         if route == "document":
             spec = {"destination": {"name": "*"}, "sources": [{"name": "*", "action": action, "audit": audit}]}
             kind = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceIntentions"}
@@ -123,3 +123,13 @@ async def test_only_a_redundant_intention_can_be_replaced(action: str, other: An
     await write(server, "db", {"Name": "*", "Action": action})
     with pytest.raises(RpcError, match="Audit: ") if is_refused else contextlib.nullcontext():
         await write(server, "db", {"Name": "*", "Action": "deny", "Audit": True})
+
+
+async def test_a_policy_that_has_displaced_one_can_be_deleted() -> None:
+    server, rule = await acl_server(), {"from": [{"source": {"principals": ["cluster.local/ns/default/sa/web"]}}]}
+    policy = {"apiVersion": "security.istio.io/v1", "kind": "AuthorizationPolicy", "metadata": {"name": "p"}}
+    await submit(server, {"Kind": KIND, "Name": "db", "Sources": [{"Name": "web", "Action": "deny", "Audit": True}]})
+    await submit(server, {**policy, "spec": {"selector": {"matchLabels": {"app": "db"}}, "rules": [rule]}})
+    assert not any(source.audit for source in server.store.config_entries.get(KIND, "db")[0].sources)
+    await submit(server, Delete=[policy])
+    assert [source.audit for source in server.store.config_entries.get(KIND, "db")[0].sources] == [True]

@@ -151,12 +151,12 @@ async def test_unfinished_work_of_other_documents_blocks_no_submission(monkeypat
     server = FakeServer()
     apply = WRITES["ConfigEntry.Apply"]
 
-    async def refuse(context: Any, args: Any) -> Any:
+    async def refuse(context: Any, args: Any, **options: Any) -> Any:
         if args.entry.name == "web":
             raise RpcError("not possible until all servers are upgraded")
-        return await apply(context, args)
+        return await apply(context, args, **options)
 
-    monkeypatch.setitem(WRITES, "ConfigEntry.Apply", refuse)
+    monkeypatch.setattr("server.endpoints.mesh.config_documents.apply", refuse)
     assert "not possible until" in await refusal(submit(server, policy("a")))
     reply = await submit(server, policy("b", "db"))
     assert [one["Name"] for one in reply["Changes"]] == names(server) == ["db"]
@@ -196,12 +196,13 @@ async def test_a_concurrent_entry_write_is_not_lost(monkeypatch: pytest.MonkeyPa
 async def test_changes_written_before_a_conflict_are_reported_too(monkeypatch: pytest.MonkeyPatch) -> None:
     server, apply, others = FakeServer(), WRITES["ConfigEntry.Apply"], ["web"]
 
-    async def overtaken(context: Any, args: Any) -> Any:
-        return False if args.entry.name in others and others.pop() else await apply(context, args)
+    async def overtaken(context: Any, args: Any, **options: Any) -> Any:
+        return False if args.entry.name in others and others.pop() else await apply(context, args, **options)
 
-    monkeypatch.setitem(WRITES, "ConfigEntry.Apply", overtaken)
+    monkeypatch.setattr("server.endpoints.mesh.config_documents.apply", overtaken)
     reply = await submit(server, policy("a", "db"), policy("b"))
     assert [one["Name"] for one in reply["Changes"]] == ["db", "web"] and not reply["Unchanged"]
+    assert not others
 
 
 @pytest.mark.parametrize(
