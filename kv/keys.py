@@ -23,6 +23,7 @@ TOMBSTONES = "tombstones"
 KEYS = "kvs"
 _PURGED = "kvs_purged"
 """The index of the last step that deleted keys along with their namespace; it stands in for their tombstones."""
+_FREE_NAME_LENGTH = 256
 _PRUNE_DELAYS_AT = 1024
 _MAX_SINGLE_WAKEUPS = 1000
 """Up to this many deleted keys, only the watches on those keys are woken."""
@@ -64,6 +65,8 @@ class KvTable:
         """`stored_bytes`, once a quota needs it at every write."""
         self.history = history
         self.tombstones: Table[str, DirEntry] = Table(journal, _key_of)
+        if namespace:
+            self.tombstones.count_sizes(lambda row: (row.namespace, tombstone_size(row)))
         self.lock_delays: dict[str, float] = {}
         """The ends of lock delays by key, in seconds of the caller's clock."""
 
@@ -343,3 +346,8 @@ def _is_unchanged(old: DirEntry, new: DirEntry) -> bool:
         and old.lock_index == new.lock_index
         and old.expiration_time == new.expiration_time
     )
+
+
+def tombstone_size(row: DirEntry) -> int:
+    """Return what a deleted key counts against the quota `OtherBytes`: nothing for a name of ordinary length."""
+    return max(0, len(row.key) - _FREE_NAME_LENGTH)

@@ -10,11 +10,13 @@ from typing import Any
 
 import msgspec
 
+from kv.keys import tombstone_size
 from model.errors import OtherBytesExceeded, RpcError
 from model.kinds import ServiceKind
 from model.store.row_keys import instance_key
 from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLPolicy, ACLRole, ACLToken
 from model.structs.catalog import HealthCheck
+from model.structs.kv import DirEntry
 from model.structs.queries import PreparedQuery
 from model.structs.session import Session
 from server.state.catalog_tables import Instance
@@ -47,6 +49,8 @@ def reserve_bytes(store: Store, rows: Sequence[Any]) -> Iterator[None]:
 
 
 def _size(row: Any) -> int:
+    if isinstance(row, DirEntry):  # Its deletion cannot be refused, so there must be room for that now.
+        return tombstone_size(row)
     return size_of(row.service if isinstance(row, Instance) else row)
 
 
@@ -65,6 +69,7 @@ def _find_stored(store: Store, row: Any, namespace: str) -> Any:
         ACLPolicy: acl.policies,
         ACLRole: acl.roles,
         ACLToken: acl.tokens,
+        DirEntry: store.kv.within(namespace).entries,
         HealthCheck: catalog.checks,
         Instance: catalog.instances,
         PreparedQuery: store.queries.rows,

@@ -18,7 +18,7 @@ _NAMESPACE_FIELD = pack_builtins("Namespace")
 async def propose(context: Context, kind: CommandType, request: Wire, rows: Sequence[Any] = ()) -> Any:
     """Replicate a command and return the result of applying it. Raises RpcError.
 
-    `rows` are those that it stores for a client, other than keys: they must fit into their namespace's quota.
+    `rows` are those that it stores for a client, and that must fit into the quota `OtherBytes`.
     """
     try:
         encoded = encode_command(kind, request)

@@ -50,7 +50,7 @@ def count_other_bytes(store: Store, namespace: str) -> int:
         return 0
     catalog, queries = store.catalog.within(namespace), store.queries.rows.sizes
     sessions = queries.keys() & store.sessions.by_namespace.keys.get(namespace, {}).keys()
-    tables = *store.sized_tables, catalog.instances, catalog.checks
+    tables = *store.sized_tables, catalog.instances, catalog.checks, store.kv.within(namespace).tombstones
     return sum(table.sizes.get(namespace, 0) for table in tables) + sum(queries[session] for session in sessions)
 
 

@@ -1,10 +1,11 @@
 """KVS: reads and writes keys."""
 
 import contextlib
+from collections.abc import Sequence
 
 import msgspec
 
-from kv.keys import KvTable
+from kv.keys import KvTable, tombstone_size
 from model.budget import charge
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
@@ -47,9 +48,14 @@ async def apply(context: Context, args: KVSRequest) -> bool:
     try:
         if args.op == "lock":
             return await _lock(context, args)
-        return bool(await propose(context, CommandType.KVS, args))
+        return bool(await propose(context, CommandType.KVS, args, long_keys(args.op, args.dir_ent)))
     except RpcError as error:
         raise error.prefixed("raft apply failed: ") from None
+
+
+def long_keys(op: str, entry: DirEntry) -> Sequence[DirEntry]:
+    """Return the key that an operation may create, if its tombstone would count against a quota."""
+    return (entry,) if entry.namespace and op in ("set", "cas", "lock") and tombstone_size(entry) else ()
 
 
 async def _lock(context: Context, args: KVSRequest) -> bool:
@@ -60,7 +66,7 @@ async def _lock(context: Context, args: KVSRequest) -> bool:
             break
         with contextlib.suppress(StaleCommand):
             request = msgspec.structs.replace(args, judged_at=judged_at(context))
-            return bool(await propose(context, CommandType.KVS, request))
+            return bool(await propose(context, CommandType.KVS, request, long_keys(args.op, args.dir_ent)))
     return False
 
 

@@ -10,6 +10,7 @@ from model.commands import CommandType
 from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError, StaleCommand
 from model.store.watches import Watch
 from model.structs.catalog import HealthCheck
+from model.structs.kv import DirEntry
 from model.structs.txn import (
     TxnError,
     TxnOp,
@@ -35,7 +36,7 @@ from server.endpoints.discovery.registration import (
     prepare_service,
     refuse_peer,
 )
-from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at
+from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at, long_keys
 from server.endpoints.kv.session_checks import require_known_check
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
@@ -214,7 +215,7 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
         return TxnResponse(errors=errors)
     author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
     command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged, namespace="")
-    result = await propose(context, CommandType.TXN, command, list(_catalog_rows(ops)))
+    result = await propose(context, CommandType.TXN, command, list(_counted_rows(ops)))
     assert isinstance(result, TxnResponse)
     if result.results and not authz.allows_all:
         seen = [row for row in result.results if _can_read_result(row, authz)]
@@ -222,8 +223,10 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
     return result
 
 
-def _catalog_rows(ops: Iterable[TxnOp]) -> Iterator[Instance | HealthCheck]:
+def _counted_rows(ops: Iterable[TxnOp]) -> Iterator[DirEntry | Instance | HealthCheck]:
     for op in ops:
+        if op.kv is not None:
+            yield from long_keys(op.kv.verb, op.kv.dir_ent)
         if op.service is not None and op.service.verb in ("set", "cas"):
             yield Instance(op.service.node, op.service.service)
         if op.check is not None and op.check.verb in ("set", "cas"):

@@ -10,10 +10,11 @@ from model.parsers.config_entry_input import parse_entry
 from model.structs.acl import ACLPolicy, ACLRole, ACLToken
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.intentions import Intention
+from model.structs.kv import DirEntry
 from model.structs.namespace import Namespace, NamespaceQuotas
 from model.structs.queries import PreparedQuery, ServiceQuery
 from model.structs.session import Session
-from model.structs.txn import TxnCheckOp, TxnOp
+from model.structs.txn import TxnCheckOp, TxnKVOp, TxnOp
 from server.query.byte_quota import reserve_bytes
 from server.state.quotas import find_byte_limit, measure
 from tests.server.endpoints.acl_server import ROOT, acl_server
@@ -118,3 +119,13 @@ async def test_only_a_quota_of_instances_implies_a_limit(server: FakeServer) -> 
     assert not find_byte_limit(server.store, "shop")
     await limit(server, instances=16)
     assert find_byte_limit(server.store, "shop") == 5 << 20
+
+
+async def test_long_names_of_deleted_keys_count(server: FakeServer) -> None:
+    first, second = (DirEntry(key=letter * (LIMIT // 2), **SHOP) for letter in "ab")
+    for op in ("set", "delete"):
+        await server.call("KVS.Apply", op=op, dir_ent=first, token=ROOT)
+    with pytest.raises(QuotaExceeded):
+        await server.call("KVS.Apply", op="set", dir_ent=second, token=ROOT)
+    with pytest.raises(QuotaExceeded):
+        await server.call("Txn.Apply", ops=[TxnOp(kv=TxnKVOp(verb="set", dir_ent=second))], token=ROOT)
