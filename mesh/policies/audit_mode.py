@@ -62,8 +62,8 @@ def check_audited(entry: Entry, lookup: Lookup, policies: Policies, default_allo
 def _find_replaced(old: Entry, new: Entry) -> list[SourceIntention]:
     """Return the enforced sources whose callers or whose ID a source in audit mode takes."""
 
-    def keys(source: SourceIntention) -> set[Sequence[object]]:
-        return {(source_of(new, source), source.peer, source.sameness_group), source.legacy_id} - {""}
+    def keys(source: SourceIntention) -> set[object]:
+        return {(source_of(new, source), source.peer, source.sameness_group), *filter(None, [source.legacy_id])}
 
     audited = {key for source in new.sources or () if source.audit for key in keys(source)}
     return [source for source in without_audited(old).sources or () if keys(source) & audited]

@@ -51,7 +51,7 @@ def read_namespace(context: Context, args: NamespaceQuery, watch: Watch | None) 
 def _track_usage(store: Store, namespace: str, watch: Watch | None) -> int:
     """Track the rows of a namespace, and return the index of their last change."""
     if watch is not None:
-        watch.track(*(topics.within(namespace, topic) for topic in (topics.prefix(""), topics.CHECKS, topics.ENTRIES)))
+        watch.track(*topics.tracked_in(namespace, topics.prefix(""), topics.CHECKS, topics.ENTRIES))
     acl, catalog = store.acl, store.catalog.within(namespace)
     return max(
         store.kv.within(namespace).index,
