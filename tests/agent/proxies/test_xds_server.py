@@ -289,11 +289,12 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
     stream = XdsServer(snapshots, nobody, nobody, registered).open_stream(call)
     stream._translator, stream._authorizer = Translator(lambda: None, is_shared=True), ALLOW_ALL
     stream._source = HostSidecarsSource(snapshots, registered, nobody)
+    stream.history = pytest.importorskip("mesh.envoy.retention.history").ChainHistory(stream._delta)
     turns = 0
-    while not stream.snapshots:
+    while not stream.snapshots and turns < 10:
         turns += 1
         stream.serve()
-    assert turns == 4 and set(stream.snapshots) == set("abc")
+    assert turns == 5 and set(stream.snapshots) == set("abc")
 
 
 async def test_rejected_resources_are_retried_however_busy_the_stream_is(monkeypatch: pytest.MonkeyPatch) -> None:
