@@ -96,6 +96,12 @@ class ContainerStatus(_ApiStruct, frozen=True):
     ready: bool = False
 
 
+class PodAddress(_ApiStruct, frozen=True, gc=False):
+    """The address of a Pod in one IP family."""
+
+    ip: str = ""
+
+
 class PodStatus(_ApiStruct, frozen=True):
     """The status of a Pod."""
 
@@ -104,6 +110,7 @@ class PodStatus(_ApiStruct, frozen=True):
     pod_ip: str = msgspec.field(default="", name="podIP")
     init_container_statuses: list[ContainerStatus] = []
     container_statuses: list[ContainerStatus] = []
+    pod_ips: tuple[PodAddress, ...] = msgspec.field(default=(), name="podIPs")
 
 
 class Pod(_ApiStruct, frozen=True):

@@ -16,6 +16,7 @@ from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes.takeover import Replacement, prepare_pod
 from kubernetes_controller.pods.annotations import (
     EXPOSED,
+    LOOPBACK_STATUS,
     MANAGED_BY,
     MANAGER,
     STATUS,
@@ -136,6 +137,7 @@ def inject(
     exposed: list[dict[str, Any]] = []
     if settings.transparent:
         annotations[TRANSPARENT_STATUS] = "enabled"
+        annotations[LOOPBACK_STATUS] = "private"
         if settings.rewrite_probes:
             exposed = _redirect_probes(
                 [*containers, *(item for item in init_containers if item.get("restartPolicy") == "Always")]

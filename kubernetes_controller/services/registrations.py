@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from kubernetes_controller.client.objects import Conditions, Endpoint, Pod, Service
-from kubernetes_controller.pods.annotations import EXPOSED, MANAGER, TRANSPARENT_STATUS, PodSettings
+from kubernetes_controller.pods.annotations import EXPOSED, LOOPBACK_STATUS, MANAGER, TRANSPARENT_STATUS, PodSettings
 from kubernetes_controller.pods.injection import INBOUND_PORT
 from kubernetes_controller.services.memberships import Membership
 from mesh.naming import service_label
@@ -26,6 +26,7 @@ from mesh.services.labels import (
     shadow_key,
 )
 from mesh.services.metadata import MAX_PAIRS, pairs_problem
+from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
 SYNTHETIC = "synthetic-node"
@@ -118,6 +119,7 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         proxy["Config"]["envoy_prometheus_bind_addr"] = f"0.0.0.0:{settings.metrics_port}"
     if pod.metadata.annotations.get(TRANSPARENT_STATUS) == "enabled":
         proxy |= {"Mode": "transparent", "Expose": {"Paths": _exposed_paths(pod)}}
+        proxy["LocalServiceAddress"] = _program_address(pod, settings, membership.cluster_ip)
         if membership.is_direct and membership.has_addresses:
             proxy["TransparentProxy"] = {"DialedDirectly": True}  # Callers look up this Pod's own address.
     if membership.has_addresses and membership.cluster_ip not in ("", "None"):
@@ -144,6 +146,15 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
     }
     endpoint = Endpoint(conditions=Conditions(membership.is_ready), zone=membership.zone)
     return node_registrations(pod, endpoint, instance, sidecar, namespace=membership.namespace)
+
+
+def _program_address(pod: Pod, settings: PodSettings, cluster_ip: str) -> str:
+    """Return where a transparent proxy connects to its program: where the Service's calls would arrive without it."""
+    config = Settings(settings.proxy_settings, "", lambda problem: None)  # The proxy reports them.
+    if LOOPBACK_STATUS not in pod.metadata.annotations or config.flag(CONNECT_FROM_LOCALHOST):
+        return "127.0.0.1"
+    addresses = pod.status.pod_ips if cluster_ip not in ("", "None") else ()
+    return next((item.ip for item in addresses if (":" in item.ip) == (":" in cluster_ip)), pod.status.pod_ip)
 
 
 def pod_address(pod: Pod, endpoint: Endpoint) -> str:

@@ -100,6 +100,9 @@ def cluster_message(cluster: Cluster) -> Message:
         # By default an ejection waits up to a second if another change came before it, such as the instance's return.
         message.common_lb_config.update_merge_window.SetInParent()
         _set_outlier_detection(message.outlier_detection, cluster.outliers)
+    if cluster.source_address:
+        source = message.upstream_bind_config.source_address
+        source.address, source.port_value = cluster.source_address, 0
     if cluster.keepalive is not None:
         set_keepalive(message, *cluster.keepalive)
     return message

@@ -13,7 +13,8 @@ from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.policies import rules
 from mesh.policies.selection import mutual_tls_mode
-from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS
+from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS, TRANSPARENT
+from mesh.services.labels import ACCOUNT
 from mesh.snapshot.authorization import (
     OTHER_PORT,
     compose_authorization,
@@ -45,12 +46,15 @@ from mesh.snapshot.requests import (
     VirtualHost,
     WeightedCluster,
 )
-from mesh.snapshot.settings import EXACT_BALANCE
+from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
 from model.structs.catalog import ExposePath
 
 CUSTOM_LISTENER = "envoy_public_listener_json"
 _HTTP2 = ("http2", "grpc")
+_LOCALHOST = "127.0.0.1"
+_POD_SOURCE = "127.0.0.6"
+"""The address that a Pod's program sees, as in Istio. IPv6 has no such address, so there it sees the Pod's own."""
 
 
 class InboundPort(NamedTuple):
@@ -169,11 +173,21 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)
 
 
-def _local_endpoint(draft: Draft, number: int) -> Endpoint:
-    """Return the address of a port of the service. A program in a Pod may listen only on the Pod's address."""
-    address, own = draft.service.proxy.local_service_address or "127.0.0.1", draft.service.address
-    has_alternative = draft.registration.pod is not None and number and address == "127.0.0.1" != own
-    return Endpoint(address, number, alternative=own if has_alternative and is_ip_address(own) else "")
+def _local_endpoint(draft: Draft, number: int) -> tuple[Endpoint, str]:
+    """Return the address of a port of the service, and the `source_address` for connections to it.
+
+    The program behind a Pod's transparent proxy was not written for a mesh: it may trust 127.0.0.1, or hide ports
+    there. If its registration names that address nevertheless, as for Pods from before 0.8, it is only the fallback.
+    """
+    address, own = draft.service.proxy.local_service_address or _LOCALHOST, draft.service.address
+    if draft.registration.pod is None or not number or not is_ip_address(own) or own == _LOCALHOST:
+        return Endpoint(address, number), ""
+    fallback, address = (_LOCALHOST, own) if address == _LOCALHOST else ("", address)
+    # The Pods of consul-k8s, which registers no account, keep Consul's behaviour.
+    expects_localhost = draft.service.proxy.mode != TRANSPARENT or ACCOUNT not in (draft.service.meta or ())
+    if draft.settings.flag(CONNECT_FROM_LOCALHOST) or (fallback and expects_localhost):
+        return Endpoint(_LOCALHOST, number, alternative=own), ""
+    return Endpoint(address, number, alternative=fallback), "" if expects_localhost or ":" in address else _POD_SOURCE
 
 
 def _is_declared(draft: Draft, port: str, protocol: AppProtocol) -> bool:
@@ -185,12 +199,13 @@ def _is_declared(draft: Draft, port: str, protocol: AppProtocol) -> bool:
 def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtocol) -> None:
     proxy, settings = draft.service.proxy, draft.settings
     own_host, colon, own_port = settings.string("local_service_address").rpartition(":")
+    source = ""
     if proxy.local_service_socket_path:
         local = Endpoint(proxy.local_service_socket_path, 0)
     elif colon and not port and own_port.isascii() and own_port.isdigit() and 0 < int(own_port) <= 65535:
         local = Endpoint(own_host.strip("[]") or "127.0.0.1", int(own_port))
     else:
-        local = _local_endpoint(draft, number)
+        local, source = _local_endpoint(draft, number)
     draft.add_cluster(
         Cluster(
             draft.local_cluster_name(port),
@@ -201,6 +216,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
             connect_timeout=settings.milliseconds("local_connect_timeout_ms") or 5.0,
             custom="" if port else settings.string("envoy_local_cluster_json"),
             namespace=draft.namespace,
+            source_address=source,
         )
     )
 
@@ -263,8 +279,8 @@ def add_exposed_paths(draft: Draft) -> None:
         lacks_http2 = protocol in _HTTP2 and draft.clusters[cluster].protocol not in _HTTP2
         if port != proxy.local_service_port or lacks_http2 or draft.registration.activator_ports:
             cluster = naming.exposed_cluster(port)
-            local = _local_endpoint(draft, port)
-            draft.add_cluster(Cluster(cluster, discovery="static", endpoints=(local,), protocol=protocol))
+            local, source = _local_endpoint(draft, port)
+            draft.add_cluster(Cluster(cluster, "", "static", (local,), protocol=protocol, source_address=source))
         draft.listeners.append(_exposed_listener(draft, path, cluster))
 
 

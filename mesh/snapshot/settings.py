@@ -16,6 +16,8 @@ MAX_MILLISECONDS = 365 * 24 * 3600_000
 EXACT_BALANCE = "exact_balance"
 """The only mode for balancing connections across a proxy's threads."""
 ACCEPT_PROXY_PROTOCOL = "gateway_accept_proxy_protocol"
+CONNECT_FROM_LOCALHOST = "connect_from_localhost"
+"""Makes the transparent proxy of a Pod connect to its program at and from 127.0.0.1, as other sidecars do."""
 
 PROXY_KEYS = (
     *("protocol", "port_protocols", "bind_address", "bind_port", "local_service_address", "handshake_timeout_ms"),
@@ -26,7 +28,7 @@ PROXY_KEYS = (
     *("envoy_statsd_url", "envoy_dogstatsd_url", "envoy_prometheus_bind_addr", "envoy_stats_bind_addr"),
     *("envoy_ready_bind_addr", "envoy_stats_tags", "envoy_stats_flush_interval", "envoy_stats_config_json"),
     *("envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json"),
-    *("envoy_bootstrap_json_tpl", "traffic_stats", telemetry_socket.SETTING),
+    *("envoy_bootstrap_json_tpl", "traffic_stats", telemetry_socket.SETTING, CONNECT_FROM_LOCALHOST),
     *("envoy_gateway_bind_tagged_addresses", "envoy_gateway_bind_addresses", "envoy_gateway_no_default_bind"),
     *("envoy_mesh_gateway_bind_tagged_addresses", "envoy_mesh_gateway_bind_addresses"),
     *("envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),

@@ -5,11 +5,17 @@ import random
 from typing import Any
 
 import msgspec
+import pytest
+from envoy.service.discovery.v3.discovery_pb2 import Resource
 
-from mesh.envoy.resource import LISTENER
+from mesh.envoy.messages import unpack
+from mesh.envoy.resource import CLUSTER, LISTENER
+from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
 from mesh.intentions import decide, destination_side, precedence, source_side
 from mesh.naming import OTHER_PORTS_CLUSTER
+from mesh.pod_proxies import Network
+from mesh.services.labels import ACCOUNT
 from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import FilterChain, HttpProxy, Snapshot, TcpProxy
 from mesh.snapshot.pod.intentions import share_port
@@ -148,3 +154,35 @@ async def test_the_extension_of_a_further_service_applies_only_to_its_own_calls(
     snapshot = await compose(world, await register(world, "web"), await register(world, "canary", **settings))
     (encoded,) = (resource.encoded for resource in translate_snapshot(snapshot)[LISTENER].values())
     assert encoded.count(b"-- of canary") == 1 and encoded.index(b"certificate:web") < encoded.index(b"-- of canary")
+
+
+@pytest.mark.parametrize(
+    ("proxy", "meta", "expected"),
+    [
+        ({}, ACCOUNT, ("10.1.0.5", "", "127.0.0.6")),
+        ({"LocalServiceAddress": "fd00::5"}, ACCOUNT, ("fd00::5", "", "")),
+        ({"LocalServiceAddress": "127.0.0.1"}, ACCOUNT, ("10.1.0.5", "127.0.0.1", "127.0.0.6")),
+        ({"LocalServiceAddress": "127.0.0.1"}, "of-consul-k8s", ("127.0.0.1", "10.1.0.5", "")),
+        ({"LocalServiceAddress": "127.0.0.1", "Mode": ""}, ACCOUNT, ("127.0.0.1", "10.1.0.5", "")),
+        ({"Config": {"connect_from_localhost": True}}, ACCOUNT, ("127.0.0.1", "10.1.0.5", "")),
+    ],
+)
+async def test_callers_of_a_transparent_pod_do_not_appear_as_localhost(
+    proxy: dict[str, Any], meta: str, expected: tuple[str, str, str]
+) -> None:
+    world = World()
+    settings = {
+        "Mode": "transparent",
+        "LocalServiceAddress": "10.1.0.5",
+        "LocalServicePorts": [{"Name": "a", "Port": 8080, "Default": True}, {"Name": "b", "Port": 8081}],
+        "Expose": {"Paths": [{"Path": "/ready", "LocalPathPort": 9000, "ListenerPort": 20300}]},
+    }
+    web = await register(world, "web", **settings | proxy)
+    snapshot = await compose(world, msgspec.structs.replace(web, meta={meta: "web"}))
+    local = [item for item in snapshot.clusters if item.discovery == "static"]
+    found = [(end.address, end.alternative, item.source_address) for item in local for end in item.endpoints]
+    assert found == [expected] * 3
+
+    on_node = rename_resources("web", translate_snapshot(snapshot), Network("/run/netns/web")).renamed[CLUSTER]
+    source = unpack(Resource.FromString(on_node["web~local_app"].encoded).resource).upstream_bind_config.source_address
+    assert (source.address, source.network_namespace_filepath) == (expected[2] or "0.0.0.0", "/run/netns/web")

@@ -92,6 +92,7 @@ def test_on_a_real_node_pods_of_a_labelled_namespace_get_only_allowed_calls(kube
 
     intend("allow")
     kubernetes.until(lambda: "Directory listing" in call("shop", "web"), "shop calls web")
+    assert "127.0.0.6 - -" in kubernetes.kubectl("logs", "-n", "store", "deployment/web", "-c", "app")
     assert is_denied("web", "shop")
     intend("deny")
     kubernetes.until(lambda: is_denied("shop", "web"), "shop is denied")
