@@ -170,7 +170,8 @@ def _set_network(message: Message, kind: str, network: Network) -> None:
     elif kind == CLUSTER and not message.HasField("cluster_type"):  # Those only reference others.
         source = message.upstream_bind_config
         anywhere = {"port_value": 0, "network_namespace_filepath": network.path}
-        source.source_address.MergeFrom(type(source.source_address)(address="0.0.0.0", **anywhere))
+        address = source.source_address.address or "0.0.0.0"
+        source.source_address.MergeFrom(type(source.source_address)(address=address, **anywhere))
         if network.ipv6:
             source.extra_source_addresses.add(address={"address": "::", **anywhere})
 
