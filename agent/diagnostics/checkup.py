@@ -79,6 +79,7 @@ class Facts(NamedTuple):
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
     has_namespaces: bool = False
+    loopback: security.LoopbackFacts = security.LoopbackFacts()
 
     @property
     def has_leader(self) -> bool:
@@ -126,6 +127,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *security.diagnose_certificates(facts.certificates, facts.now),
         *(() if is_alone and facts.joining.has_key_mismatch else security.diagnose_encryption(facts.security)),
         *_check_proxy_code(facts),
+        *security.diagnose_loopback(facts.loopback),
         *_check_versions(facts),
         *_check_namespaces(facts),
     ]

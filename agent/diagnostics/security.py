@@ -5,8 +5,9 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from agent.diagnostics.findings import Finding, Result
+from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import KEY_PROCEDURE
+from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST
 from model.go.durations import SECOND, format_duration
 
 DAY = 86400.0
@@ -75,6 +76,25 @@ class SecurityFacts(NamedTuple):
     allows_script_checks: bool = False
     is_dev: bool = False
     shares_user: bool = False
+
+
+class LoopbackFacts(NamedTuple):
+    """The services whose Pods' transparent proxies connect to 127.0.0.1: by a setting, or as they predate 0.8."""
+
+    configured: Sequence[str] = ()
+    outdated: Sequence[str] = ()
+
+
+def diagnose_loopback(facts: LoopbackFacts) -> Iterator[Finding]:
+    """Return the findings about Pods whose loopback interface is open to callers."""
+    if facts.configured:
+        text = f"{CONNECT_FROM_LOCALHOST} is set for {shorten(facts.configured)}: every caller appears as 127.0.0.1"
+        advice = "Let the programs listen on their Pods' addresses and remove the setting, or let none trust 127.0.0.1."
+        yield Finding(Result.WARNING, "Pods", text, advice)
+    if facts.outdated:
+        text = f"Pods of {shorten(facts.outdated)} predate lictor 0.8: callers reach their Services' ports on 127.0.0.1"
+        advice = f"Replace them. If a program must listen only there, first set {CONNECT_FROM_LOCALHOST} for its proxy."
+        yield Finding(Result.WARNING, "Pods", text, advice)
 
 
 def diagnose_acls(facts: SecurityFacts, node: str, datacenter: str) -> Iterator[Finding]:

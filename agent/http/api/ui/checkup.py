@@ -18,7 +18,7 @@ from agent.diagnostics.catalog_sync import HIDDEN_SERVICE, SyncFacts, SyncFailur
 from agent.diagnostics.checkup import Facts, diagnose, hide_members
 from agent.diagnostics.findings import is_healthy
 from agent.diagnostics.membership import JoinFacts
-from agent.diagnostics.security import TokenState
+from agent.diagnostics.security import LoopbackFacts, TokenState
 from agent.diagnostics.snapshot_agents import (
     ALIVE_CHECK,
     DEFAULT_SERVICE,
@@ -39,15 +39,18 @@ from eventloop.resolver import resolve_host
 from gossip.addresses import resolve
 from gossip.consul import parse_server, read_release
 from gossip.core import Member, Status
+from mesh.services.labels import MAIN_SERVICE
+from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.acl.authorizer import Authorizer
 from model.errors import ClusterUnavailable, RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import format_address, go_text, lookup_text
-from model.kinds import CONNECT_PROXY, NODE_MAINTENANCE
+from model.kinds import CONNECT_PROXY, NODE_MAINTENANCE, EntryKind
 from model.namespaces import ANY_NAMESPACE, qualified
 from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.base import Empty
-from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
+from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
+from model.structs.config_rpc import ConfigEntryQuery
 from model.structs.operator import RaftStats
 
 PROBE_TIMEOUT = 4.0
@@ -80,10 +83,11 @@ async def check(request: ApiRequest) -> dict[str, object]:
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
-        facts, snapshot_agents, restricts_proxy_code = await asyncio.gather(
+        facts, snapshot_agents, restricts_proxy_code, loopback = await asyncio.gather(
             collect_facts(agent, members, sidecars, sees_nodes),
             _find_snapshot_agents(request),
             _find_proxy_code_gate(request),
+            _find_loopback_pods(request),
         )
         sync = await _collect_sync(agent, authz) if facts.has_leader else SyncFacts()
     services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
@@ -94,6 +98,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         ],
         sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
         restricts_proxy_code=restricts_proxy_code,
+        loopback=loopback,
         sync=sync,
     )
     findings = diagnose(facts)
@@ -298,6 +303,41 @@ async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
                 found = read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
                 agents += [row._replace(service=qualified(row.service, namespace)) for row in found]
     return agents
+
+
+async def _find_loopback_pods(request: ApiRequest) -> LoopbackFacts:
+    """Return the facts about the services that the caller may see; none if no server responds."""
+    datacenter, namespaces = request.agent.config.datacenter, request.agent.namespaces
+    configured, outdated = set[str](), set[str]()
+
+    def is_set(config: Mapping[str, object] | None) -> bool:
+        return Settings(config, "", lambda problem: None).flag(CONNECT_FROM_LOCALHOST)
+
+    query = ConfigEntryQuery(
+        datacenter=datacenter,
+        allow_stale=True,
+        kind=EntryKind.PROXY_DEFAULTS,
+        name="global",
+        namespace=namespaces.named(""),
+    )
+    selection = ServiceDumpRequest(
+        datacenter=datacenter,
+        allow_stale=True,
+        service_kind=CONNECT_PROXY,
+        use_service_kind=True,
+        filter=f'"{MAIN_SERVICE}" in Service.Meta and Service.Proxy.Mode == "transparent" '
+        'and Service.Proxy.LocalServiceAddress == "127.0.0.1"',
+        namespace=ANY_NAMESPACE if namespaces.enabled else "",
+    )
+    with contextlib.suppress(RpcError, TimeoutError):
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            defaults = (await request.call("ConfigEntry.Get", query)).entry
+            if defaults is not None and is_set(defaults.config):
+                return LoopbackFacts(["all Pods (proxy-defaults)"])
+            for row in (await request.call("Internal.ServiceDump", selection)).nodes or ():
+                name = qualified(row.service.proxy.destination_service_name, row.service.namespace)
+                (configured if is_set(row.service.proxy.config) else outdated).add(name)
+    return LoopbackFacts(sorted(configured), sorted(outdated))
 
 
 async def _find_proxy_code_gate(request: ApiRequest) -> bool | None:
