@@ -160,6 +160,10 @@ class ServiceSpec(_ApiStruct, frozen=True):
     ports: list[ServicePort] = []
     selector: dict[str, str] = {}
     external_name: str = ""
+    external_traffic_policy: str = ""
+    load_balancer_class: str = ""
+    load_balancer_ip: str = msgspec.field(default="", name="loadBalancerIP")
+    load_balancer_source_ranges: tuple[str, ...] = ()
 
 
 class Ingress(_ApiStruct, frozen=True):

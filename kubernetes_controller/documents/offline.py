@@ -57,7 +57,7 @@ def survey(
         return {**(namespace.metadata.labels if namespace is not None else {}), NAME_LABEL: name}
 
     checks = CertificateChecks(secrets, _Index(objects, ConfigMap, problems))
-    binding = GatewayBinder(services, labels_of, checks, lambda: inherited_classes).bind(resources, True)
+    binding = GatewayBinder(services, labels_of, checks, lambda: inherited_classes, home).bind(resources, True)
     meshed, namespace_map = _AssumedServices(services), NamespaceMap(mirroring)
     gateways = binding, Backends(home, meshed, lambda: None)
     own = namespaces.get(("", home))

@@ -14,6 +14,7 @@ import msgspec
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.gateways.attachment import AttachedGateway
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_label
+from kubernetes_controller.gateways.exposure import CLUSTER_IP, COPIED, LOAD_BALANCER, Decision, Exposure
 from kubernetes_controller.gateways.istio import is_istio_gateway
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
 from kubernetes_controller.ownership import Owners
@@ -40,7 +41,9 @@ DRAIN = 5
 """Seconds for which a terminating gateway keeps serving, so that callers have time to notice."""
 
 
-def compose_objects(gateway: AttachedGateway, injection: Injection, home: str, owners: Owners) -> list[dict[str, Any]]:
+def compose_objects(
+    gateway: AttachedGateway, injection: Injection, home: str, owners: Owners, decision: Decision = Decision()
+) -> list[dict[str, Any]]:
     """Return the Deployment and the Service of a Gateway; the Service comes last and has the digest of both."""
     namespace, name = gateway.key
     object_name = gateway_object_name(namespace, name)
@@ -70,21 +73,34 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str, o
             "template": {"metadata": {"labels": labels, "annotations": pod_annotations}, "spec": _pod_spec(injection)},
         },
     }
-    requested = gateway.spec.requested_addresses
-    ports = sorted({(listener.spec.port, listener.transport) for listener in gateway.listeners if listener.is_accepted})
+    annotations = {**_user_metadata(decision.exposure.annotations), **annotations}
+    if decision.copied is not None:
+        annotations[COPIED] = msgspec.json.encode(decision.copied, order="sorted").decode()
     service = {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": metadata,
-        "spec": {
-            "type": "LoadBalancer",
-            "selector": selector,
-            "ports": [*(_service_port(*port) for port in ports), *_istio_ports(gateway, ports)],
-            # A Service takes only one address; the status reports the others as missing.
-            **({"loadBalancerIP": requested[0]} if requested else {}),
-        },
+        "metadata": {**metadata, "annotations": annotations},
+        "spec": {"selector": selector, **_service_spec(gateway, decision.exposure)},
     }
     return [deployment, _with_digest(service, [deployment, service])]
+
+
+def _service_spec(gateway: AttachedGateway, exposure: Exposure) -> dict[str, Any]:
+    ports = sorted({(listener.spec.port, listener.transport) for listener in gateway.listeners if listener.is_accepted})
+    ports = [port for port in ports if not exposure.ports or port[0] in exposure.ports]
+    optional: dict[str, Any] = {"externalTrafficPolicy": exposure.traffic_policy} if exposure.type != CLUSTER_IP else {}
+    if exposure.type == LOAD_BALANCER:
+        optional |= {
+            # A Service takes only one address; the status reports the others as missing.
+            "loadBalancerIP": next(iter(gateway.spec.requested_addresses), ""),
+            "loadBalancerClass": exposure.load_balancer_class,
+            "loadBalancerSourceRanges": list(exposure.source_ranges),
+        }
+    return {
+        "type": exposure.type,
+        "ports": [*(_service_port(*port) for port in ports), *_istio_ports(gateway, ports)],
+        **{key: value for key, value in optional.items() if value},
+    }
 
 
 def compose_alias(gateway: AttachedGateway, home: str) -> dict[str, Any]:
@@ -161,6 +177,8 @@ def _pod_spec(injection: Injection) -> dict[str, Any]:
 
 def addresses(service: Service | None) -> Sequence[str]:
     """Return the addresses at which callers reach a gateway."""
+    if service is not None and service.spec.type != LOAD_BALANCER and service.spec.cluster_ip:
+        return [service.spec.cluster_ip]
     ingresses = service.status.load_balancer.ingress if service is not None else ()
     return [ingress.ip or ingress.hostname for ingress in ingresses if ingress.ip or ingress.hostname]
 

@@ -25,6 +25,7 @@ from kubernetes_controller.gateways.attachment import (
 )
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends, Ports
 from kubernetes_controller.gateways.certificates import CertificateChecks, Certificates
+from kubernetes_controller.gateways.exposure import Decision, decide_exposure
 from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
 from kubernetes_controller.gateways.objects import (
     BACKEND_POLICY,
@@ -47,7 +48,14 @@ from kubernetes_controller.pods.workloads import RunningGateway
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio.services import GROUP as ISTIO_GROUP
-from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Place
+from mesh.documents.names import (
+    GATEWAY_CLASS_LABEL,
+    GATEWAY_LABEL,
+    INGRESS_LABELS,
+    INGRESS_NAMESPACES,
+    ISTIO_ROOT,
+    Place,
+)
 
 log = logging.getLogger("lictor.kubernetes")
 T = TypeVar("T")
@@ -66,6 +74,8 @@ class Binding(NamedTuple):
     live_objects: frozenset[str]
     """The objects of all Gateways, including currently invalid ones: these keep running."""
     is_experimental: bool
+    exposures: Mapping[Reference, Decision]
+    """For the Gateways that are taken over from Istio."""
 
     @property
     def running(self) -> list[RunningGateway]:
@@ -100,7 +110,7 @@ class Binding(NamedTuple):
             Problem(Reference(*_ISTIO_GATEWAY, *key), "", text)
             for key, item in self.istio.items()
             for text in item.problems
-        ]
+        ] + [Problem(reference, "", item.problem) for reference, item in self.exposures.items() if item.problem]
 
 
 class GatewayBinder:
@@ -112,7 +122,9 @@ class GatewayBinder:
         labels_of: Callable[[str], Mapping[str, str]],
         certificates: CertificateChecks,
         inherited_classes: Callable[[], Sequence[str]],
+        home: str,
     ) -> None:
+        self._home = home
         self._services = services
         self._labels_of = labels_of
         self._certificates = certificates
@@ -178,6 +190,11 @@ class GatewayBinder:
             for parsed in _parse_or_skip(resource, lambda resource: parse_istio_gateway(resource, check_certificate))
             if parsed is not None
         }
+        taken_over = {Reference(*_ISTIO_GATEWAY, *key): item.gateway for key, item in of_istio.items()} | {
+            Reference(GROUP, GATEWAY, *key): gateway
+            for key, gateway in gateways.items()
+            if gateway.spec.gateway_class_name not in classes
+        }
         binding = Binding(
             tuple(classes.values()),
             gateways,
@@ -195,8 +212,19 @@ class GatewayBinder:
                 for key in (*(resource.metadata.key for resource in own_gateways), *map(running_key, of_istio))
             ),
             is_experimental,
+            dict(self._decide_exposures(taken_over)),
         )
         return binding._replace(documents=(*binding.documents, *self._list_documents(binding)))
+
+    def _decide_exposures(self, gateways: Mapping[Reference, AttachedGateway]) -> Iterator[tuple[Reference, Decision]]:
+        by_namespace: dict[str, list[Service]] = {}
+        for service in self._services if gateways else ():
+            by_namespace.setdefault(service.metadata.namespace, []).append(service)
+        for reference, gateway in gateways.items():
+            namespaces = sorted({*INGRESS_NAMESPACES, reference.namespace})
+            services = [service for name in namespaces for service in by_namespace.get(name, ())]
+            present = self._services.get((self._home, gateway_object_name(*gateway.key)))
+            yield reference, decide_exposure(gateway, services, present)
 
     def _is_service(self, key: Key) -> bool:
         return self._services.get(key) is not None
@@ -247,7 +275,7 @@ class GatewayController:
         self.backends = Backends(self._home, mesh_services, on_change)
         self.certificates = Certificates(api)
         checks = CertificateChecks(self.certificates.secrets, self.certificates.config_maps)
-        self._binder = GatewayBinder(services, labels_of, checks, inherited_classes)
+        self._binder = GatewayBinder(services, labels_of, checks, inherited_classes, self._home)
 
     async def run(self) -> None:
         """Watch the objects that Gateways depend on besides their documents, until cancelled."""
@@ -271,15 +299,18 @@ class GatewayController:
         self.backends.set_required_ports(ports)
         now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         accepted = {gateway_object_name(*key): item for key, item in binding.gateways.items() if item.accepted.holds}
-        errors = {name: await self._deploy(name, gateway) for name, gateway in accepted.items()}
+        errors = {
+            name: await self._deploy(name, gateway, binding.exposures.get(Reference(GROUP, GATEWAY, *gateway.key)))
+            for name, gateway in accepted.items()
+        }
         refused = {
             (item.document.namespace, item.document.name)
             for item in problems
             if item.refused and item.document[:2] == _ISTIO_GATEWAY
         }
         for key, item in binding.istio.items():
-            name = gateway_object_name(*item.gateway.key)
-            if key not in refused and (error := await self._deploy(name, item.gateway)):
+            name, decision = gateway_object_name(*item.gateway.key), binding.exposures[Reference(*_ISTIO_GATEWAY, *key)]
+            if key not in refused and (error := await self._deploy(name, item.gateway, decision)):
                 log.warning("cannot run a Gateway of Istio: name=%s/%s error=%s", *key, error)
         for gateway in (gateway for name, gateway in accepted.items() if not errors[name]):
             await self._apply_alias(gateway)
@@ -347,12 +378,12 @@ class GatewayController:
                 raise
             log.warning("cannot apply the alias of a gateway: name=%s/%s error=%s", *gateway.key, error)
 
-    async def _deploy(self, name: str, gateway: AttachedGateway) -> str:
+    async def _deploy(self, name: str, gateway: AttachedGateway, decision: Decision | None) -> str:
         """Apply the Deployment and the Service of a Gateway; returns the reason if they cannot be applied."""
         owners = owned_by(self._accounts.get((self._home, deployments.ACCOUNT)))
         if not owners:
             return f"the service account {self._home}/{deployments.ACCOUNT} is missing: apply lictor's manifests again"
-        documents = deployments.compose_objects(gateway, self._injection, self._home, owners)
+        documents = deployments.compose_objects(gateway, self._injection, self._home, owners, decision or Decision())
         present = self._services.get((self._home, name))
         digest = documents[-1]["metadata"]["annotations"][deployments.APPLIED]
         if present is not None and present.metadata.annotations.get(deployments.APPLIED) == digest:

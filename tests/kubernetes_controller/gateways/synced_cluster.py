@@ -65,7 +65,7 @@ class Synced:
         api = cast(Any, self.api)
         services, meshed = Informer(api, "", Service), MeshServices(lambda: None)
         gateways = GatewayController(
-            api, INJECTION, services, installed_accounts(api), lambda name: {}, meshed, lambda: None
+            api, INJECTION, services, installed_accounts(api), lambda name: {}, meshed, lambda: None, lambda: ["istio"]
         )
         resources = Informer(api, "", Resource)
         stores: dict[str, tuple[Informer[Any], Any]] = {

@@ -116,6 +116,7 @@ def test_only_the_ingress_gateway_of_istio_is_run(selector: str) -> None:
         document("Gateway", "edge", spec, "networking.istio.io/v1"),
         document("VirtualService", "route", routes),
         document("Secret", "istio-system/key"),
+        document("Service", "istio-system/ingress", "{selector: {istio: ingressgateway}, ports: [{port: 443}]}"),
         WEB,
     )
     if selector == "egressgateway":
