@@ -27,7 +27,8 @@ _PROXY_USERS = {switches.ISTIO: 1337, switches.LINKERD: 2102}
 _PROXY_API = re.compile(r"(?:localhost|127\.0\.0\.1):(?:15000|15020|15021|4191)\b|\blinkerd-await\b")
 _RESTRICTING = ("EnvoyFilter", "EgressNetwork", "HTTPLocalRateLimitPolicy")
 """Kinds that may restrict calls, and that lictor follows in part or not at all."""
-_IS_RUN = "gets Pods and a load balancer of its own, in lictor's namespace"
+_IS_RUN = "gets Pods and a Service of its own in lictor's namespace, with the restrictions of Istio's Service"
+_CLASS_DEFAULTS = "gateway.istio.io/defaults-for-class"
 _Object = Mapping[str, Any]
 
 
@@ -188,6 +189,7 @@ def _check_settings(
 ) -> Iterator[Finding]:
     """Check the ConfigMaps in which the meshes have their settings."""
     maps = {about.key: item.get("data") for item, about in objects if item.get("kind") == "ConfigMap"}
+    class_defaults = {about.key for _, about in objects if about.labels.get(_CLASS_DEFAULTS) == switches.ISTIO}
     for (namespace, name), data in maps.items():
         subject, keys = f"ConfigMap {namespace}/{name}", data if isinstance(data, dict) else {}
         if (namespace, name) == linkerd_defaults.CONFIG_MAP:
@@ -196,6 +198,9 @@ def _check_settings(
             if policy != linkerd_defaults.OPEN and not is_kept:
                 advice = f"Before that: kubectl annotate namespace lictor {DEFAULT_INBOUND_POLICY}={policy}"
                 yield Finding(MUST, subject, f"has the default policy {policy}, until Linkerd is uninstalled", advice)
+        elif (namespace, name) in class_defaults and "service" in keys:
+            advice = "Give new Gateways the annotations that restrict their load balancers."
+            yield Finding(MUST, subject, "has defaults for the Services of Gateways, and is not read", advice)
         elif namespace != ISTIO_ROOT and mesh_config.is_config_map_name(name) and mesh_config.KEY in keys:
             yield Finding(MUST, subject, "has settings of Istio, and is not read", f"Copy it to {ISTIO_ROOT}.")
 

@@ -49,7 +49,12 @@ from model.kinds import CONNECT_PROXY, NODE_MAINTENANCE, EntryKind
 from model.namespaces import ANY_NAMESPACE, qualified
 from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.base import Empty
-from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
+from model.structs.catalog_rpc import (
+    ChecksInStateRequest,
+    DCSpecificRequest,
+    ServiceDumpRequest,
+    ServiceSpecificRequest,
+)
 from model.structs.config_rpc import ConfigEntryQuery
 from model.structs.operator import RaftStats
 
