@@ -13,8 +13,9 @@ import msgspec
 from eventloop.fairness import checkpoint
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, join_path
-from kubernetes_controller.services.registrations import ID, SOURCE, SYNTHETIC, Registrations
+from kubernetes_controller.services.registrations import ID, SOURCE, Registrations
 from mesh.naming import service_label, split_label
+from mesh.services.labels import SYNTHETIC
 from model.namespaces import ANY_NAMESPACE
 
 log = logging.getLogger("lictor.kubernetes")

@@ -18,7 +18,7 @@ from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.client.work_queue import WorkQueue
 from kubernetes_controller.ownership import RBAC_V1, ClusterRoleOwner
-from kubernetes_controller.services.registrations import SYNTHETIC
+from mesh.services.labels import SYNTHETIC
 
 log = logging.getLogger("lictor.kubernetes")
 

@@ -21,6 +21,7 @@ from mesh.services.labels import (
     KUBERNETES_NAMESPACE,
     MAIN_SERVICE,
     POD_UID,
+    SYNTHETIC,
     WORKLOAD,
     metadata_key,
     shadow_key,
@@ -29,8 +30,6 @@ from mesh.services.metadata import MAX_PAIRS, pairs_problem
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
-SYNTHETIC = "synthetic-node"
-"""Metadata of nodes that stand for Kubernetes' nodes; no agent runs there."""
 SYNCED_NODE = "k8s-sync"
 """The node of all Services that are not in the mesh."""
 SOURCE = "external-source"

@@ -7,6 +7,8 @@ import re
 KUBERNETES_NAMESPACE = "k8s-namespace"
 ACCOUNT = "k8s-service-account"
 POD_UID = "pod-uid"
+SYNTHETIC = "synthetic-node"
+"""Marks the nodes that stand for Kubernetes' nodes, where no agent runs, and the instances of their Pods."""
 WORKLOAD = "k8s-workload"
 """The name of what runs the Pod, such as its Deployment."""
 MAIN_SERVICE = "k8s-main-service"

@@ -15,6 +15,7 @@ from mesh.gateways.links import address_tag
 from mesh.intentions import rules_of
 from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
 from mesh.services.stopped_agents import ignore_stopping
+from mesh.services.unproxied_pods import is_unproxied
 from mesh.snapshot.endpoints import (
     CLUSTER,
     direct_addresses,
@@ -24,6 +25,7 @@ from mesh.snapshot.endpoints import (
     exposes_servers,
     handshake_delay,
     has_failed,
+    is_from_controller,
     is_ip_address,
     named_ports,
     pod_ports,
@@ -330,6 +332,8 @@ class Instances(Part, frozen=True):
     direct: tuple[str, ...] = ()
     virtual: tuple[str, ...] = ()
     given: tuple[str, ...] = ()
+    unverified: frozenset[str] = frozenset()
+    """The virtual and the instances' own addresses that neither the catalog nor Kubernetes has assigned."""
     ports: tuple[tuple[str, int], ...] = ()
     direct_ports: tuple[tuple[str, int], ...] = ()
     pod_ports: frozenset[int] = frozenset()
@@ -403,6 +407,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             ),
             virtual=tuple(sorted(assigned | reported)),
             given=tuple(sorted(assigned)),
+            unverified=_reported_addresses(rows, False) - _reported_addresses(rows, True) - assigned,
             ports=named_ports(services),
             direct_ports=direct_ports(services),
             pod_ports=pod_ports(services),
@@ -410,9 +415,7 @@ class Endpoints(Dependency[Instances], frozen=True):
                 (tag.port for item in services if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0
             ),
             outside=endpoints_of(
-                (row for row in rows if row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY),
-                self.wan,
-                self.only_passing,
+                (row for row in rows if row.service and _is_linked_gateway(row.service)), self.wan, self.only_passing
             ),
             protocol=meta.protocol if not self.port else _port_protocol(meta, self.port),
             server_name=(meta.sni or [""])[0],
@@ -429,6 +432,20 @@ class Endpoints(Dependency[Instances], frozen=True):
             and (endpoint := endpoint_of(row, self.wan, self.only_passing, self.port)) is not None
         }
         return tuple(sorted(localities.items(), key=lambda item: (item[0].address, item[0].port)))
+
+
+def _is_linked_gateway(service: NodeService) -> bool:
+    """Return whether an instance of a service is a terminating gateway that lists it; a native one needs no entry."""
+    return service.kind == ServiceKind.TERMINATING_GATEWAY and not service.connect.native
+
+
+def _reported_addresses(rows: Iterable[CheckServiceNode], by_controller: bool) -> frozenset[str]:
+    chosen = [row for row in rows if row.service and is_from_controller(row.service) == by_controller]
+    virtual = _tagged_addresses((row.service for row in chosen if row.service), lambda item: CLUSTER)
+    # The address of a Pod without a proxy may come from an EndpointSlice that was written by hand.
+    return frozenset(
+        (*virtual, *direct_addresses(row for row in chosen if row.service and not is_unproxied(row.service)))
+    )
 
 
 def _tagged_addresses(services: Iterable[NodeService], tag_of: Callable[[NodeService], str]) -> set[str]:

@@ -9,7 +9,7 @@ import ipaddress
 from collections.abc import Iterable, Sequence
 
 from mesh import naming
-from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, POD_UID, WORKLOAD, metadata_key
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, POD_UID, SYNTHETIC, WORKLOAD, metadata_key
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import WITHDRAWN
 from mesh.services.unproxied_pods import is_unproxied
@@ -84,6 +84,11 @@ def wake_timeout(services: Iterable[NodeService | None]) -> int:
 def handshake_delay(services: Iterable[NodeService | None]) -> int:
     """Like `wake_timeout`, for the instances whose callers wait while they connect: Pods stop with their proxies."""
     return wake_timeout(item for item in services if item and item.meta and KUBERNETES_NAMESPACE in item.meta)
+
+
+def is_from_controller(service: NodeService) -> bool:
+    """Return whether Kubernetes has chosen an instance's addresses. Servers let no team register such an instance."""
+    return SYNTHETIC in (service.meta or ()) or is_unproxied(service)
 
 
 def direct_addresses(rows: Iterable[CheckServiceNode]) -> tuple[str, ...]:

@@ -1,7 +1,7 @@
 """The snapshot of a service's own proxy: for the calls to the service, and for those that it makes."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import NamedTuple
 
 import msgspec
@@ -43,7 +43,7 @@ from mesh.snapshot.pod.listener import add_pod_listener
 from mesh.snapshot.policies.forbidden import forbidden_chains
 from mesh.snapshot.upstreams import Upstreams
 from model.feature_gates import LOCALIZED_DNS
-from model.namespaces import ANY_NAMESPACE, stored
+from model.namespaces import ANY_NAMESPACE, spelled, stored
 from model.structs.catalog import ServiceRef, Upstream
 from model.structs.discovery_chain import DiscoveryTarget
 
@@ -121,8 +121,9 @@ class _TransparentListener:
         chains: list[FilterChain] = []
         local = (_VirtualService(service.name, service.namespace) for service in permitted.services)
         in_scope = (item for item in (*local, *imported) if self._scope.includes_service(item.namespace, item.service))
-        services = sorted({*filter(self._allows_calls, in_scope), *map(_virtual_service, local_upstreams)})
-        instances_by_service, contested = self._assign_addresses(services)
+        named = set(map(_virtual_service, local_upstreams))
+        services = sorted({*filter(self._allows_calls, in_scope), *named})
+        instances_by_service, contested = self._assign_addresses(services, named)
         if contested:  # No service at all, rather than the wrong one.
             chains.append(FilterChain(TcpProxy(()), UNKNOWN_STATS, addresses=contested))
         for service, instances in instances_by_service.items():
@@ -233,16 +234,16 @@ class _TransparentListener:
         )
 
     def _assign_addresses(
-        self, candidates: Iterable[_VirtualService]
+        self, candidates: Iterable[_VirtualService], named: Set[_VirtualService]
     ) -> tuple[dict[_VirtualService, Instances], tuple[str, ...]]:
         """Return each service's instances with unique addresses, and the addresses that several services claim.
 
         Envoy rejects the whole listener if two chains match the same address. An address that an operator or the
         catalog assigned to a service takes precedence over those reported by another service's instances. A canary's
         instances have the address of its Service, which leads to that part only. Other namespaces cannot contest
-        an address of the proxy's own.
+        an address of the proxy's own. `named` are the proxy's upstreams.
         """
-        result = _with_one_service_per_pod({service: self._instances(service) for service in candidates})
+        result = _with_one_service_per_pod({item: self._trusted_instances(item, item in named) for item in candidates})
         # Others may exist in configuration only.
         manual = {
             service: self._manual_addresses(service) for service, instances in result.items() if not instances.virtual
@@ -272,6 +273,27 @@ class _TransparentListener:
                 instances, virtual=virtual or manual.get(service, ()), direct=direct
             )
         return result, contested
+
+    def _trusted_instances(self, service: _VirtualService, is_named: bool) -> Instances:
+        """Return instances without the addresses that another namespace or a peer merely claims.
+
+        The called side alone decides that it may be called, so it could otherwise take the calls to any address.
+        """
+        instances = self._instances(service)
+        if service.peer:
+            return msgspec.structs.replace(instances, direct=())
+        if is_named or self._is_near(service):
+            return instances
+        claimed = instances.unverified.intersection((*instances.virtual, *instances.direct))
+        if not (ignored := claimed and claimed.difference(self._manual_addresses(service))):
+            return instances
+        self._draft.add_problem(
+            f"the address {min(ignored)} of {spelled(service.namespace)}/{service.service} is ignored: "
+            "a service of another namespace must be an upstream to choose its own addresses"
+        )
+        virtual = tuple(address for address in instances.virtual if address not in ignored)
+        direct = tuple(address for address in instances.direct if address not in ignored)
+        return msgspec.structs.replace(instances, virtual=virtual, direct=direct)
 
     def _is_near(self, service: _VirtualService) -> bool:
         """Return whether a service is not in another namespace of this cluster."""

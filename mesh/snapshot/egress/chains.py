@@ -24,6 +24,7 @@ from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost,
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, chain_traffic
+from model.namespaces import spelled
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ExternalHost, ExternalPort
 
@@ -130,6 +131,7 @@ class EgressChains:
         """Add the services with a `Destination`.
 
         An address in several namespaces is that of the proxy's own, else of `default`, else of the first by name.
+        Any team can write such an entry, so that of another namespace needs a gateway, or must be an upstream.
         """
         draft, datacenter = self._draft, self._draft.datacenter
         caller = draft.service.proxy.destination_service_name
@@ -138,12 +140,18 @@ class EgressChains:
         hosts = self._hosts.by_service.values()
         of_hosts = set(map(_destination, hosts))
         binding = {_destination(item) for item in hosts if is_binding(item, draft.service)}
+        local = (item for item in draft.upstreams if not item.destination_peer)
+        named = {ServiceRef(item.destination_name, item.destination_namespace) for item in local}
         is_pod = KUBERNETES_NAMESPACE in (draft.service.meta or ())
         for service in sorted(services, key=lambda item: (item.namespace != draft.namespace, item.namespace)):
             if is_pod and service.namespace not in ("", draft.namespace) and service not in binding:
                 continue  # One tenant of Kubernetes must not receive the calls of another.
-            if service not in of_hosts or self._has_gateway(service):
+            is_trusted = service.namespace == draft.namespace or service in named
+            if (is_trusted and service not in of_hosts) or self._has_gateway(service):
                 self._add_destination(service.name, service.namespace)
+            elif service not in of_hosts:
+                label = f"{spelled(service.namespace)}/{service.name}"
+                draft.add_problem(f"the Destination of {label} is ignored: no terminating gateway lists the service")
 
     def _add_destination(self, name: str, namespace: str) -> None:
         draft, datacenter = self._draft, self._draft.datacenter

@@ -138,7 +138,9 @@ async def test_another_namespace_cannot_take_an_address_from_the_proxys_own(worl
 
 async def test_an_address_of_a_service_that_is_being_moved_leads_to_its_old_name(world: World) -> None:
     for path in ("cache", "prod/cache"):
-        await world.sidecar(path, "10.0.0.4", TransparentProxy={"DialedDirectly": True})
+        proxy = await world.sidecar(path, "10.0.0.4", TransparentProxy={"DialedDirectly": True})
+        of_pod = msgspec.structs.replace(proxy, meta={"synthetic-node": "true"})
+        await world.server.call("Catalog.Register", node="pods", address="10.0.0.4", service=of_pod)
     snapshot = await world.compose(await world.sidecar("staging/web", "10.0.0.5", Mode="transparent"))
     chains = [chain for chain in listener(snapshot, "outbound_listener").chains if "10.0.0.4" in chain.addresses]
     assert {chain.stat_prefix for chain in chains} == {"upstream.cache.default.default.dc1"}
