@@ -4,6 +4,9 @@ A rule matches an exact name, but the catalog finds rows by ID, and by name case
 needs permission for each stored row that it replaces or removes.
 """
 
+from mesh.services.labels import SYNTHETIC
+from mesh.services.unproxied_pods import UNPROXIED
+from mesh.snapshot.endpoints import is_from_controller
 from model.acl.check_rights import require_check_owner, require_reserved_id
 from model.errors import PermissionDenied
 from model.kinds import CRITICAL, SERF_HEALTH
@@ -68,6 +71,12 @@ def require_service_write(store: Store, authz: Authorizer, node: str, service: N
         if existing is None or name not in service_names(existing.service):
             authz.require("service", "write", catalog.service_spelling(name))
     require_service_code(store, authz, node, service)
+    if store.namespaces.enabled and is_from_controller(service):  # Other namespaces believe its addresses.
+        cluster_wide = authz.within("")
+        if not (cluster_wide.allowed("mesh", "write") or cluster_wide.allowed_every("node", "write")):
+            raise PermissionDenied(
+                f"Meta[{SYNTHETIC}] and TaggedAddresses[{UNPROXIED}] need 'mesh:write', or 'node:write' on all nodes"
+            )
 
 
 def require_check_write(

@@ -13,7 +13,7 @@ from mesh.policies.index import PolicyIndex, caller_keys
 from mesh.policies.selection import ANY_POD
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, metadata_key
 from mesh.services.unproxied_pods import is_unproxied
-from mesh.snapshot.endpoints import CLUSTER
+from mesh.snapshot.endpoints import CLUSTER, is_from_controller
 from model.kinds import CONNECT_PROXY, ROUTING_KINDS, EntryKind
 from model.namespaces import ANY_NAMESPACE
 from model.store.watches import Watch
@@ -160,6 +160,8 @@ def _unreachable_addresses(
         address = (service.tagged_addresses or {}).get(CLUSTER)
         if service.kind != CONNECT_PROXY or address is None:
             continue
+        if service.namespace != call.source.namespace and not is_from_controller(service):
+            continue  # Another team must neither block an address nor open it.
         if (name := _service_of(service)) in reachable:
             allowed.add(address.address)
             continue

@@ -116,7 +116,14 @@ def sidecar(mode: str = "transparent", address: str = "10.96.0.1") -> NodeServic
     upstreams = [Upstream(destination_name="db", local_bind_port=1)]
     proxy = ConnectProxyConfig(destination_service_name="web", mode=mode, upstreams=upstreams)
     addresses = {"virtual": ServiceAddress(address=address)}
-    return NodeService(service="web-proxy", kind="connect-proxy", port=1, proxy=proxy, tagged_addresses=addresses)
+    return NodeService(
+        service="web-proxy",
+        kind="connect-proxy",
+        port=1,
+        proxy=proxy,
+        tagged_addresses=addresses,
+        meta={"synthetic-node": "true"},
+    )
 
 
 def additions(server: AclServer, namespace: str) -> Iterator[Callable[[], Awaitable[Any]]]:

@@ -51,6 +51,7 @@ async def token_with(server: AclServer, name: str, rules: str, account: str = ""
 
 
 async def add_pod(server: AclServer, namespace: str, name: str, address: str = "10.96.0.1", **meta: str) -> None:
+    meta["synthetic-node"] = "true"
     common = {"Namespace": namespace, "Meta": {"k8s-namespace": namespace or "other", "app": name, **meta}, "Port": 80}
     proxy = {"DestinationServiceName": name, "LocalServicePort": 80, "Mode": "transparent"}
     sidecar = {"Kind": "connect-proxy", "Proxy": proxy, "TaggedAddresses": {"virtual": {"Address": address}}}
