@@ -2,6 +2,7 @@
 
 import pytest
 
+from kubernetes_controller.gateways.exposure import SERVICE_TYPE
 from mesh.entries.plan import key_of
 from mesh.gateways.binding import bind
 from mesh.lookup import bind_lookup
@@ -25,7 +26,7 @@ def cluster() -> SimulatedCluster:
         cluster.add_pod(path)
         cluster.join_mesh(path)
     gateway = f"{{selector: {{istio: ingressgateway}}, servers: [{SERVER}]}}"
-    cluster.apply("networking.istio.io/Gateway", "shop/edge", gateway)
+    cluster.apply("networking.istio.io/Gateway", "shop/edge", gateway, **{SERVICE_TYPE: "LoadBalancer"})
     cluster.apply("DestinationRule", "team/api", "{host: api, subsets: [{name: v1, labels: {version: v1}}]}")
     return cluster
 

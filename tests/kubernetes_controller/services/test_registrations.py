@@ -21,6 +21,7 @@ from kubernetes_controller.client.objects import (
     ServiceSpec,
 )
 from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
+from kubernetes_controller.pods.injection import Injection, inject
 from kubernetes_controller.services.external import ExternalService, Options
 from kubernetes_controller.services.memberships import STATEFUL_POD, Selection, assign_roles, choose_memberships
 from kubernetes_controller.services.registrations import (
@@ -306,3 +307,27 @@ def test_a_pod_stays_at_one_address_whichever_family_changed_last() -> None:
 def test_raw_configuration_in_an_annotation_is_marked_as_unprivileged(key: str, is_marked: bool) -> None:
     registrations = made(proxy_config_map=f'{{"{key}": "1"}}')
     assert key in str(registrations) and (UNPRIVILEGED in str(registrations)) is is_marked
+
+
+@pytest.mark.parametrize(
+    ("annotations", "cluster_ip", "expected"),
+    [
+        ({}, "10.96.1.1", "10.0.0.5"),
+        ({}, "None", "fd00::5"),
+        ({"transparent-proxy": "false"}, "10.96.1.1", "127.0.0.1"),
+        ({"proxy-config-map": '{"connect_from_localhost": true}'}, "10.96.1.1", "127.0.0.1"),
+        ({"connect-inject-status": "injected", "transparent-proxy-status": "enabled"}, "10.96.1.1", "127.0.0.1"),
+    ],
+)
+def test_a_new_transparent_pod_is_called_at_its_address_in_the_family_of_its_service(
+    annotations: dict[str, str], cluster_ip: str, expected: str
+) -> None:
+    notes = {"connect-inject": "true", "transparent-proxy": "true", **annotations}
+    raw = {
+        "metadata": {"name": "web-1", "annotations": {PREFIX + key: value for key, value in notes.items()}},
+        "status": {"podIP": "fd00::5", "podIPs": [{"ip": "fd00::5"}, {"ip": "10.0.0.5"}]},
+    }
+    pod = msgspec.convert(inject(raw, Injection(image="", servers="")) or raw, Pod)
+    service = Service(Metadata("web"), ServiceSpec(cluster_ip=cluster_ip, ports=[ServicePort("", 80, 80)]))
+    _, proxy = register(pod, Selection(service, True, "")).values()
+    assert proxy["Service"]["Proxy"]["LocalServiceAddress"] == expected
