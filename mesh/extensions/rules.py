@@ -18,7 +18,7 @@ from model.structs.catalog import EnvoyExtension
 
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 EXT_AUTHZ = "builtin/ext-authz"
-CONNECTIONS, STICKY = "lictor/connections", "lictor/sticky"
+CONNECTIONS, LIMITS, STICKY = "lictor/connections", "lictor/limits", "lictor/sticky"
 ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
 LINKERD_IDENTITY = "lictor/linkerd-identity"
 COMBINED = (ISTIO_METRICS, LINKERD_IDENTITY, PLUGIN, TELEMETRY)
@@ -36,7 +36,7 @@ KINDS: dict[str, type[Arguments]] = {
     "lictor/fault": own.Fault,
     ISTIO_METRICS: IstioMetrics,
     JWT: own.Jwt,
-    "lictor/limits": own.Limits,
+    LIMITS: own.Limits,
     LINKERD_IDENTITY: own.LinkerdIdentity,
     "lictor/load-balancer": own.Balancer,
     "lictor/mirror": own.Mirror,

@@ -267,9 +267,18 @@ class Draft:
     @cached_property
     def calls_unproxied(self) -> bool:
         """Whether it is the Envoy of a Pod with a replaced mesh's defaults, or of a gateway on Kubernetes."""
+        return self._has_kubernetes_defaults and not self.mesh.transparent_proxy.mesh_destinations_only
+
+    @cached_property
+    def _has_kubernetes_defaults(self) -> bool:
         key = KUBERNETES_NAMESPACE if self.service.kind == ServiceKind.API_GATEWAY else metadata_key(DEFAULTS)
-        is_meant = key in (self.service.meta or ()) and self.registration.reads_http
-        return is_meant and not self.mesh.transparent_proxy.mesh_destinations_only
+        return key in (self.service.meta or ()) and self.registration.reads_http
+
+    @property
+    def _has_default_limits(self) -> bool:
+        """Istio and Linkerd have none, and a gateway on the way must not undercut the limits of its callers."""
+        is_relay = self.service.kind in (ServiceKind.MESH_GATEWAY, ServiceKind.TERMINATING_GATEWAY)
+        return not (is_relay or self._has_kubernetes_defaults)
 
     def add_cluster(self, cluster: Cluster, endpoints: tuple[Endpoint, ...] | None = ()) -> None:
         """Add a cluster; the first one with a given name wins.
@@ -287,6 +296,8 @@ class Draft:
             cluster = msgspec.structs.replace(
                 cluster, discovery="strict-dns" if strict else "logical-dns", endpoints=endpoints
             )
+        if not self._has_default_limits:
+            cluster = msgspec.structs.replace(cluster, has_default_limits=False)
         self.clusters[cluster.name] = cluster
         if cluster.discovery == "endpoints" and endpoints is not None:
             self.endpoints[cluster.name] = endpoints

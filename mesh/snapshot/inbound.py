@@ -216,6 +216,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
             connect_timeout=settings.milliseconds("local_connect_timeout_ms") or 5.0,
             custom="" if port else settings.string("envoy_local_cluster_json"),
             namespace=draft.namespace,
+            has_default_limits=False,  # Its limit is `max_inbound_connections`.
             source_address=source,
         )
     )

@@ -226,6 +226,8 @@ class Cluster(Part, frozen=True):
     """Whether it may have endpoints without a proxy, to which `tls` does not apply."""
     wake_timeout: int = 0
     """Seconds for which calls may wait while its service starts on demand; 0 if that always runs."""
+    has_default_limits: bool = True
+    """Whether Envoy's default applies to the limits that neither `limits` nor an extension sets; else none does."""
     source_address: str = ""
     """The IPv4 address from which it connects; with "" the kernel chooses."""
 

@@ -14,7 +14,7 @@ from mesh.envoy.http.route_filters import SESSION, fraction, session_config
 from mesh.envoy.messages import Message, duration, encode_field, pack
 from mesh.extensions import own
 from mesh.extensions.base import Arguments
-from mesh.extensions.rules import KINDS, version_matches
+from mesh.extensions.rules import KINDS, LIMITS, version_matches
 from mesh.snapshot.parts import Cluster
 from mesh.snapshot.requests import Persistence, RouteTable, UpstreamExtension
 from mesh.snapshot.traffic import subset_balancing
@@ -24,10 +24,18 @@ from model.structs.routing import ServiceResolverSubset
 
 log = logging.getLogger("lictor.mesh.envoy")
 
+_LIMIT_FIELDS = ("max_connections", "max_pending_requests", "max_requests")
+_DEFAULT_LIMIT, _NO_LIMIT = 1024, (1 << 32) - 1
+
 
 def extend_cluster(message: Message, cluster: Cluster, envoy_version: str) -> None:
     """Apply a cluster's extensions to its message. Raises CustomError if a required one cannot be applied."""
     _apply(message, cluster.name, cluster.extensions, envoy_version)
+    if not cluster.has_default_limits and not cluster.custom:
+        _raise_default_limits(message, _NO_LIMIT)
+    elif message.circuit_breakers.thresholds and any(item.name == LIMITS for item in cluster.extensions):
+        # A request of HTTP/1 or a WebSocket counts against all three, so raising one alone would have no effect.
+        _raise_default_limits(message, max(getattr(_thresholds(message), field).value for field in _LIMIT_FIELDS))
 
 
 def extend_routes(message: Message, table: RouteTable, envoy_version: str) -> None:
@@ -74,9 +82,16 @@ def _thresholds(cluster: Message) -> Message:
     return thresholds[0] if thresholds else thresholds.add()
 
 
+def _raise_default_limits(cluster: Message, value: int) -> None:
+    limits = _thresholds(cluster)
+    for field in _LIMIT_FIELDS:
+        if value > _DEFAULT_LIMIT and not limits.HasField(field):
+            getattr(limits, field).value = value
+
+
 def _set_limits(cluster: Message, arguments: own.Limits) -> None:
     limits = _thresholds(cluster)
-    for field in ("max_connections", "max_pending_requests", "max_requests"):
+    for field in _LIMIT_FIELDS:
         if value := getattr(arguments, field):
             getattr(limits, field).value = value
         elif arguments.subset:
@@ -104,7 +119,8 @@ def _set_outlier_detection(cluster: Message, arguments: own.Ejection) -> None:
     outliers = cluster.outlier_detection
     if arguments.subset:
         outliers.Clear()
-    outliers.enforcing_consecutive_5xx.value = 0
+    for default in ("consecutive_5xx", "success_rate", "local_origin_success_rate"):
+        getattr(outliers, f"enforcing_{default}").value = 0
     counts = {
         "consecutive_5xx": arguments.failures,
         "consecutive_gateway_failure": arguments.gateway_failures,

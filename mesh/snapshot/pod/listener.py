@@ -157,7 +157,7 @@ def _compose_passthrough(main: _Service, number: int) -> FilterChain | None:
     draft = main.draft
     if not is_ip_address(draft.service.address):
         return None
-    draft.add_cluster(Cluster(OTHER_PORTS_CLUSTER, discovery="original-destination"))
+    draft.add_cluster(Cluster(OTHER_PORTS_CLUSTER, discovery="original-destination", has_default_limits=False))
     chain = FilterChain(TcpProxy((WeightedCluster(OTHER_PORTS_CLUSTER),)), PERMISSIVE_LISTENER)
     handler = inbound.compose_plain_proxy(draft, InboundPort("", number, main.authorization, chain))
     # Only to the Pod itself: it must not relay what others route through it.

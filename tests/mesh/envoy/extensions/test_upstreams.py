@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import msgspec
 import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
@@ -12,6 +13,7 @@ from mesh.envoy.http.route_filters import SESSION
 from mesh.envoy.messages import unpack
 from mesh.envoy.resource import CLUSTER, LISTENER, ROUTES
 from mesh.envoy.translate import translate_snapshot
+from mesh.services.labels import DEFAULTS, metadata_key
 from mesh.snapshot.parts import Snapshot
 from tests.mesh.envoy.fields import unknown_fields
 from tests.mesh.snapshot.world import TAIL, World
@@ -32,6 +34,7 @@ def messages(snapshot: Snapshot, kind: str, version: str = "") -> dict[str, Any]
 
 def connection_limits(snapshot: Snapshot, version: str = "") -> dict[str, int]:
     thresholds = {name: item.circuit_breakers.thresholds for name, item in messages(snapshot, CLUSTER, version).items()}
+    thresholds.pop("local_app", None)
     return {name: limit for name, items in thresholds.items() if items and (limit := items[0].max_connections.value)}
 
 
@@ -69,6 +72,7 @@ async def test_a_transparent_proxy_applies_them_without_further_queries(world: W
     assert limits.retry_budget.budget_percent.value == 7
     assert limits.retry_budget.SerializeToString().endswith(b"\x1a\x02\x08\x09"), "field 3 has nine seconds"
     assert (outliers.enforcing_consecutive_5xx.value, outliers.consecutive_gateway_failure.value) == (0, 3)
+    assert outliers.HasField("enforcing_success_rate") and not outliers.enforcing_success_rate.value
     assert cluster.round_robin_lb_config.slow_start_config.slow_start_window.seconds == 5
     assert cluster.upstream_connection_options.tcp_keepalive.keepalive_time.value == 7200
     (options,) = map(unpack, cluster.typed_extension_protocol_options.values())
@@ -135,3 +139,18 @@ async def test_connections_without_requests_have_an_idle_timeout(world: World, w
     )
     proxy = unpack(messages(snapshot, LISTENER)["web:127.0.0.1:1"].filter_chains[0].filters[0].typed_config)
     assert proxy.HasField("idle_timeout") and proxy.idle_timeout.seconds == seconds
+
+
+async def test_no_default_limit_undercuts_one_that_was_raised(world: World) -> None:
+    async def limits(proxy: Any, cluster: str) -> list[int]:
+        (found,) = messages(await world.compose(proxy), CLUSTER)[cluster].circuit_breakers.thresholds
+        return [item.value or 1024 for item in (found.max_connections, found.max_pending_requests, found.max_requests)]
+
+    none = 2**32 - 1
+    shop = await world.sidecar("shop", Mode="transparent")
+    moved = msgspec.structs.replace(shop, meta={metadata_key(DEFAULTS): "kubernetes-defaults"})
+    gateway = await world.register("g", "10.0.0.3", Service="gateway", Kind="mesh-gateway", Port=8443)
+    assert await limits(shop, "web") == [1024] * 3
+    assert await limits(shop, "local_app") == await limits(gateway, "web") == await limits(moved, "web") == [none] * 3
+    await extend(world, "web", extension("limits", MaxConnections=5000, MaxPendingRequests=7))
+    assert (await limits(shop, "web"), await limits(moved, "web")) == ([5000, 7, 5000], [5000, 7, none])
