@@ -11,6 +11,7 @@ from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.source import SourceError
 from connect_proxy.traffic import TrafficReporter
+from eventloop.open_files import raise_file_limit
 from eventloop.tasks import race
 from mesh.snapshot.parts import Snapshot
 from mesh.traffic.observations import Observation
@@ -44,6 +45,7 @@ async def run_proxy(
     """
     sys.unraisablehook = log_unraisable
     _keep_freed_buffers()
+    raise_file_limit()
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
