@@ -11,7 +11,7 @@ from agent.diagnostics import security
 from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
-from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, SecurityFacts
+from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
 from agent.diagnostics.snapshot_agents import SnapshotAgent
 from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
@@ -79,7 +79,7 @@ class Facts(NamedTuple):
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
     has_namespaces: bool = False
-    loopback: security.LoopbackFacts = security.LoopbackFacts()
+    loopback: LoopbackFacts = LoopbackFacts()
 
     @property
     def has_leader(self) -> bool:

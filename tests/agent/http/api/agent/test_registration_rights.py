@@ -78,3 +78,25 @@ def test_code_needs_mesh_write_in_a_new_cluster_and_is_marked_without_the_gate(a
         assert register(agent, with_code("{ }")) == 200 and is_marked()
     gateway = {"Name": "web-exit", "Kind": "terminating-gateway", "Proxy": {"Config": {"envoy_tracing_json": "{}"}}}
     assert register(agent, gateway) == 403
+
+
+def test_the_checkup_names_the_pods_that_are_called_at_localhost(agent: Agent) -> None:
+    def warnings() -> list[str]:
+        findings = agent.json("GET", f"/v1/internal/ui/check?token={ROOT}")["Findings"]
+        return [finding["Text"] for finding in findings if finding["Subject"] == "Pods"]
+
+    setting = {"connect_from_localhost": True}
+    for name, address, config in (("new", "10.0.0.5", {}), ("old", "127.0.0.1", {}), ("kept", "127.0.0.1", setting)):
+        proxy = {
+            "DestinationServiceName": name,
+            "Mode": "transparent",
+            "LocalServiceAddress": address,
+            "Config": config,
+        }
+        service = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 1, "Meta": {"k8s-main-service": "true"}}
+        body = {"Node": "pods", "Address": "10.0.0.1", "Service": {**service, "Proxy": proxy}}
+        agent.json("PUT", f"/v1/catalog/register?token={ROOT}", body)
+    configured, outdated = warnings()
+    assert "connect_from_localhost is set for kept:" in configured and "Pods of old predate" in outdated
+    agent.json("PUT", f"/v1/config?token={ROOT}", {"Kind": "proxy-defaults", "Name": "global", "Config": setting})
+    assert "is set for all Pods" in warnings()[0]
