@@ -128,7 +128,7 @@ def compose_ports(
     for name, number in (("", proxy.local_service_port), *port_numbers.items()):
         declared = (name and protocols.string(name)) or settings.string("protocol")
         protocol, authorization = draft.protocol(declared), authorization_at(number)
-        _add_local_cluster(draft, name, number, protocol)
+        _add_local_cluster(draft, name, number, protocol, declared == UDP)
         if not name and settings.string(CUSTOM_LISTENER):
             protocol = "tcp"  # A custom listener has routes of its own, so the rules are part of the chain.
         chain = _compose_chain(draft, authorization, name, protocol)
@@ -173,7 +173,7 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)
 
 
-def _local_endpoint(draft: Draft, number: int) -> tuple[Endpoint, str]:
+def _local_endpoint(draft: Draft, number: int, has_udp: bool = False) -> tuple[Endpoint, str]:
     """Return the address of a port of the service, and the `source_address` for connections to it.
 
     The program behind a Pod's transparent proxy was not written for a mesh: it may trust 127.0.0.1, or hide ports
@@ -184,10 +184,11 @@ def _local_endpoint(draft: Draft, number: int) -> tuple[Endpoint, str]:
         return Endpoint(address, number), ""
     fallback, address = (_LOCALHOST, own) if address == _LOCALHOST else ("", address)
     # The Pods of consul-k8s, which registers no account, keep Consul's behaviour.
-    expects_localhost = draft.service.proxy.mode != TRANSPARENT or ACCOUNT not in (draft.service.meta or ())
-    if draft.settings.flag(CONNECT_FROM_LOCALHOST) or (fallback and expects_localhost):
+    is_transparent = draft.service.proxy.mode == TRANSPARENT and ACCOUNT in (draft.service.meta or ())
+    sets_source = is_transparent and not has_udp  # Envoy's UDP tunnels work with neither that nor a fallback.
+    if draft.settings.flag(CONNECT_FROM_LOCALHOST) or (fallback and not sets_source):
         return Endpoint(_LOCALHOST, number, alternative=own), ""
-    return Endpoint(address, number, alternative=fallback), "" if expects_localhost or ":" in address else _POD_SOURCE
+    return Endpoint(address, number, alternative=fallback), _POD_SOURCE if sets_source and ":" not in address else ""
 
 
 def _is_declared(draft: Draft, port: str, protocol: AppProtocol) -> bool:
@@ -196,7 +197,7 @@ def _is_declared(draft: Draft, port: str, protocol: AppProtocol) -> bool:
     return protocol != "tcp" and protocol == ((port and declared.string(port)) or declared.string(OTHER_PORTS))
 
 
-def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtocol) -> None:
+def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtocol, has_udp: bool) -> None:
     proxy, settings = draft.service.proxy, draft.settings
     own_host, colon, own_port = settings.string("local_service_address").rpartition(":")
     source = ""
@@ -205,7 +206,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
     elif colon and not port and own_port.isascii() and own_port.isdigit() and 0 < int(own_port) <= 65535:
         local = Endpoint(own_host.strip("[]") or "127.0.0.1", int(own_port))
     else:
-        local, source = _local_endpoint(draft, number)
+        local, source = _local_endpoint(draft, number, has_udp)
     draft.add_cluster(
         Cluster(
             draft.local_cluster_name(port),

@@ -186,3 +186,11 @@ async def test_callers_of_a_transparent_pod_do_not_appear_as_localhost(
     on_node = rename_resources("web", translate_snapshot(snapshot), Network("/run/netns/web")).renamed[CLUSTER]
     source = unpack(Resource.FromString(on_node["web~local_app"].encoded).resource).upstream_bind_config.source_address
     assert (source.address, source.network_namespace_filepath) == (expected[2] or "0.0.0.0", "/run/netns/web")
+
+
+@pytest.mark.parametrize("address", ["10.1.0.5", "127.0.0.1"])
+async def test_datagrams_go_to_the_registered_address_without_a_source_address(address: str) -> None:
+    world = World()
+    web = await register(world, "web", Mode="transparent", LocalServiceAddress=address, Config={"protocol": "udp"})
+    local = cluster(await compose(world, msgspec.structs.replace(web, meta={ACCOUNT: "web"})), "local_app")
+    assert (local.endpoints[0].address, local.source_address) == (address, "")
