@@ -529,6 +529,7 @@ class _Compiler:
             ),
             envoy_extensions=self.call_extensions(destination),
             id=target_id,
+            max_request_headers_kb=self.max_headers_kb(destination),
             service=service,
             service_subset=destination.subset,
             namespace=namespace,
@@ -550,6 +551,11 @@ class _Compiler:
         )
         self.targets[target_id] = target
         return target
+
+    def max_headers_kb(self, destination: _Destination) -> int:
+        """Return the size of the headers that a service accepts, which its callers' proxies must accept too."""
+        defaults = self.entry(EntryKind.SERVICE_DEFAULTS, destination.service) if not destination.peer else None
+        return (defaults.max_request_headers_kb or 0) if isinstance(defaults, ServiceConfigEntry) else 0
 
     def call_extensions(self, destination: _Destination) -> list[EnvoyExtension] | None:
         """Return the extensions for calls to another service, which saves callers a query for its defaults."""

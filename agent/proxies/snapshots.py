@@ -367,9 +367,9 @@ class ProxySnapshots:
             if not self._withdraw_if_outlived(proxy, handle) and self._is_identity_refused((identity,), token):
                 handle.mark_refused()
 
-    async def _publish(self, proxy: _ProxyKey, handle: ProxySnapshotHandle, service: EffectiveProxy) -> None:
+    async def _publish(self, proxy: _ProxyKey, handle: ProxySnapshotHandle, effective: EffectiveProxy) -> None:
         """Give a proxy a whole snapshot, or leave it its last one."""
-        proxy_id, reads_http = proxy
+        (proxy_id, reads_http), service = proxy, effective.service
         pod = self._find_pod(proxy_id)
         self._has_seen_namespace |= any(item.namespace for item in (service, *(pod.further if pod else ())))
         cluster, remote_address = self._cluster, self._remote_address(proxy_id)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from agent.services.local_state import LocalState
-from mesh.services.central_defaults import EffectiveProxy, defaults_name, upstreams_of, with_defaults
+from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from model.kinds import PROXY_KINDS
 from model.namespaces import spelled
 from model.scoped_ids import ScopedID, service_key
@@ -69,7 +69,7 @@ class CentralDefaults:
             if has_namespaces() != asked_with_namespaces:  # Such as on a client that knew no server when it asked.
                 long_poll.refresh_now()
                 return
-            self._local.set_effective_service(EffectiveProxy(with_defaults(registered, reply, has_namespaces())))
+            self._local.set_effective_service(with_defaults(registered, reply, has_namespaces()))
             self._local.release(service_id, HOLD_REASON)
 
         long_poll: LongPoll[None] = LongPoll(

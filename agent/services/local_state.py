@@ -180,14 +180,14 @@ class LocalState:
             return self._effective_proxies.get(proxy_id)
         return EffectiveProxy(self.services[proxy_id]) if proxy_id in self.services else None
 
-    def set_effective_service(self, service: EffectiveProxy) -> None:
+    def set_effective_service(self, service: NodeService) -> None:
         """Replace the synced form of a registered service, which is not stored on disk."""
         service_id = service_key(service)
         previous = self.services.get(service_id)
         if previous is not None and service.enable_tag_override:
             service = msgspec.structs.replace(service, tags=previous.tags)
-        if previous is not None and not service == previous == self._effective_proxies.get(service_id):
-            self.services[service_id] = self._effective_proxies[service_id] = service
+        if previous is not None and (previous != service or self.find_effective(service_id) != EffectiveProxy(service)):
+            self.services[service_id], self._effective_proxies[service_id] = service, EffectiveProxy(service)
             self._changes.mark_service(service_id)
             self._notify_change(service_id)
 

@@ -12,6 +12,8 @@ from model.structs.routing import HTTPHeaderModifiers
 _BREAK = re.compile(r"[\0\r\n]")
 MAX_LINE_BYTES = 16_384
 """Maximum bytes of a header's name, and of its value."""
+DEFAULT_HEADERS_KB = 60
+"""Envoy's own limit."""
 MAX_HEADERS_KB = 8192
 """Envoy accepts no higher limit."""
 MAX_PARAMETER_BYTES = 1024

@@ -5,7 +5,7 @@ An upstream is in its proxy's namespace unless it names another; without `has_na
 """
 
 from collections.abc import Sequence
-from typing import Any, NewType
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -189,8 +189,10 @@ def defaults_name(service: NodeService) -> str:
     return service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
 
 
-EffectiveProxy = NewType("EffectiveProxy", NodeService)
-"""A registration with all central defaults that apply to it. Only from that may a proxy be configured."""
+class EffectiveProxy(NamedTuple):
+    """A registration with all central defaults that apply to it. Only from that may a proxy be configured."""
+
+    service: NodeService
 
 
 def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_namespaces: bool = True) -> NodeService:

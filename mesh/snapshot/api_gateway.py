@@ -8,6 +8,7 @@ import msgspec
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
+from mesh.entries.headers import DEFAULT_HEADERS_KB
 from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
 from mesh.gateways.tokens import accepted_tokens
 from mesh.intentions import jwt_requirements
@@ -33,8 +34,6 @@ from model.structs.api_gateway import (
 )
 from model.structs.intentions import IntentionJWTRequirement
 
-DEFAULT_HEADERS_KB = 60
-"""Envoy's own limit."""
 MAX_UDP_SESSIONS = 16_384
 """Maximum concurrent UDP sessions (client address and port) per route; each takes a socket."""
 MAX_LISTED_HOSTS = 64

@@ -15,6 +15,7 @@ from mesh.naming import (
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization, policies_for_port
+from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.dependencies import (
     Datacenters,
     Defaults,
@@ -315,6 +316,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     draft.certificates[label] = KeyPair(label, leaf.certificate, leaf.private_key)
     settings = Settings(defaults.proxy_config if defaults is not None else {}, f"service {label}", draft.add_problem)
     protocols = settings.section(PORT_PROTOCOLS)
+    idle_timeout = inbound_idle_timeout(draft, settings, defaults.envoy_extensions if defaults is not None else None)
     tls = None
     if link.sni and not link.ca_file:
         draft.add_problem(f"service {label}: its SNI has no effect without a CAFile, so nothing is encrypted")
@@ -343,7 +345,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
         to_cluster = (WeightedCluster(name),)
         numbers = {endpoint.port for endpoint in egress.endpoints or ()}
         at_port = policies_for_port(authorization_rules, numbers.pop() if len(numbers) == 1 else 0)
-        handler: TcpProxy | HttpProxy = TcpProxy(to_cluster, authorization=at_port)
+        handler: TcpProxy | HttpProxy = TcpProxy(to_cluster, authorization=at_port, idle_timeout=idle_timeout)
         if protocol != "tcp":
             route = Route(
                 to_cluster,
@@ -357,7 +359,16 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             )
             draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), at_port)
             normalization = draft.normalization(authorization_rules.matches_paths)
-            handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True, service=label)
+            handler = HttpProxy(
+                name,
+                protocol,
+                draft.client_certificate,
+                normalization,
+                True,
+                0,
+                max_headers_kb(settings),
+                service=label,
+            )
         stat_prefix = naming.upstream_stats(service, datacenter, namespace)
         server_tls = ServerTls(
             certificate=label, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)

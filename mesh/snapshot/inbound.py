@@ -8,7 +8,6 @@ import msgspec
 from mesh import naming
 from mesh.chains import UDP
 from mesh.entries.defaults import PERMISSIVE
-from mesh.entries.headers import MAX_HEADERS_KB
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.policies import rules
@@ -22,6 +21,7 @@ from mesh.snapshot.authorization import (
     for_port,
     policies_for_port,
 )
+from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address, is_ip_address
@@ -170,7 +170,9 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     if _checks_plain_callers(draft) or authorization.has_policies or reads_requests:
         return checking_plain_proxy(draft, secure, for_plain_callers(authorization, _checks_plain_callers(draft)))
     local = (WeightedCluster(draft.local_cluster_name(port.name)),)
-    return TcpProxy(secure.clusters if isinstance(secure, TcpProxy) else local)
+    return (
+        TcpProxy(secure.clusters, idle_timeout=secure.idle_timeout) if isinstance(secure, TcpProxy) else TcpProxy(local)
+    )
 
 
 def _local_endpoint(draft: Draft, number: int, has_udp: bool = False) -> tuple[Endpoint, str]:
@@ -233,7 +235,10 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
     handler: TcpProxy | HttpProxy
     if protocol == "tcp":
         handler = TcpProxy(
-            destination, authorization=policies_for_port(authorization_rules, number), max_connections=max_connections
+            destination,
+            authorization=policies_for_port(authorization_rules, number),
+            idle_timeout=inbound_idle_timeout(draft, settings, draft.service.proxy.envoy_extensions),
+            max_connections=max_connections,
         )
     else:
         table = naming.public_routes(port + draft.inbound_suffix)
@@ -244,7 +249,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             draft.normalization(authorization_rules.matches_paths),
             True,
             max_connections,
-            min(settings.count("max_request_headers_kb") or 0, MAX_HEADERS_KB),
+            max_headers_kb(settings),
             service=naming.service_label(authorization_rules.service, draft.namespace),
         )
         timeout, idle_timeout = map(settings.milliseconds, ("local_request_timeout_ms", "local_idle_timeout_ms"))

@@ -230,6 +230,8 @@ class Cluster(Part, frozen=True):
     """Whether Envoy's default applies to the limits that neither `limits` nor an extension sets; else none does."""
     source_address: str = ""
     """The IPv4 address from which it connects; with "" the kernel chooses."""
+    max_headers_kb: int = 0
+    """The size of the headers that its service accepts; 0 for the default."""
 
     @property
     def service_label(self) -> str:

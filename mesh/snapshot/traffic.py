@@ -462,6 +462,7 @@ class _ChainTranslator:
             namespace=stored(target.namespace),
             has_unproxied=self._has_unproxied(target, endpoints or ()),
             wake_timeout=instances.wake_timeout,
+            max_headers_kb=target.max_request_headers_kb,
             extensions=cluster_extensions(
                 self._draft, target_extensions(self._chain, target), target.service_subset, self._port_of(target)
             ),

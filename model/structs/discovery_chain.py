@@ -85,6 +85,7 @@ class DiscoveryTarget(Wire, frozen=True):
     envoy_extensions: Annotated[list[EnvoyExtension] | None, OMIT, WIRE_OMIT] = None
     external: Annotated[bool, OMIT] = False
     id: str = ""
+    max_request_headers_kb: Annotated[int, OMIT, WIRE_OMIT] = 0
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     name: Annotated[str, OMIT] = ""
     namespace: str = ""

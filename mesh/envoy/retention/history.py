@@ -34,11 +34,11 @@ MIN_CHAINS, MIN_BYTES = 32, 512 << 10
 class _Usage:
     """What is known about the use of a retired chain; times are in seconds."""
 
-    retired_at: float
     lifetime: float
     """For how long it was current."""
     unused_for: float = 0.0
     is_open: bool = False
+    deadline: float = math.inf
 
 
 class _Listener:
@@ -60,9 +60,12 @@ class _Listener:
     def set_state(self, state: ListenerState, now: float) -> None:
         """Replace the state."""
         self.usage = {
-            chain.name: self.usage.get(chain.name) or _Usage(now, now - self.added_at.get(chain.name, -math.inf))
+            chain.name: self.usage.get(chain.name) or _Usage(now - self.added_at.get(chain.name, -math.inf))
             for chain in state.retired
         }
+        for chain in state.retired:
+            usage = self.usage[chain.name]
+            usage.deadline = min(usage.deadline, now + LONG_DRAIN) if chain.is_temporary else math.inf
         known = dict(self.state.layout.chains).keys() - self.added_at.keys()
         self.added_at = {name: self.added_at.get(name, now) for name, _ in state.layout.chains if name not in known}
         self.state, self.resource = state, None
@@ -70,7 +73,7 @@ class _Listener:
     def has_expired(self, chain: RetiredChain, now: float) -> bool:
         """Return whether a retired chain is unused or has had its time."""
         usage = self.usage[chain.name]
-        return usage.unused_for >= UNUSED_AFTER or (chain.is_temporary and now - usage.retired_at >= LONG_DRAIN)
+        return usage.unused_for >= UNUSED_AFTER or now >= usage.deadline
 
     def prune(self, now: float, is_rejected: bool) -> None:
         """Remove the retired chains that are unused, too old or too many, or that Envoy may be rejecting."""

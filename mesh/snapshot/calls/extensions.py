@@ -10,13 +10,11 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from mesh.extensions.base import Arguments
-from mesh.extensions.own import Connections, Mirror, UpstreamArguments
-from mesh.extensions.rules import CALL_EXTENSIONS, CONNECTIONS, KINDS, version_matches
+from mesh.extensions.own import Mirror, UpstreamArguments
+from mesh.extensions.rules import CALL_EXTENSIONS, KINDS, version_matches
 from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.parts import FilterChain, TcpProxy
 from mesh.snapshot.requests import UpstreamExtension
-from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.structs.catalog import EnvoyExtension
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
@@ -70,32 +68,3 @@ def scale_copies(extension: UpstreamExtension, factor: float) -> UpstreamExtensi
         return extension
     percent = decode_ignoring_unknown(Mirror, json.loads(extension.arguments)).percent
     return msgspec.structs.replace(extension, arguments=json.dumps({"Percent": percent * factor}))
-
-
-def add_idle_timeouts(draft: Draft) -> None:
-    """Give TCP proxies the longest idle timeout that the extensions of their clusters ask for."""
-    timeouts = {
-        name: timeout
-        for name, cluster in draft.clusters.items()
-        for extension in cluster.extensions
-        if extension.name == CONNECTIONS and (timeout := _tcp_idle_timeout(extension.arguments))
-    }
-
-    def with_timeout(chain: FilterChain) -> FilterChain:
-        shares = chain.proxy.clusters if isinstance(chain.proxy, TcpProxy) else ()
-        clusters = (draft.clusters.get(share.cluster) for share in shares)
-        names = (name for cluster in clusters if cluster for name in (cluster.name, *cluster.failover))
-        if not (found := [timeouts[name] for name in names if name in timeouts]):
-            return chain
-        seconds = 0 if min(found) < 0 else max(found) / SECOND
-        return msgspec.structs.replace(chain, proxy=msgspec.structs.replace(chain.proxy, idle_timeout=seconds))
-
-    if timeouts:
-        draft.listeners[:] = [
-            msgspec.structs.replace(item, chains=tuple(map(with_timeout, item.chains))) for item in draft.listeners
-        ]
-
-
-@functools.lru_cache(CACHE_SIZE)
-def _tcp_idle_timeout(arguments: str) -> int:
-    return decode_ignoring_unknown(Connections, json.loads(arguments)).tcp_idle_timeout

@@ -26,14 +26,14 @@ def checking_plain_proxy(
     # Envoy decides only at the caller's first byte, so a refusal that is known here leads to no cluster at all.
     needs_filters = bool(authorization.policies) or authorization.audit_rules is not None
     if allowed is not False and needs_filters and draft.registration.reads_http:
-        return TcpProxy(secure.clusters, authorization=authorization, max_connections=secure.max_connections)
+        return msgspec.structs.replace(secure, authorization=authorization)
     if not allowed:
         return TcpProxy(max_connections=secure.max_connections)
     audit_denial = find_dry_run_denial(authorization.policies, authorization.port, Call(PLAIN))
     if authorization.audit_rules:
         audited = intention_result(authorization.audit_rules[0], authorization.default_allow)
         audit_denial = INTENTIONS if is_allowed(result, audited) is False else audit_denial
-    return TcpProxy(secure.clusters, max_connections=secure.max_connections, audit_denial=audit_denial)
+    return msgspec.structs.replace(secure, authorization=None, audit_denial=audit_denial)
 
 
 def _without_default_timeouts(host: VirtualHost) -> VirtualHost:

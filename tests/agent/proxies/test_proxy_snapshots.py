@@ -15,6 +15,7 @@ from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
 from agent.security.leaf_certificates import LeafCertificates
 from eventloop import fairness
 from eventloop.offload import BudgetExceeded
+from mesh.services.central_defaults import EffectiveProxy
 from mesh.snapshot.dependencies import ImportedServices
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.acl.authorizer import ALLOW_ALL
@@ -48,7 +49,7 @@ class Agent(World):
         )
 
     def find_effective(self, proxy_id):
-        return None if proxy_id in self.awaiting_defaults else self.services.get(proxy_id)
+        return None if proxy_id in self.awaiting_defaults else EffectiveProxy(self.services[proxy_id])
 
     def service_token(self, service_id: ScopedID) -> str:
         return ""
