@@ -70,7 +70,7 @@ class World:
 
     def allows(self, call):
         service = self.services[call.destination]
-        if call.alias or (call.source.peer and not service.is_exported):
+        if call.source.peer and not service.is_exported:
             return False
         tokens = call.tokens if service.verifies_tokens else []
         if any(token.is_forged for token in tokens) or (service.asks_authorizer and call.path == "/secret"):
@@ -89,8 +89,9 @@ class World:
         return "allow" in matching or (action == "allow" and source.name != "*")
 
     def requires(self, call):
-        """Return whether a call has to pass. Istio does not support several tokens, so those may be refused."""
-        return self.allows(call) and not (len(call.tokens) > 1 and self.services[call.destination].verifies_tokens)
+        """Return whether a call has to pass. One with several names or tokens may be refused; an alias gains nothing."""
+        has_several_tokens = len(call.tokens) > 1 and self.services[call.destination].verifies_tokens
+        return self.allows(call) and not (call.alias or has_several_tokens)
 
     def _find_intention(self, call):
         sources = call.source, call.source._replace(name="*"), call.source._replace(name="*", namespace="*")
