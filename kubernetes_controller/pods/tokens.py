@@ -93,9 +93,9 @@ def _services(token: Token) -> list[str]:
 
 def _claimed_proxy(token: Token) -> tuple[Metadata | None, str]:
     """Return the Pod that a login named in its metadata, and the number of its proxy."""
-    match = re.search(r"\{.*\}", token.get("Description", ""))
+    match = re.match(r"[^{]*+(\{.*\})", token.get("Description", ""))
     try:
-        metadata = json.loads(match[0]) if match else {}
+        metadata = json.loads(match[1]) if match else {}
     except ValueError:
         metadata = {}
     namespace, slash, name = str(metadata.get("pod", "")).partition("/")

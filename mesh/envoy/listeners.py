@@ -84,12 +84,8 @@ def log_unmatched(message: Message, listener: Listener, telemetry: Telemetry) ->
 
 def _may_wait_for_silent_callers(listener: Listener) -> bool:
     """Return whether Envoy waits for a handshake from callers that may wait for their server."""
-    chains = listener.chains
-    if listener.is_transparent:
-        return True
-    plain = [chain for chain in chains if chain.tls is None and isinstance(chain.proxy, TcpProxy)]
-    secure_ports = {chain.port for chain in chains if chain.tls is not None and chain.port}
-    return any(chain.plain_only or chain.port in secure_ports for chain in plain)
+    has_plain = any(chain.plain_only and isinstance(chain.proxy, TcpProxy) for chain in listener.chains)
+    return has_plain or listener.is_transparent or len(listener.tls_ports) > 1
 
 
 def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
@@ -98,11 +94,11 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
         is_optional = listener.proxy_protocol == "optional"
         header = proxy_protocol_pb2.ProxyProtocol(allow_requests_without_proxy_protocol=is_optional)
         yield named_config("envoy.filters.listener.proxy_protocol", header)
-    if listener.redirected:
+    if listener.redirected or listener.tls_ports:
         yield named_config("envoy.filters.listener.original_dst", original_dst_pb2.OriginalDst())
-    inspected_ports = {chain.port for chain in listener.chains if _needs_client_hello(chain)}
+    inspected_ports = {chain.port for chain in listener.chains if chain.tls is None and _needs_client_hello(chain)}
     # Changing these filters closes all connections, so they read what a later chain is likely to need.
-    inspected_ports |= {chain.port for chain in listener.chains if chain.tls is not None}
+    inspected_ports.update(listener.tls_ports or (chain.port for chain in listener.chains if chain.tls is not None))
     if listener.is_transparent:
         inspected_ports.add(_HTTPS_PORT)
     if inspected_ports:

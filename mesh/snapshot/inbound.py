@@ -79,6 +79,8 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
     )
     chains += compose_direct_plain_chains(draft, ports[0])
     listener = compose_listener(draft, (*chains, *tunnels), bool(permissive))
+    if listener.port == draft.service.port != 0 and not draft.service.proxy.transparent_proxy.dialed_directly:
+        listener = msgspec.structs.replace(listener, tls_ports=(listener.port,))
     if custom := draft.settings.string(CUSTOM_LISTENER):
         normalization = draft.normalization(authorization.matches_paths)
         listener = msgspec.structs.replace(listener, custom=custom, normalization=normalization)

@@ -79,6 +79,17 @@ async def test_intentions_decide_about_new_connections_and_open_ones(mesh: Mesh)
     assert await mesh.call() == b"hello"
 
 
+async def test_new_intentions_apply_to_the_connections_at_an_earlier_address(mesh: Mesh) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", mesh.upstream_port)
+    for action in ("allow", "deny"):
+        writer.write(b"open")
+        assert await reader.readexactly(4) == b"open"
+        moved = msgspec.structs.replace(public(Rule("api", action=action)), address="127.0.0.2")
+        await mesh.change_web(listeners=(moved,))
+    assert mesh.web.state.counters["ended"] == 1
+    writer.close()
+
+
 async def test_policies_decide_by_what_is_known_of_a_connection(mesh: Mesh) -> None:
     async def is_served(action: str, conditions: dict[str, str]) -> bool:
         policies = compile_policies([decoded(policy("p", action, rule(conditions)))], {})

@@ -53,7 +53,13 @@ def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
     secure = [*default.chains, *_by_server_name([service for service in services if service.draft.inbound_suffix])]
     plain = _compose_plain_chains(services)
     chains = _combine(services, secure, plain) if any(plain.values()) else secure
-    draft.listeners.append(inbound.compose_listener(draft, chains, any(plain.values())))
+    listener = inbound.compose_listener(draft, chains, any(plain.values()))
+    tls_ports = {listener.port}.union(*(_port_numbers(service.draft) for service in _dialed_directly(services)))
+    draft.listeners.append(msgspec.structs.replace(listener, tls_ports=tuple(sorted(tls_ports))))
+
+
+def _dialed_directly(services: Sequence[_Service]) -> list[_Service]:
+    return [service for service in services if service.draft.service.proxy.transparent_proxy.dialed_directly]
 
 
 def _label(proxy: NodeService) -> str:
@@ -175,7 +181,7 @@ def _combine(
     own_port = inbound.listener_port(main.draft)
     at_own_port = (*secure, *inbound.compose_direct_plain_chains(main.draft, main.ports[0]))
     chains = [msgspec.structs.replace(chain, port=own_port) for chain in at_own_port]
-    dialed = [service for service in services if service.draft.service.proxy.transparent_proxy.dialed_directly]
+    dialed = _dialed_directly(services)
     for number, chain in sorted(plain.items()):
         chain = chain or FilterChain(TcpProxy(()), PERMISSIVE_LISTENER, port=number)
         # Callers that dial the Pod's own address arrive with TLS at the service's port.

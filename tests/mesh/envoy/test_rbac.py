@@ -8,12 +8,14 @@ from hypothesis import strategies as st
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from mesh.envoy.policies.access import access_rules
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
 from mesh.intentions import caller_of, decide, destination_side, precedence, source_side
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
+from tests.mesh.envoy.rbac_model import Attributes, is_allowed
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "a.b", "a b", "*"])
 SOURCES = st.tuples(st.sampled_from(["default", "prod", "pro"]), NAMES) | st.just(("*", "*"))
@@ -35,20 +37,9 @@ def test_the_exclusion_pattern_matches_all_other_names(names: list[str], name: s
     assert bool(re.fullmatch(exclude_names(names), name)) == (name not in names)
 
 
-def denies(authorization: Authorization, identity: str) -> bool:
+def denies(authorization: Authorization, identity: str, *names: str) -> bool:
     """Whether Envoy would deny a connection under these policies."""
-    message = rbac_rules(authorization, http=False)
-
-    def is_one(principal: object) -> bool:
-        if principal.HasField("and_ids"):  # type: ignore[attr-defined]
-            return all(map(is_one, principal.and_ids.ids))  # type: ignore[attr-defined]
-        if principal.HasField("not_id"):  # type: ignore[attr-defined]
-            return not is_one(principal.not_id)  # type: ignore[attr-defined]
-        regex = principal.authenticated.principal_name.safe_regex.regex  # type: ignore[attr-defined]
-        return re.fullmatch(regex, identity) is not None
-
-    matches = any(is_one(principal) for policy in message.policies.values() for principal in policy.principals)
-    return matches == (message.action == 1)
+    return not is_allowed(access_rules(authorization, http=False), Attributes(identity, {}, {}, names))
 
 
 @given(
@@ -106,3 +97,14 @@ def test_a_permission_leaves_out_what_earlier_ones_matched() -> None:
     assert earlier.not_rule.url_path.path.prefix == "/open"
     (bytes_only,) = rbac_rules(Authorization("web", "x.consul", rules), http=False).policies.values()
     assert bytes_only.permissions[0].any, "what cannot be evaluated is denied"
+
+
+@pytest.mark.parametrize("default_allow", [False, True])
+@pytest.mark.parametrize("domain", ["x.consul", "b.consul", "c.consul", "d.consul"])
+@pytest.mark.parametrize("own", ["spiffe://a.consul/ns/default/dc/dc1/svc/shop", "spiffe://a.consul/\n"])
+def test_a_peers_certificate_cannot_have_a_name_of_another_trust_domain(own, domain, default_allow):
+    rules = tuple(Rule("shop", source_peer=peer, action="allow") for peer in ("", *"abcd"))
+    authorization = Authorization("web", "x.consul", rules, default_allow, tuple((x, f"{x}.consul") for x in "abcd"))
+    borrowed = ServiceIdentity(domain, "default", "dc1", "shop").uri
+    assert not denies(authorization, borrowed, "spiffe://cluster.local/ns/default/sa/shop")
+    assert denies(authorization, own, borrowed)

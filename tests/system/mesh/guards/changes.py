@@ -57,6 +57,7 @@ class Changes:
 
     def write_all(self, world):
         self._write_exports(world)
+        self._agent.json("PUT", "/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
         for name in PROTOCOLS:
             self._write_defaults(world, name)
             self._write_intentions(world, name)
@@ -193,6 +194,11 @@ class Changes:
         field = self._pick(("MaxInboundConnections", "MaxRequestHeadersKB", "LocalConnectTimeoutMs"))
         self._settings[name][field] = number * (10 if field.endswith("Ms") else 1)
         return Change(f"{field} of {name}", lambda: self._write_defaults(world, name))
+
+    def change_tls_mode(self, world):
+        name = self._pick(PROTOCOLS)
+        mode = self._settings[name]["MutualTLSMode"] = "permissive" if self._toggle(("tls", name)) else "strict"
+        return Change(f"{name} is {mode}", lambda: self._write_defaults(world, name))
 
     def change_protocol(self, world):
         service = world.services["db"]

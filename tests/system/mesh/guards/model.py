@@ -89,7 +89,7 @@ class World:
         return "allow" in matching or (action == "allow" and source.name != "*")
 
     def requires(self, call):
-        """Return whether a call has to pass. One with several names or tokens may be refused; an alias gains nothing."""
+        """Return whether a call has to pass. One with several names or tokens may be refused."""
         has_several_tokens = len(call.tokens) > 1 and self.services[call.destination].verifies_tokens
         return self.allows(call) and not (call.alias or has_several_tokens)
 

@@ -23,7 +23,7 @@ from tests.system.mesh.guards.streams import Stream, serve_authorizer, serve_pro
 
 MINUTES = float(os.environ.get("LICTOR_GUARD_MINUTES", "0"))
 SEED = int(os.environ.get("LICTOR_GUARD_SEED", "1"))
-STEPS = 52
+STEPS = 54
 """Those of a short run: every kind of change, twice."""
 DEADLINE = 60
 MAX_AGE = 500

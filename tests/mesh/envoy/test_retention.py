@@ -1,0 +1,259 @@
+"""Which connections outlive a change, by Envoy's rule: those whose chain and whose listener's settings stay equal."""
+
+import base64
+import zlib
+
+import pytest
+from msgspec.structs import replace
+
+pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
+
+from mesh.envoy.delta import DeltaStream, Request
+from mesh.envoy.resource import FILTER, LISTENER, ROUTES
+from mesh.envoy.retention import state
+from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
+from mesh.envoy.shared_envoy import rename_resources
+from mesh.envoy.translate import translate_snapshot
+from tests.mesh.envoy.issuer import issuer
+from tests.mesh.snapshot.world import World
+
+UPSTREAM = {"DestinationName": "db", "LocalBindPort": 9000}
+
+
+class Envoy(World):
+    """The proxy of `web`, and what it has received."""
+
+    version, is_shared, now, problem = "", False, 0.0, None
+
+    def __init__(self):
+        super().__init__()
+        self.default_allow, self.listeners, self.responses = False, {}, []
+        self.reconnect()
+
+    def reconnect(self, versions=None):
+        versions = versions or {name: item.version for name, item in self.listeners.items()}
+        self.delta = DeltaStream("a")
+        self.history = ChainHistory(self.delta)
+        self.delta.receive(Request(LISTENER, known=versions))
+        self.delta.receive(Request(ROUTES))
+        self.history.restore(versions, self.now)
+
+    async def update(self, **entry):
+        if entry:
+            await self.write(**entry)
+        resources = translate_snapshot(await self.compose(self.proxy), envoy_version=self.version, counts_traffic=True)
+        resources = rename_resources("web", resources).renamed if self.is_shared else resources
+        self.target = self.history.extend(resources, lambda _: False, self.now)
+        self.delta.set_target(self.target)
+        self.responses = []
+        while responses := self.delta.responses():
+            self.responses += responses
+            for response in responses:
+                self.delta.receive(Request(response.kind, nonce=response.nonce, problem=self.problem))
+                if response.kind == LISTENER and self.problem is None:
+                    self.listeners |= {item.name: item for item in response.resources}
+                    self.listeners = {key: item for key, item in self.listeners.items() if key not in response.removed}
+
+    async def allow(self, *names):
+        await self.update(
+            Kind="service-intentions", Name="web", Sources=[{"Name": x, "Action": "allow"} for x in names]
+        )
+
+    def chains(self, prefix=""):
+        """A connection at each chain of some listeners."""
+        result = set()
+        for message in (state.parse_listener(x.encoded) for x in self.listeners.values() if x.name.startswith(prefix)):
+            chains = [(chain.name, chain.SerializeToString(deterministic=True)) for chain in message.filter_chains]
+            for field in ("filter_chains", "default_filter_chain", "filter_chain_matcher"):
+                message.ClearField(field)
+            result |= {(*chain, message.SerializeToString()) for chain in chains}
+        return result
+
+
+async def start(protocol="tcp", proxy=None, **attributes):
+    envoy = Envoy()
+    vars(envoy).update(attributes)
+    await envoy.write(Kind="service-defaults", Name="web", Protocol=protocol)
+    await envoy.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    envoy.proxy = await envoy.sidecar("web", Upstreams=[UPSTREAM], **proxy or {})
+    await envoy.allow("shop")
+    return envoy
+
+
+def lua(script):
+    arguments = {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": script}
+    return {
+        "Kind": "proxy-defaults",
+        "Name": "global",
+        "EnvoyExtensions": [{"Name": "builtin/lua", "Arguments": arguments}],
+    }
+
+
+LOGS = {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}}
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_harmless_changes_close_nothing_even_across_reconnects(protocol, is_shared):
+    envoy = await start(protocol, {"Mode": "transparent"}, is_shared=is_shared)
+    for entry in (
+        {"Kind": "service-intentions", "Name": "*", "Sources": [{"Name": "batch", "Action": "allow"}]},
+        LOGS,
+        {"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Service": "spare"}}},
+        lua("-- adds a header"),
+        {"Kind": "proxy-defaults", "Name": "global", "MutualTLSMode": "permissive"},
+    ):
+        before = envoy.chains()
+        envoy.reconnect()
+        await envoy.update(**entry)
+        assert before <= envoy.chains(), entry
+
+
+@pytest.mark.parametrize("version", ["", "1.30.0"])
+@pytest.mark.parametrize("reconnects", [False, True])
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_taking_a_right_away_closes_inbound_connections_each_time(protocol, reconnects, version):
+    envoy = await start(protocol, version=version)
+    outbound = envoy.chains("db")
+    for _ in range(2):
+        await envoy.allow("batch")
+        before = envoy.chains("public")
+        if reconnects:
+            envoy.reconnect()
+        await envoy.allow("shop")
+        assert before.isdisjoint(envoy.chains()) and outbound == envoy.chains("db")
+
+
+async def test_a_tcp_connection_from_before_a_grant_outlives_its_withdrawal():
+    envoy = await start()
+    before = envoy.chains()
+    await envoy.allow("shop", "batch")
+    meanwhile = envoy.chains() - before
+    await envoy.allow("shop", "audit")
+    assert before < envoy.chains() and meanwhile.isdisjoint(envoy.chains())
+
+
+async def test_a_script_that_can_refuse_closes_connections():
+    envoy = await start("http")
+    before = envoy.chains("public")
+    await envoy.update(**lua("request:respond()"))
+    assert before.isdisjoint(envoy.chains())
+
+
+async def test_closing_the_way_out_closes_connections_that_passed_through():
+    envoy = await start(proxy={"Mode": "transparent"})
+    before = {chain for chain in envoy.chains("outbound") if b"original-destination" in chain[1]}
+    await envoy.update(**LOGS)
+    await envoy.update(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    assert before and before.isdisjoint(envoy.chains())
+
+
+async def test_streams_are_closed_only_after_the_routes_deny_them():
+    envoy = await start("http")
+    envoy.delta.receive(Request(ROUTES, tuple(envoy.target[ROUTES])))
+    await envoy.update()
+    await envoy.allow("batch")
+    assert [response.kind for response in envoy.responses] == [ROUTES, LISTENER]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_requests_leave_a_chain_only_while_it_is_retired(is_shared):
+    envoy = await start("http", is_shared=is_shared)
+    ((_, first, _),) = envoy.chains("public")
+    await envoy.update(**LOGS)
+    (name,) = (name for name in envoy.target[FILTER] if "handover" in name)
+    assert bytes([len(name)]) + name.encode() in first
+    envoy.delta.receive(Request(FILTER, (name,)))
+    await envoy.update()
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    assert [response.removed for response in envoy.responses if response.kind == FILTER] == [(name,)]
+
+
+@pytest.mark.parametrize("change", ["port", "protocol"])
+@pytest.mark.parametrize("revokes", [False, True])
+async def test_after_a_new_port_or_protocol_connections_stay_for_long_while_allowed(change, revokes):
+    envoy = await start()
+    before = envoy.chains("public")
+    await envoy.update(**LOGS)
+    envoy.now += 2 * LONG_DRAIN
+    envoy.proxy = replace(envoy.proxy, port=21001) if change == "port" else envoy.proxy
+    await envoy.update(Kind="service-defaults", Name="web", Protocol="http" if change == "protocol" else "tcp")
+    envoy.now += LONG_DRAIN - 1
+    await envoy.update()
+    assert before < envoy.chains() and not envoy.history.has_expired(envoy.now)
+    envoy.now += 0 if revokes else 1
+    await envoy.allow("batch" if revokes else "shop")
+    assert before.isdisjoint(envoy.chains()) and len(envoy.listeners) == 2
+
+
+@pytest.mark.parametrize(("report", "stays"), [("open", True), ("overflown", True), ("empty", True), ("idle", False)])
+async def test_a_retired_chain_is_removed_when_reports_show_that_it_is_unused(report, stays):
+    envoy = await start()
+    (chain,) = envoy.chains("public")
+    await envoy.allow("shop", "batch")
+    while envoy.now <= UNUSED_AFTER:
+        envoy.now += 5
+        open_chains = {"open": {chain[0]}, "overflown": None}.get(report, set())
+        envoy.history.record_open(open_chains, report != "empty", True, envoy.now)
+    await envoy.update()
+    assert (chain in envoy.chains()) == stays
+
+
+async def test_a_burst_of_changes_leaves_few_chains_and_keeps_the_long_lived_one():
+    envoy = await start()
+    await envoy.allow("shop", "batch")
+    before, envoy.now = envoy.chains(), 1000.0
+    for count in range(1, MIN_CHAINS + 5):
+        envoy.now += 0.1
+        await envoy.allow("shop", "batch", *map("job-{}".format, range(count)))
+    assert before < envoy.chains() and len(envoy.chains("public")) == 1 + MIN_CHAINS
+
+
+async def test_a_chain_that_envoy_has_rejected_is_not_kept():
+    envoy = await start()
+    before, envoy.problem = envoy.chains(), f"Error adding/updating listener(s) {', '.join(envoy.listeners)}"
+    await envoy.update(**LOGS)
+    envoy.problem = None
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    assert envoy.chains() == before
+
+
+@pytest.mark.parametrize("content", [b"", b"\x80", bytes(state.MAX_DECOMPRESSED + 1)], ids=len)
+async def test_an_unreadable_version_closes_the_streams_that_it_may_have_admitted(content):
+    envoy = await start("http")
+    inbound, outbound = envoy.chains("public"), envoy.chains("db")
+    envoy.reconnect(dict.fromkeys(envoy.listeners, "0." + base64.b64encode(zlib.compress(content)).decode()))
+    await envoy.update()
+    assert inbound.isdisjoint(envoy.chains()) and outbound == envoy.chains("db")
+
+
+async def test_a_large_listener_keeps_its_retired_chains_across_a_reconnect(monkeypatch):
+    monkeypatch.setattr(state, "MAX_BODY", 0)
+    envoy = await start()
+    await envoy.update(**LOGS)
+    before = envoy.chains()
+    envoy.reconnect()
+    await envoy.update()
+    await envoy.allow("shop", "batch")
+    assert before < envoy.chains()
+
+
+async def test_a_gateway_closes_streams_only_when_one_of_its_routes_begins_to_need_a_token():
+    envoy = Envoy()
+    await envoy.write(**issuer("okta")[0])
+    await envoy.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    await envoy.write(Kind="api-gateway", Name="edge", Listeners=[{"Name": "a", "Port": 80, "Protocol": "http"}])
+    envoy.proxy = await envoy.register("edge", "10.0.0.7", Service="edge", Kind="api-gateway", Port=8443)
+
+    async def route(name, **filters):
+        rule = {"Services": [{"Name": name}], "Filters": filters}
+        await envoy.write(Kind="http-route", Name=name, Hostnames=[name], Parents=[{"Name": "edge"}], Rules=[rule])
+        await envoy.bind()
+        await envoy.update()
+
+    await route("web")
+    before, needed = envoy.chains(), {"Providers": [{"Name": "okta"}]}
+    await route("admin", JWT=needed)
+    assert before and before <= envoy.chains()
+    await route("web", JWT=needed)
+    assert before.isdisjoint(envoy.chains())
