@@ -98,7 +98,8 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
         yield named_config("envoy.filters.listener.original_dst", original_dst_pb2.OriginalDst())
     inspected_ports = {chain.port for chain in listener.chains if chain.tls is None and _needs_client_hello(chain)}
     # Changing these filters closes all connections, so they read what a later chain is likely to need.
-    inspected_ports.update(listener.tls_ports or (chain.port for chain in listener.chains if chain.tls is not None))
+    if listener.reads_server_names:
+        inspected_ports.update(listener.tls_ports or (chain.port for chain in listener.chains if chain.tls is not None))
     if listener.is_transparent:
         inspected_ports.add(_HTTPS_PORT)
     if inspected_ports:

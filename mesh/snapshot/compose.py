@@ -86,7 +86,7 @@ def compose(registration: Registration, results: Results, earlier: Reusable = Re
     logs = _access_log(draft, service.proxy.access_logs)
     fetch_timeout = draft.settings.milliseconds("xds_fetch_timeout_ms")
     listeners = [item for item in draft.listeners if item.chains or item.default is not None]
-    listeners = _with_dual_stack(listeners)
+    listeners = list(map(_with_server_names, _with_dual_stack(listeners)))
     clusters = list(draft.clusters.values())
     if fetch_timeout is not None:
         listeners = [msgspec.structs.replace(item, initial_fetch_timeout=fetch_timeout) for item in listeners]
@@ -145,6 +145,11 @@ def _with_dual_stack(listeners: list[Listener]) -> list[Listener]:
         else listener
         for listener in listeners
     ]
+
+
+def _with_server_names(listener: Listener) -> Listener:
+    has_tls = any(chain.tls is not None for chain in listener.chains)
+    return msgspec.structs.replace(listener, reads_server_names=True) if has_tls else listener
 
 
 def _access_log(draft: Draft, config: AccessLogsConfig) -> AccessLog | None:

@@ -328,7 +328,7 @@ class Reconciler:
             return False
         if node in self._overdue or (current is not None and current.output == FAILED_OUTPUT):
             return False
-        due, _ = self._removals.get(node, (now + stopped_agents.GRACE_PERIOD, member))
+        due = self._removals[node][0] if node in self._removals else now + stopped_agents.GRACE_PERIOD
         self._removals[node] = due, member  # A failed member may have been forced to leave since.
         if due <= now:
             return False

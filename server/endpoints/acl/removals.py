@@ -12,6 +12,7 @@ from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.invitations import NODE_NAME, NODE_NAME_RULE, agent_accessor
+from model.names import NodeName
 from model.structs.cluster import RemovalRequest
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import find_older_servers
@@ -30,7 +31,7 @@ REMOVED = (
 
 
 def _name_key(node: str) -> str:
-    return f"lictor-removed/name/{node.lower()}"
+    return f"lictor-removed/name/{NodeName(node)}"
 
 
 def _id_key(node_id: str) -> str:

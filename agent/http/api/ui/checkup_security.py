@@ -1,7 +1,6 @@
 """Collects the facts about an agent's tokens, TLS and certificates for `agent.http.api.ui.checkup`."""
 
 import asyncio
-import glob
 import ipaddress
 import time
 from collections.abc import Callable
@@ -45,7 +44,7 @@ async def collect_security(agent: AgentContext, has_leader: bool) -> SecurityFac
         exposed_http=format_address(exposed[0], config.ports.http) if exposed else "",
         allows_script_checks=config.enable_script_checks,
         is_dev=config.dev,
-        shares_user=bool(await asyncio.to_thread(glob.glob, AGENT_USER_DROP_INS)),
+        shares_user=await asyncio.to_thread(lambda: any(Path("/").glob(AGENT_USER_DROP_INS[1:]))),
     )
 
 

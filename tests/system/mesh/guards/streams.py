@@ -87,9 +87,9 @@ class Stream:
             lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
             lines += _UPGRADE if self.kind == "websocket" else ""
             self._writer.write(f"GET {target} HTTP/1.1\r\nHost: app\r\n{lines}\r\n".encode())
-            status = (await self._reader.readuntil(b"\r\n\r\n")).split()[1].decode()
-            if status != "101":
-                self.outcome = f"status {status}"
+            head = await self._reader.readuntil(b"\r\n\r\n")
+            if (status := head.split()[1].decode()) != "101":
+                self.outcome = repr(head + (await self._reader.read(300) if status == "503" else b""))
                 return status == "200"
         self._task = asyncio.create_task(self._read())
         return await self.echoes()

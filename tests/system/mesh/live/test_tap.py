@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -102,3 +103,10 @@ def test_unauthorized_and_invalid_taps_are_rejected(mesh: Mesh) -> None:
     ):
         done = mesh.agent.cli("connect", "tap", *words)
         assert (done.returncode, said in done.stderr) == (1, True), done.stderr
+
+
+@pytest.mark.parametrize("rest", ["HTTP/1.0", "HTTP/1.1\r\nHost: web\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2"])
+def test_requests_that_envoy_refuses_by_default_pass(mesh: Mesh, rest: str) -> None:
+    with socket.create_connection(("127.0.0.1", PORT), 60) as connection:
+        connection.sendall(f"GET / {rest}\r\n\r\n".encode())
+        assert connection.recv(100).split()[1] == b"200"
