@@ -457,7 +457,7 @@ class _ChainTranslator:
             limits=self._options.limits,
             outliers=outliers,
             balancing=subset_balancing(target.subset, balancer),
-            last_resort=near_first and not has_failover,
+            last_resort=near_first or has_failover,  # A failover comes back to them only if no target has another.
             custom=self._options.custom if self._chain.default else "",
             namespace=stored(target.namespace),
             has_unproxied=self._has_unproxied(target, endpoints or ()),

@@ -168,6 +168,7 @@ class Changes:
             world.has_namespaces = True
 
             def create():
+                assert self._agent.cli("operator", "feature", "set", "namespaces", "enabled").returncode == 0
                 self._agent.json("PUT", "/v1/namespace", {"Name": "team"})
                 self._agent.until(lambda: self._cluster.fetch_certificate(TEAM_SHOP) or True)
 
