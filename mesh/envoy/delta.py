@@ -270,6 +270,7 @@ class DeltaStream:
             for name in request.subscribe:
                 state.versions.pop(name, None)
         if request.nonce:
+            self._awaits_routes = False  # It repeats all its subscriptions before it acknowledges anything.
             if request.problem is not None and not self.has_rejections:
                 self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
             state.handle_ack(request.nonce, request.problem)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.delta import DeltaStream, Request
-from mesh.envoy.resource import FILTER, LISTENER, ROUTES
+from mesh.envoy.resource import FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
 from mesh.envoy.shared_envoy import rename_resources
@@ -154,6 +154,17 @@ async def test_streams_are_closed_only_after_the_routes_deny_them():
     await envoy.update()
     await envoy.allow("batch")
     assert [response.kind for response in envoy.responses] == [ROUTES, LISTENER]
+
+
+@pytest.mark.parametrize("request_", [Request(ROUTES), Request(SECRET, nonce="a1")])
+async def test_after_a_reconnect_that_waits_until_envoy_has_named_its_routes(request_):
+    envoy, delta = await start("http"), DeltaStream("a")
+    delta.receive(Request(LISTENER, known={name: item.version for name, item in envoy.listeners.items()}))
+    await envoy.allow("batch")
+    delta.set_target(envoy.target)
+    assert not delta.responses()
+    delta.receive(request_)
+    assert [response.kind for response in delta.responses()] == [LISTENER]
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
