@@ -8,7 +8,7 @@ number of any other.
 import ipaddress
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from envoy.extensions.matching.common_inputs.network.v3 import network_inputs_pb2
@@ -77,6 +77,7 @@ def cidr_range(text: str) -> dict[str, Any]:
     return {"address_prefix": prefix, "prefix_len": {"value": bits}}
 
 
+@lru_cache(4096)
 def _choose(name: str) -> _OnMatch:
     return {"action": named_config(name, wrappers_pb2.StringValue(value=name))}
 

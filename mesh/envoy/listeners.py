@@ -1,5 +1,6 @@
 """Listeners: filter chains, and the network and HTTP filters in them."""
 
+import functools
 from collections.abc import Iterable, Iterator, Set
 from typing import Any
 
@@ -28,7 +29,7 @@ from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.http.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import ADS, Message, ads_source, duration, named_config
-from mesh.envoy.policies.access import NETWORK_RBAC, access_rules, admitted_identities
+from mesh.envoy.policies.access import NETWORK_RBAC, access_rules, admitted_identities, peer_rules
 from mesh.envoy.policies.filters import audit_logs, custom_filters, intention_audit_filters, shadow_filters
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
@@ -124,7 +125,9 @@ def _needs_client_hello(chain: FilterChain) -> bool:
     return bool(chain.server_names or chain.protocols or chain.plain_only or by_name or chain.needs_server_name)
 
 
+@functools.lru_cache(4096)
 def _filter_chain(chain: FilterChain, telemetry: Telemetry) -> Message:
+    """Cached, as transparent proxies have most of their chains in common. Callers copy the result."""
     match: dict[str, Any] = {
         "server_names": chain.server_names,
         "application_protocols": chain.protocols,
@@ -231,6 +234,8 @@ def _http_filters(proxy: HttpProxy) -> Iterator[dict[str, Any]]:
         stats = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
         yield named_config("envoy.filters.http.grpc_stats", stats)
         yield named_config("envoy.filters.http.grpc_http1_bridge", grpc_bridge_pb2.Config())
+    if proxy.trust_domains:
+        yield named_config("lictor.peers", http_rbac_pb2.RBAC(**peer_rules(proxy.trust_domains)))
     if proxy.marking is not None:  # An authorization service may add the token that is verified next.
         yield from custom_filters(proxy.marking, http=True)
     shadows = list(shadow_filters(proxy.marking, http=True)) if proxy.marking is not None else []

@@ -253,6 +253,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             max_connections,
             max_headers_kb(settings),
             service=naming.service_label(authorization_rules.service, draft.namespace),
+            trust_domains=authorization_rules.trust_domains if authorization_rules.peers else (),
         )
         timeout, idle_timeout = map(settings.milliseconds, ("local_request_timeout_ms", "local_idle_timeout_ms"))
         route = Route(

@@ -297,6 +297,8 @@ class HttpProxy(Part, frozen=True, tag="http"):
 
     Its `audit_rules` are empty, not None, if the route table has some.
     """
+    trust_domains: tuple[str, ...] = ()
+    """Those whose certificates its chain accepts, if it has peers."""
 
 
 class UdpTunnel(Part, frozen=True, tag="tunnel"):

@@ -378,6 +378,11 @@ class Authorization(Part, frozen=True):
         return msgspec.structs.replace(self, rules=self.audit_rules, audit_rules=None)
 
     @property
+    def trust_domains(self) -> tuple[str, ...]:
+        """This cluster's, and those of the peers."""
+        return self.trust_domain, *(domain for _, domain in self.peers)
+
+    @property
     def has_policies(self) -> bool:
         """Whether workload policies may refuse calls, or need to see them."""
         return bool(self.policies or self.policy_providers or self.default_action == "deny")

@@ -11,13 +11,14 @@ from mesh.envoy.http.jwt import match_token, require_any_token
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message
 from mesh.envoy.policies.conditions import identity_expressions, match_values
-from mesh.envoy.policies.formulas import denying_rules, from_message
+from mesh.envoy.policies.formulas import denying_rules, from_message, named_policies
 from mesh.intentions import WILDCARD
 from mesh.policies.decision import Evaluator, IntentionResult, Matcher, evaluate, find_denials, required_identities
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
 from mesh.snapshot.requests import Authorization, Authorizer, JwtRequirement, Policy
 
 NETWORK_RBAC = "envoy.filters.network.rbac"
+_UNTRUSTED, _PEER_MARK = "trust-domain", "has_peers_"
 
 
 def access_rules(authorization: Authorization, http: bool, tokens: Sequence[JwtRequirement] = ()) -> Message:
@@ -25,20 +26,43 @@ def access_rules(authorization: Authorization, http: bool, tokens: Sequence[JwtR
 
     Raises ValueError if they cannot be expressed.
     """
-    is_mixed = _has_several_domains(authorization)
-    if not authorization.policies and not tokens and is_mixed is False:
-        return rbac.rbac_rules(authorization, http)
+    is_untrusted = _is_untrusted(authorization, http)
+    if not authorization.policies and not tokens and not authorization.peers:
+        rules = rbac.rbac_rules(authorization, http)
+        if authorization.default_allow:
+            rules.MergeFrom(rbac_pb2.RBAC(policies=named_policies([(_UNTRUSTED, is_untrusted)])))
+        return rules
     result = evaluate(authorization.policies, policy_evaluator(authorization, http))
     denials = list(find_denials(result, _intention_result(authorization, http, result.is_restricted is not False)))
     if tokens:
         denials.append(("token", negate(from_message(require_any_token(tokens)))))
-    return rbac_pb2.RBAC(**denying_rules([*denials, ("several-trust-domains", is_mixed)]))
+    return rbac_pb2.RBAC(**denying_rules([*denials, (_UNTRUSTED, is_untrusted)]))
 
 
-def _has_several_domains(authorization: Authorization) -> Formula:
+def peer_rules(trust_domains: Sequence[str]) -> dict[str, object]:
+    """Return the settings of the filter for a chain with requests from peers, which also marks all its requests.
+
+    Its routes change apart from it, so they may not know all the peers whose certificates it has accepted.
+    """
+    return {
+        "rules": denying_rules([(_UNTRUSTED, _at_least_two(_match_domains(trust_domains)))]),
+        "shadow_rules": {},
+        "shadow_rules_stat_prefix": _PEER_MARK,
+    }
+
+
+def _is_untrusted(authorization: Authorization, http: bool) -> Formula:
     """Envoy verifies a certificate with the CA of its first name, and then believes all of its names."""
-    domains = dict.fromkeys((authorization.trust_domain, *(domain for _, domain in authorization.peers)))
-    return not authorization.plain and _at_least_two([Term(rbac.match_trust_domain(item)) for item in domains])
+    if authorization.plain or authorization.foreign:
+        return False
+    domains = _match_domains(authorization.trust_domains)
+    mark = {"filter": RBAC, "path": [{"key": f"{_PEER_MARK}shadow_engine_result"}], "value": {"present_match": True}}
+    is_unknown = http and all_of((Term({"sourced_metadata": {"metadata_matcher": mark}}), negate(any_of(domains))))
+    return any_of((_at_least_two(domains), is_unknown))
+
+
+def _match_domains(trust_domains: Sequence[str]) -> list[Term]:
+    return [Term(rbac.match_trust_domain(domain)) for domain in dict.fromkeys(trust_domains)]
 
 
 def _at_least_two(terms: Sequence[Term]) -> Formula:

@@ -63,6 +63,7 @@ def describe_admissions(
     return tuple(_describe_inbound(listener, chain, tables) for chain in chains)
 
 
+@functools.lru_cache(4096)
 def _list_purposes(chain: FilterChain) -> tuple[str, ...]:
     port = "tls" if chain.tls is not None else str(chain.port)  # Those with TLS get a port when plain ones are added.
     prefix = " ".join((chain.stat_prefix, port, *chain.protocols[:1]))

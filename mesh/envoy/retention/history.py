@@ -223,6 +223,9 @@ class ChainHistory:
                 by_purpose.setdefault(purpose, []).append(admission)
         allowed, has_revoked = {}, False
         for chain, admission in _list_chains(state):
+            if by_name.get(chain) == admission:
+                allowed[chain] = admission
+                continue
             others = filter(None, map(by_purpose.get, (*admission.purposes, admission.fallback)))
             successors = [by_name[chain]] if chain in by_name else next(others, [])
             admitting = [item for item in successors if admits_all(admission, item)]

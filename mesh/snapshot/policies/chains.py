@@ -36,7 +36,7 @@ def _complete(draft: Draft, chain: FilterChain) -> FilterChain:
 
 
 def _marking_part(authorization: Authorization) -> Authorization | None:
-    """Return no more than those filters need, since every change of a chain closes its connections."""
+    """Return no more than those filters need, since every change of a chain makes its callers reconnect."""
     policies = tuple(item for item in authorization.policies if item.dry_run or item.action in ("audit", "custom"))
     audit_rules = None if authorization.audit_rules is None else ()  # They are in the route table.
     if policies:

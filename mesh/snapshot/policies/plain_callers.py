@@ -19,7 +19,7 @@ def checking_plain_proxy(
         table = draft.routes[secure.routes]
         hosts = tuple(map(_without_default_timeouts, table.hosts)) if draft.policies else table.hosts
         draft.routes[name] = msgspec.structs.replace(table, name=name, hosts=hosts, authorization=authorization)
-        return msgspec.structs.replace(secure, routes=name, client_certificate="drop")
+        return msgspec.structs.replace(secure, routes=name, client_certificate="drop", trust_domains=())
     intentions = intention_result(next(iter(authorization.rules), None), authorization.default_allow)
     result = evaluate(authorization.policies, possible_evaluator(Call(PLAIN), authorization.port, is_http=False))
     allowed = is_allowed(result, intentions)

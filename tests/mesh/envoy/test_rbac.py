@@ -8,7 +8,9 @@ from hypothesis import strategies as st
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
-from mesh.envoy.policies.access import access_rules
+from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC
+
+from mesh.envoy.policies.access import access_rules, peer_rules
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
 from mesh.intentions import caller_of, decide, destination_side, precedence, source_side
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
@@ -108,3 +110,13 @@ def test_a_peers_certificate_cannot_have_a_name_of_another_trust_domain(own, dom
     borrowed = ServiceIdentity(domain, "default", "dc1", "shop").uri
     assert not denies(authorization, borrowed, "spiffe://cluster.local/ns/default/sa/shop")
     assert denies(authorization, own, borrowed)
+
+
+def test_routes_refuse_a_peer_that_only_their_chain_still_knows():
+    chain = RBAC(**peer_rules(("x.consul", "a.consul")))
+    assert chain.HasField("shadow_rules")
+    marks = {f"{chain.shadow_rules_stat_prefix}shadow_engine_result": "denied"}
+    routes = access_rules(Authorization("web", "x.consul"), http=True)
+    local, peer = (ServiceIdentity(domain, "default", "dc1", "shop").uri for domain in ("x.consul", "a.consul"))
+    requests = [Attributes(first, {}, marks, tuple(rest)) for first, *rest in ([local], [peer], [peer, local])]
+    assert [is_allowed(chain.rules, item) and is_allowed(routes, item) for item in requests] == [True, False, False]
