@@ -207,11 +207,11 @@ class DeltaStream:
     def has_accepted(self, listener: Resource) -> bool:
         """Return whether Envoy is known to have this version of a listener."""
         state = self._subscriptions[LISTENER]
-        is_answered = not (state.pending_nonce or state.earlier_responses or self.rejects_listener(listener.name))
+        is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
         return is_answered and state.versions.get(listener.name) == listener.version
 
     def rejects_listener(self, name: str) -> bool:
-        """Return whether a listener may have caused a rejection; Envoy has applied those that it does not name."""
+        """Return whether a listener may have caused the last rejection, which usually names it."""
         state = self._subscriptions[LISTENER]
         return name in state.rejected and (name in state.problem or not any(x in state.problem for x in state.rejected))
 

@@ -1,8 +1,10 @@
 """What each filter chain admits, and whether its successor admits all of that. Needs no protobuf."""
 
 import functools
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 
+from mesh.entries.external_hosts import parse_network
 from mesh.naming import PASSTHROUGH_CLUSTER, outbound_stats
 from mesh.policies.revocation import may_revoke
 from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, TcpProxy, UdpTunnel
@@ -16,6 +18,7 @@ class RouteAccess(Part, frozen=True):
     """The tokens that a gateway's route to a cluster needs; an open route has no match here."""
 
     cluster: str
+    domain: str
     match: RequestMatch = RequestMatch()
     tokens: tuple[JwtRequirement, ...] = ()
 
@@ -129,8 +132,9 @@ def _restricts_plain(chain: FilterChain, tables: Mapping[str, RouteTable]) -> bo
 def _list_route_access(table: RouteTable) -> tuple[RouteAccess, ...]:
     return tuple(
         dict.fromkeys(
-            RouteAccess(share.cluster, route.match, route.tokens) if route.tokens else RouteAccess(share.cluster)
+            RouteAccess(share.cluster, domain, route.match if route.tokens else RequestMatch(), route.tokens)
             for host in table.hosts
+            for domain in host.domains
             for route in host.routes
             for share in route.clusters
         )
@@ -143,17 +147,30 @@ def admits_all(earlier: Admission, later: Admission) -> bool:
         return True
     if not set(later.guards) <= set(earlier.guards) or _needs_other_tokens(earlier, later):
         return False
-    if later.destinations and not (earlier.destinations and set(earlier.destinations) <= set(later.destinations)):
+    if later.destinations and not (earlier.destinations and _covers(later.destinations, earlier.destinations)):
         return False
     return later.authorization is None or not may_revoke(
         earlier.authorization or _OPEN, earlier.is_http, later.authorization, later.is_http
     )
 
 
+def _covers(wide: Sequence[str], narrow: Sequence[str]) -> bool:
+    """Return whether some hosts and addresses are all among others, or within their blocks."""
+    blocks = [block for item in wide if "/" in item and (block := parse_network(item))]
+    return all(
+        item and any(item.network_address in block and item.prefixlen >= block.prefixlen for block in blocks)
+        for item in map(parse_network, set(narrow).difference(wide))
+    )
+
+
 def _needs_other_tokens(earlier: Admission, later: Admission) -> bool:
-    """Return whether a new or changed route needs a token that an earlier route to its cluster did not need."""
-    accepted: dict[str, set[JwtRequirement | None]] = {}
+    """Return whether a new or changed route needs a token that an earlier one for its host and cluster did not."""
+    accepted: dict[tuple[str, str], set[JwtRequirement | None]] = defaultdict(set)
     for route in earlier.routes:
-        accepted.setdefault(route.cluster, set()).update(route.tokens or (None,))
-    changed = set(later.routes).difference(earlier.routes)
-    return any(route.tokens and not accepted.get(route.cluster, set()) <= set(route.tokens) for route in changed)
+        for domain in ("", "*" if "*" in route.domain else route.domain):  # "" stands for all.
+            accepted[route.cluster, domain].update(route.tokens or (None,))
+    return any(
+        route.tokens and not accepted[route.cluster, domain] <= set(route.tokens)
+        for route in set(later.routes).difference(earlier.routes)
+        for domain in (("",) if "*" in route.domain else (route.domain, "*"))
+    )

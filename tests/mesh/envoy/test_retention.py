@@ -11,6 +11,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.delta import DeltaStream, Request
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
+from mesh.envoy.retention.admissions import Admission, admits_all
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
@@ -229,6 +230,26 @@ async def test_a_chain_that_envoy_has_rejected_is_not_kept():
     assert envoy.chains() == before
 
 
+async def test_a_listener_is_not_taken_for_accepted_because_a_rejection_names_only_another():
+    envoy = await start()
+    before, (first, second) = envoy.chains(), envoy.listeners
+    envoy.problem = first
+    await envoy.update(**LOGS)
+    envoy.problem = second
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    envoy.problem = None
+    await envoy.update()
+    assert envoy.chains() == before
+
+
+def test_a_wider_block_of_destinations_admits_all_of_a_narrower_one():
+    narrow, wide = (
+        Admission((), destinations=items) for items in (("10.9.0.2", "a.example"), ("10.9.0.0/24", "a.example"))
+    )
+    assert admits_all(narrow, wide) and not admits_all(wide, narrow)
+    assert not admits_all(narrow, replace(wide, destinations=("10.9.0.0/24", "::/0")))
+
+
 @pytest.mark.parametrize("content", [b"", b"\x80", bytes(state.MAX_DECOMPRESSED + 1)], ids=len)
 async def test_an_unreadable_version_closes_the_streams_that_it_may_have_admitted(content):
     envoy = await start("http")
@@ -257,7 +278,7 @@ async def test_a_gateway_closes_streams_only_when_one_of_its_routes_begins_to_ne
     envoy.proxy = await envoy.register("edge", "10.0.0.7", Service="edge", Kind="api-gateway", Port=8443)
 
     async def route(name, **filters):
-        rule = {"Services": [{"Name": name}], "Filters": filters}
+        rule = {"Services": [{"Name": "web"}], "Filters": filters}
         await envoy.write(Kind="http-route", Name=name, Hostnames=[name], Parents=[{"Name": "edge"}], Rules=[rule])
         await envoy.bind()
         await envoy.update()

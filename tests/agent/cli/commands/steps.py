@@ -177,7 +177,7 @@ STEPS: list[tuple[str, int, str]] = [
     ("namespace create -name=small -max-key-bytes=1KB -max-sessions=3", 0, r"(?s).*KeyBytes = 1024\n.*Sessions = 3\n"),
     ("namespace update -name=small -max-key-bytes=4", 0, r"Name: small\nQuotas:\n   KeyBytes = 4\n   Sessions = 3\n"),
     ("namespace update -name=small -max-key-bytes=much", 1, r""),
-    ("namespace read -usage small", 0, r"(?s).*Usage:\n   KeyBytes = 0\n   Instances = 0\n   Sessions = 0\n"),
+    ("namespace read -usage small", 0, r"(?s).*Usage:\n   KeyBytes = 0\n   Instances = 0\n   Sessions = 0\n   OtherBytes = [0-9]+\n"),
     ("namespace update -name=missing", 1, r""),
     ("namespace write good.hcl", 1, r""),
     ("namespace read shop -meta", 0, r"(?s)Name: shop\n.*Create Index: \d+\nModify Index: \d+\n"),
