@@ -70,7 +70,10 @@ def describe_admissions(
 def _list_purposes(chain: FilterChain) -> tuple[str, ...]:
     port = "tls" if chain.tls is not None else str(chain.port)  # Those with TLS get a port when plain ones are added.
     prefix = " ".join((chain.stat_prefix, port, *chain.protocols[:1]))
-    return tuple(f"{prefix} {name}" for name in chain.server_names) or (prefix,)
+    named = tuple(f"{prefix} {name}" for name in chain.server_names)
+    if chain.tls is not None and chain.tls.mutual:  # In a Pod, another service may take the calls without a name.
+        return *named, f"{prefix} as {chain.tls.certificate}"
+    return named or (prefix,)
 
 
 def _describe_outbound(
