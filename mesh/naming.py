@@ -589,7 +589,7 @@ def name_server_stats(name: str) -> str:
 
 _HANDOVER_FILTER = "lictor.handover."
 _PLUGIN_FILTER = "lictor.plugin."
-_MODULE_FILTER = "lictor.plugin.module."
+_MODULE_FILTER = f"{_PLUGIN_FILTER}module."
 
 
 def plugin_filter(arguments_hash: str, is_pulled: bool) -> str:
@@ -599,7 +599,7 @@ def plugin_filter(arguments_hash: str, is_pulled: bool) -> str:
 
 def is_plugin_filter(name: str) -> bool:
     """Return whether a name is from `plugin_filter`."""
-    return name.startswith((_MODULE_FILTER, _PLUGIN_FILTER))
+    return name.startswith(_PLUGIN_FILTER)
 
 
 def handover_filter(chain: str) -> str:

@@ -359,10 +359,8 @@ class ProxySnapshots:
         elif (effective := self._proxies.find_effective(proxy_id)) is not None:
             await self._publish(proxy, handle, effective)
         elif service.namespace:  # With a refused token, its defaults may never come.
-            token, identity = (
-                self._proxies.service_token(proxy_id),
-                Identity(defaults_name(service), namespace=service.namespace),
-            )
+            token = self._proxies.service_token(proxy_id)
+            identity = Identity(defaults_name(service), namespace=service.namespace)
             await self._follow_dependencies(proxy, (identity,), token)
             if not self._withdraw_if_outlived(proxy, handle) and self._is_identity_refused((identity,), token):
                 handle.mark_refused()

@@ -365,8 +365,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
                 draft.client_certificate,
                 normalization,
                 True,
-                0,
-                max_headers_kb(settings),
+                max_headers_kb=max_headers_kb(settings),
                 service=label,
             )
         stat_prefix = naming.upstream_stats(service, datacenter, namespace)

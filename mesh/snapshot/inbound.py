@@ -208,7 +208,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
     if proxy.local_service_socket_path:
         local = Endpoint(proxy.local_service_socket_path, 0)
     elif colon and not port and own_port.isascii() and own_port.isdigit() and 0 < int(own_port) <= 65535:
-        local = Endpoint(own_host.strip("[]") or "127.0.0.1", int(own_port))
+        local = Endpoint(own_host.strip("[]") or _LOCALHOST, int(own_port))
     else:
         local, source = _local_endpoint(draft, number, has_udp)
     draft.add_cluster(

@@ -184,15 +184,15 @@ def read_cors(fields: Fields) -> routing.HTTPCors:
 def read_modifiers(fields: Fields, is_request: bool) -> routing.HTTPHeaderModifiers:
     """Translate a filter that changes headers."""
     changes = routing.HTTPHeaderModifiers(
-        add=read_header_values(fields, "add"),
-        set=read_header_values(fields, "set"),
+        add=_read_header_values(fields, "add"),
+        set=_read_header_values(fields, "set"),
         remove=fields.strings("remove") or None,
     )
     report_fixed_headers(fields, changes, is_request)
     return changes
 
 
-def read_header_values(fields: Fields, name: str) -> dict[str, str] | None:
+def _read_header_values(fields: Fields, name: str) -> dict[str, str] | None:
     """Read headers with their values, which are literal here; entries may have variables between percent signs."""
     return {
         header.required("name"): header.string("value").replace("%", "%%") for header in fields.objects(name)

@@ -13,13 +13,7 @@ from mesh.envoy.delta import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, Resource, Resources
 from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all
 from mesh.envoy.retention.chains import handover_resource
-from mesh.envoy.retention.state import (
-    ListenerState,
-    RetiredChain,
-    Room,
-    has_state,
-    parse_listener,
-)
+from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state, parse_listener
 from mesh.traffic.observations import REPORT_INTERVAL
 
 LONG_DRAIN = 600.0
