@@ -1,0 +1,8 @@
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: web}
+spec:
+  host: web
+  trafficPolicy:
+    loadBalancer:
+      localityLbSetting: {enabled: true}
