@@ -4,10 +4,10 @@ from typing import NamedTuple
 
 from mesh.intentions import caller_of, decide
 from mesh.naming import ServiceIdentity
+from mesh.policies.authorization import Authorization
 from mesh.policies.calls import Call, find_connection_denial, find_dry_run_denial, intention_result
 from mesh.policies.conditions import SOURCE_IP
 from mesh.policies.decision import INTENTIONS
-from mesh.snapshot.requests import Authorization
 from model.namespaces import qualified, stored
 from model.structs.catalog import ServiceRef
 

@@ -18,8 +18,8 @@ from connect_proxy.session import Session, alpn_offers, negotiated_alpn
 from connect_proxy.session_pool import ClusterEndpoint, SessionPool
 from connect_proxy.traffic import TrafficMeter
 from mesh.naming import primary_uri
+from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, Snapshot, TlsVersions, TrustBundle
-from mesh.snapshot.requests import WeightedCluster
 from model.namespaces import qualified
 from rpc.tls import Tls
 

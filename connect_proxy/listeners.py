@@ -22,8 +22,8 @@ from connect_proxy.traffic import Outcome, Series
 from eventloop.tasks import Tasks
 from mesh.intentions import PLAIN_CALLERS
 from mesh.naming import account_in
+from mesh.policies.authorization import Authorization
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
-from mesh.snapshot.requests import Authorization
 from model.go.errors import accept_text, format_address, system_text
 
 log = logging.getLogger("lictor.connect.proxy")

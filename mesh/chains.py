@@ -14,9 +14,9 @@ import msgspec
 
 from mesh import naming
 from mesh.extensions.rules import CALL_EXTENSIONS
+from mesh.localities import NEAR_FIRST
 from mesh.lookup import Lookup, referred_namespace
 from mesh.sameness import find_members
-from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher

@@ -18,14 +18,13 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from mesh.naming import ServiceIdentity
-from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
 from model.budget import charge
 from model.kinds import EntryKind
 from model.names import ServiceName
 from model.namespaces import ANY_NAMESPACE, resolve, spelled, stored
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
-from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission, SourceIntention
+from model.structs.intentions import Intention, SourceIntention
 
 WILDCARD = "*"
 PLAIN_CALLERS = "plain.callers"
@@ -247,54 +246,6 @@ def plain_intention(ordered: Iterable[J], destination: ServiceRef) -> J | None:
         if decide((intention,), ServiceRef(PLAIN_CALLERS, namespace), destination, default_allow=True).by is not None:
             return intention
     return None
-
-
-def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
-    """Return intentions as rules for the proxy of their destination."""
-    return tuple(
-        Rule(
-            source_name=intention.source_name,
-            destination_name=intention.destination_name,
-            source_peer=intention.source_peer,
-            source_ns=spelled(intention.source_ns),
-            destination_ns=spelled(intention.destination_ns),
-            action=intention.action,
-            permissions=tuple(_permission(permission) for permission in intention.permissions or ()),
-            jwt=jwt_requirements(intention.jwt),
-        )
-        for intention in ordered
-    )
-
-
-def jwt_requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequirement, ...]:
-    """Return the accepted tokens, one of which a request must have."""
-    providers = (requirement.providers if requirement is not None else None) or ()
-    return tuple(
-        JwtRequirement(
-            provider.name, tuple((tuple(claim.path or ()), claim.value) for claim in provider.verify_claims or ())
-        )
-        for provider in providers
-    )
-
-
-def _permission(permission: IntentionPermission) -> Permission:
-    http = permission.http
-    if http is None:
-        return Permission(permission.action, jwt=jwt_requirements(permission.jwt))
-    return Permission(
-        permission.action,
-        RequestMatch(
-            path_exact=http.path_exact,
-            path_prefix=http.path_prefix,
-            path_regex=http.path_regex,
-            methods=tuple(http.methods or ()),
-            headers=tuple(
-                msgspec.structs.replace(header_match(header), contains=header.contains, ignores_case=header.ignore_case)
-                for header in http.header or ()
-            ),
-        ),
-        jwt_requirements(permission.jwt),
-    )
 
 
 def with_source(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> ServiceIntentionsConfigEntry:

@@ -14,7 +14,7 @@ import msgspec
 
 from agent.proxies.pod_members import PodMembers, find_pod_key, may_serve
 from eventloop.tasks import Tasks
-from mesh.services.localities import locality_of
+from mesh.localities import locality_of
 from mesh.snapshot.draft import PodServices
 from model.acl.authorizer import Authorizer
 from model.errors import RpcError

@@ -8,10 +8,10 @@ from http_client.client import send
 from http_client.proxies import is_address
 from http_client.request import Tls, parse_url
 from http_client.response import ExchangeError
-from mesh.snapshot.parts import Module
 from mesh.wasm.archives import CHUNK
 from mesh.wasm.errors import PullError
 from mesh.wasm.pull import Get, NoResponse, Reply, pull
+from mesh.wasm.references import Module
 from rpc.contexts import trusting_context
 
 RESPONSE_TIMEOUT = 10.0

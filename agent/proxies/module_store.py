@@ -10,8 +10,8 @@ from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.change_counter import ChangeCounter
 from eventloop.tasks import Tasks
 from mesh.snapshot.dependencies import ModuleReply, ModuleState, PluginModule
-from mesh.snapshot.parts import Module
 from mesh.wasm.errors import PullError
+from mesh.wasm.references import Module
 from model.codec.wire import Wire
 from model.structs.base import Query
 

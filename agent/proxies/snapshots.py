@@ -22,8 +22,8 @@ from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
 from eventloop.tasks import Tasks
+from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
-from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, Reusable, compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable

@@ -27,10 +27,10 @@ from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
 from mesh.documents.draft import Draft, Part, ServiceRule, SharedState, TlsMode, compose_defaults
 from mesh.documents.policies.composition import compose_policies
 from mesh.documents.tokens import Token
-from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.plan import key_of
 from mesh.extensions import rules as extensions
 from mesh.intentions import PLAIN_CALLERS
+from mesh.policies.selection import PERMISSIVE
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.structs.catalog import EnvoyExtension

@@ -25,7 +25,7 @@ from mesh.documents.state import (
     Takeover,
 )
 from mesh.documents.translation import is_supported, read_reference, translate, translated_annotations
-from mesh.intention_changes import check_sources_unqualified
+from mesh.entries.intentions import check_sources_unqualified
 from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
 from model.errors import RpcError
 from model.kinds import EntryKind

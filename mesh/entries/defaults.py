@@ -11,13 +11,14 @@ import msgspec
 
 from mesh import telemetry_socket
 from mesh.chains import UDP
-from mesh.entries.headers import headers_size_problem
-from mesh.entries.numbers import check_client_address, count_problem, milliseconds_problem
+from mesh.entries.intentions import check_namespace
 from mesh.entries.tls import check_groups, check_tls
 from mesh.entries.traffic import require_name
 from mesh.extensions.rules import check_extensions
-from mesh.intention_changes import check_namespace
-from mesh.services.localities import check_localities
+from mesh.headers import headers_size_problem
+from mesh.localities import check_localities
+from mesh.policies.selection import PERMISSIVE
+from mesh.ranges import check_client_address, count_problem, milliseconds_problem
 from mesh.services.ports import MAX_PORTS, is_port_name
 from mesh.services.validation import exposed_path_problems
 from model.errors import RpcError
@@ -43,8 +44,6 @@ from model.structs.config_entries import (
 _HOST = re.compile(
     r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?)*\.?"
 )
-PERMISSIVE = "permissive"
-"""The mode of mutual TLS in which a service accepts plain connections, too."""
 _BALANCING = ("", "exact_balance")
 _PORT_PROTOCOLS = ("tcp", "http", "http2", "grpc", UDP)
 ESCAPED_SLASHES_ACTIONS = (

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from cryptography import x509
 
-from mesh.entries.headers import line_problem
+from mesh.headers import line_problem
 from mesh.services.ports import port_problem
 from model.go.durations import SECOND
 from model.structs.routing import (

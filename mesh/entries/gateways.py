@@ -7,9 +7,9 @@ import msgspec
 
 from mesh.entries.defaults import upstream_limits_problem
 from mesh.entries.external_hosts import check_external_host
-from mesh.entries.numbers import check_client_address, count_problem
 from mesh.entries.tls import check_tls
 from mesh.entries.traffic import header_changes_problem
+from mesh.ranges import check_client_address, count_problem
 from mesh.services.ports import is_port_name
 from model.errors import RpcError
 from model.kinds import EntryKind

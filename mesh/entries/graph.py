@@ -11,13 +11,13 @@ from operator import attrgetter
 from typing import Any
 
 from mesh.chains import L7_PROTOCOLS, common_protocol, compile_chain, match_of
-from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.exports import check_export, find_exported
 from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocol
 from mesh.entries.references import WILDCARD, Conflict, chained_services
 from mesh.entries.sameness_groups import check_group_links
 from mesh.lookup import Lookup, WithoutNamespaces
+from mesh.policies.selection import PERMISSIVE
 from model.errors import RpcError
 from model.kinds import CHAIN_KINDS, LINKING_KINDS, ROUTING_KINDS, SHARED_KINDS, EntryKind
 from model.names import EntryKey

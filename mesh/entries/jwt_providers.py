@@ -9,9 +9,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from mesh.entries.headers import line_problem
-from mesh.entries.numbers import count_problem
+from mesh.headers import line_problem
 from mesh.lookup import Lookup
+from mesh.ranges import count_problem
 from model.errors import RpcError
 from model.go.durations import MILLISECOND, SECOND
 from model.go.json import decode_base64

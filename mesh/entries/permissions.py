@@ -6,8 +6,8 @@ Source: error texts as recorded from Consul 1.16.
 from collections.abc import Iterable
 
 from mesh.chains import L7_PROTOCOLS, protocol_of
-from mesh.entries.headers import line_problem
 from mesh.entries.traffic import count_set, methods_problem, regex_problem
+from mesh.headers import line_problem
 from mesh.lookup import Lookup
 from model.errors import RpcError
 from model.kinds import EntryKind

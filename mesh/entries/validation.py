@@ -6,9 +6,9 @@ from typing import Any
 import msgspec
 
 from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, sameness_groups, traffic
+from mesh.entries.intentions import check_entry
 from mesh.entries.references import check_references
 from mesh.entries.workload_policies import normalize_policy
-from mesh.intention_changes import check_entry
 from mesh.intentions import normalize_intentions
 from model.errors import InvalidNamespace, RpcError
 from model.kinds import SHARED_KINDS

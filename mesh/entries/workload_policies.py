@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from mesh.entries.headers import line_problem
 from mesh.entries.traffic import regex_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.rules import EXT_AUTHZ, check_extensions, decode_arguments
+from mesh.headers import line_problem
 from mesh.policies import conditions as keys
 from mesh.policies.selection import ALLOW_ANY, REGISTRY_ONLY
 from model.errors import RpcError

@@ -18,8 +18,9 @@ from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.messages import Message, named_config, pack
 from mesh.envoy.policies.access import access_rules, admitted_identities
 from mesh.envoy.tls import client_socket, server_socket
+from mesh.policies.authorization import Authorization
+from mesh.requests import Normalization
 from mesh.snapshot.parts import Cluster, Listener, TcpProxy
-from mesh.snapshot.requests import Authorization, Normalization
 
 _TYPES = "type.googleapis.com/"
 _HTTP = http_connection_manager_pb2.HttpConnectionManager

@@ -17,7 +17,8 @@ from mesh.envoy.http.matchers import header_matcher, method_matcher
 from mesh.envoy.messages import Message
 from mesh.intentions import EVERY_SERVICE, WILDCARD, covers, decide, source_side
 from mesh.naming import ANY_SEGMENT
-from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
+from mesh.policies.authorization import Authorization, Permission, Rule
+from mesh.requests import HeaderMatch, RequestMatch
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled, stored
 from model.structs.catalog import ServiceRef
 

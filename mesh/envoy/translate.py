@@ -45,6 +45,7 @@ from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.traffic import add_counting
 from mesh.envoy.versions import Release, describe_requirement, parse_release
 from mesh.extensions.rules import COMBINED, ISTIO_METRICS
+from mesh.requests import Normalization
 from mesh.snapshot.parts import (
     Cluster,
     Endpoint,
@@ -52,11 +53,11 @@ from mesh.snapshot.parts import (
     HttpProxy,
     Listener,
     NameServer,
+    RouteTable,
     Snapshot,
     Telemetry,
     UdpListener,
 )
-from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.taps import TapFilter
 from model.budget import charge
 from model.kinds import ServiceKind

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from mesh.chains import L7_PROTOCOLS
 from mesh.entries.api_gateways import hosts_of
+from mesh.entries.gateway_tokens import accepted_tokens
 from mesh.explain.authorization import check_tokens
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown, service_of
 from mesh.explain.findings import Findings
@@ -13,11 +14,10 @@ from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_m
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain, tcp_branches
 from mesh.explain.timeouts import report_route_timeouts, report_timeout
 from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
-from mesh.gateways.tokens import accepted_tokens
-from mesh.intentions import jwt_requirements
+from mesh.policies.rules import jwt_requirements
+from mesh.requests import RequestMatch
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.gateway_routes import Rank, ranked_matches
-from mesh.snapshot.requests import RequestMatch
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.namespaces import resolve

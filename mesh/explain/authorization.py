@@ -7,9 +7,11 @@ from mesh.computed_headers import Claim, parse_header
 from mesh.explain.facts import Call, CallPath, Cluster, Unknown, format_pair
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import ALL_REQUESTS, Request, describe_match, has_token, permission_matches
-from mesh.intentions import PLAIN_CALLERS, WILDCARD, decide, destination_side, plain_intention, rules_of, source_side
+from mesh.intentions import PLAIN_CALLERS, WILDCARD, decide, destination_side, plain_intention, source_side
+from mesh.policies.authorization import Permission, Rule
+from mesh.policies.rules import rules_of
+from mesh.requests import JwtRequirement
 from mesh.snapshot.draft import request_normalization
-from mesh.snapshot.requests import JwtRequirement, Permission, Rule
 from model.kinds import EntryKind
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef

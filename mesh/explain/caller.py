@@ -12,6 +12,7 @@ from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.intentions import covers
+from mesh.localities import locality_of
 from mesh.naming import PREPARED_QUERY
 from mesh.services.central_defaults import (
     TRANSPARENT,
@@ -21,7 +22,6 @@ from mesh.services.central_defaults import (
     upstreams_of,
     with_defaults,
 )
-from mesh.services.localities import locality_of
 from mesh.services.stopped_agents import is_stopping
 from mesh.services.validation import service_problems
 from mesh.snapshot.datagrams import find_outbound_obstacle

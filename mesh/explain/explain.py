@@ -20,7 +20,7 @@ from mesh.explain.redelivery import InstanceFindings, Redelivery
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
 from mesh.explain.timeouts import report_inbound_timeout
 from mesh.intentions import PLAIN_CALLERS
-from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import is_sleeping, is_stand_in
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle

@@ -3,7 +3,6 @@
 from typing import Any
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.entries.defaults import PERMISSIVE
 from mesh.explain.authorization import may_have_token
 from mesh.explain.facts import Call, CallPath, Cluster, Unknown
 from mesh.explain.findings import Findings, Level
@@ -13,8 +12,9 @@ from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lua, Wasm
 from mesh.extensions.own import Fault
 from mesh.extensions.rules import KINDS, PLAIN_CALLERS, decode_arguments, validated_providers
+from mesh.policies.selection import PERMISSIVE
+from mesh.requests import JwtRequirement
 from mesh.services.central_defaults import resolve_defaults
-from mesh.snapshot.requests import JwtRequirement
 from model.go.weak_decode import WeakError
 from model.structs.catalog import EnvoyExtension, ServiceRef
 from model.structs.config_rpc import ServiceConfigResponse

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, Literal, NamedTuple, Protocol
 
 from mesh.explain.requests import Request
-from mesh.services.localities import UNKNOWN_LOCALITY
+from mesh.localities import UNKNOWN_LOCALITY
 from model.codec.wire import OMIT, WIRE_OMIT, Wire
 from model.errors import InvalidNamespace
 from model.namespaces import check_name, partition_problem, resolve, spelled, stored

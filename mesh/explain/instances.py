@@ -7,8 +7,8 @@ from mesh.explain.facts import Call, Cluster, InstanceQuery, Unknown, service_of
 from mesh.explain.findings import Findings
 from mesh.exports import find_decisions
 from mesh.intentions import WILDCARD
+from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.idle_sidecars import remove_advice
-from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.sleep import is_sleeping
 from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
 from mesh.snapshot.endpoints import endpoints_of, is_reachable, wake_timeout

@@ -9,12 +9,13 @@ from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import normalize_path
 from mesh.intentions import PLAIN_CALLERS, decide, plain_intention
 from mesh.policies import calls
+from mesh.policies.authorization import Policy
 from mesh.policies.conditions import HOST, HTTP_KEYS, METHOD, PATH
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE, IntentionResult, evaluate, find_denials
 from mesh.policies.rules import compile_policies, named_ports
 from mesh.policies.selection import Policies, Workload, default_action, select, workload_of
+from mesh.requests import JwtRequirement
 from mesh.services.ports import find_port_number
-from mesh.snapshot.requests import JwtRequirement, Policy
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 

@@ -8,7 +8,8 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 
 from mesh.computed_headers import Port, parse_header
-from mesh.snapshot.requests import HeaderMatch, Permission, QueryMatch, RequestMatch
+from mesh.policies.authorization import Permission
+from mesh.requests import HeaderMatch, QueryMatch, RequestMatch
 from mesh.snapshot.traffic import header_changes
 from model.go.regexp import compile_regexp
 from model.structs.jwt import JWTLocation

@@ -8,9 +8,9 @@ from mesh.explain.facts import Call, CallPath, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, apply_route, covers, describe_match, matches
 from mesh.explain.timeouts import report_route_timeouts
-from mesh.services.localities import BY_LOCALITY
+from mesh.localities import BY_LOCALITY
+from mesh.requests import RequestMatch
 from mesh.snapshot.redelivery import RETRIES
-from mesh.snapshot.requests import RequestMatch
 from mesh.snapshot.traffic import request_match, retry_policy
 from model.structs.discovery_chain import (
     CompiledDiscoveryChain,

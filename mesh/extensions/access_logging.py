@@ -5,9 +5,9 @@ Source: the documentation of Consul 1.22, where it is since 1.17.
 
 from typing import Any
 
-from mesh.entries.numbers import count_problem
 from mesh.extensions.authorization import GrpcService, Target
 from mesh.extensions.base import DIRECTIONS, Arguments, RetryPolicy
+from mesh.ranges import count_problem
 from model.codec.wire import ReadableDuration, Wire
 from model.go.durations import SECOND
 from model.go.weak_decode import format_errors

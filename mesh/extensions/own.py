@@ -3,8 +3,8 @@
 import re
 from typing import Annotated
 
-from mesh.entries.traffic import check_balancer
 from mesh.extensions.base import Arguments
+from mesh.load_balancers import check_balancer
 from model.codec.wire import Name, ReadableDuration, Wire
 from model.errors import RpcError
 from model.go.durations import SECOND

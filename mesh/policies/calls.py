@@ -8,13 +8,13 @@ from typing import NamedTuple
 from mesh.computed_headers import parse_pattern
 from mesh.intentions import PLAIN_CALLERS, WILDCARD, IntentionLike
 from mesh.policies import conditions as keys
+from mesh.policies.authorization import AttributeMatch, Policy
 from mesh.policies.decision import NO_ALLOWANCE, Evaluator, IntentionResult, PolicyResult, evaluate, find_denials
 from mesh.policies.formulas import UNKNOWN, Formula, any_of
 from mesh.policies.identities import matches, matches_name, matches_peer, name_patterns
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
 from mesh.policies.selection import Policies, default_action, select, workload_of
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE
-from mesh.snapshot.requests import Condition, Policy
 from model.budget import charge
 from model.go.regexp import RegexpError, compile_regexp
 from model.namespaces import spelled
@@ -38,7 +38,7 @@ class Call(NamedTuple):
     headers: Mapping[str, str] | None = None
     has_token: bool | None = None
 
-    def matches(self, condition: Condition, values: Sequence[str]) -> Formula:
+    def matches(self, condition: AttributeMatch, values: Sequence[str]) -> Formula:
         """Return whether the attribute of a condition matches one of some values."""
         charge(3 * len(values) + sum(map(len, values)) / 20)
         attribute = condition.attribute

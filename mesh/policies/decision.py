@@ -11,13 +11,13 @@ A request may have several tokens. A rule matches if it would match with one of 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from mesh.policies.authorization import AttributeMatch, Policy, PolicyMatch
 from mesh.policies.conditions import HTTP_KEYS, IDENTITY_KEYS, PORT, TOKEN_KEYS, is_known
 from mesh.policies.formulas import UNKNOWN, Formula, all_of, any_of, negate
-from mesh.snapshot.requests import Condition, Policy, PolicyMatch
 
 INTENTIONS, NO_ALLOWANCE = "intentions", "no-allow-policy-matches"
 """The reasons for denials other than by a policy, whose name has a slash."""
-Matcher = Callable[[Condition, Sequence[str]], Formula]
+Matcher = Callable[[AttributeMatch, Sequence[str]], Formula]
 
 
 class Evaluator(NamedTuple):
@@ -63,17 +63,17 @@ class Evaluator(NamedTuple):
             for alternatives in rule.groups
         )
 
-    def _can_evaluate(self, condition: Condition) -> bool:
+    def _can_evaluate(self, condition: AttributeMatch) -> bool:
         if condition.attribute == PORT:
             return bool(self.port) or self.unknown_port is not None
         return is_known(condition.attribute) and (self.is_http or condition.attribute not in HTTP_KEYS)
 
-    def _holds(self, condition: Condition) -> Formula:
+    def _holds(self, condition: AttributeMatch) -> Formula:
         is_listed = self._matches(condition, condition.values) if condition.values else True
         is_excluded = self._matches(condition, condition.not_values) if condition.not_values else False
         return all_of((is_listed, negate(is_excluded)))
 
-    def _matches(self, condition: Condition, values: Sequence[str]) -> Formula:
+    def _matches(self, condition: AttributeMatch, values: Sequence[str]) -> Formula:
         if condition.attribute == PORT:
             return str(self.port) in values if self.port else UNKNOWN
         return self.matches(condition, values)
@@ -146,7 +146,7 @@ def find_denials(policies: PolicyResult, intentions: IntentionResult) -> Iterato
     yield from (item for item in ((INTENTIONS, by_intentions), (NO_ALLOWANCE, unmatched)) if item[1] is not False)
 
 
-def required_identities(rule: PolicyMatch) -> Iterator[list[Condition]]:
+def required_identities(rule: PolicyMatch) -> Iterator[list[AttributeMatch]]:
     """Yield sets of conditions on the caller's identity, of each of which a call must meet one."""
     for alternatives in rule.groups:
         firsts = [

@@ -8,17 +8,16 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from mesh.entries.defaults import PERMISSIVE
 from mesh.intentions import IntentionLike
+from mesh.policies.authorization import Policy
 from mesh.policies.calls import Call, intention_result, is_allowed, possible_evaluator
 from mesh.policies.conditions import PORT
 from mesh.policies.decision import PolicyResult, evaluate_regular, required_identities, with_fallbacks
 from mesh.policies.formulas import UNKNOWN, any_of
 from mesh.policies.identities import name_patterns
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
-from mesh.policies.selection import ANY_POD, Workload, default_action, select, selects, workload_of
+from mesh.policies.selection import ANY_POD, PERMISSIVE, Workload, default_action, select, selects, workload_of
 from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key, shadow_key
-from mesh.snapshot.requests import Policy
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.catalog import NodeService

@@ -13,10 +13,11 @@ from typing import NamedTuple
 from mesh.computed_headers import parse_pattern
 from mesh.intentions import WILDCARD
 from mesh.policies import conditions as keys
+from mesh.policies.authorization import AttributeMatch, Authorization, JwtProvider, Permission, Rule
 from mesh.policies.calls import PLAIN, Call, intention_result
 from mesh.policies.decision import Evaluator, evaluate, find_denials
 from mesh.policies.formulas import Formula, Junction, Not, Term, all_of, any_of, negate
-from mesh.snapshot.requests import Authorization, Condition, JwtProvider, JwtRequirement, Permission, Rule
+from mesh.requests import JwtRequirement
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.structs.catalog import ServiceRef
 
@@ -165,11 +166,11 @@ class _Rules:
         is_addressed = not audiences or any_of(Term((issuer, "aud", audience)) for audience in audiences)
         return all_of((Term((issuer,)), is_addressed, *(Term((issuer, claim)) for claim in claims)))
 
-    def _matches(self, call: Call, condition: Condition, values: Sequence[str]) -> Formula:
+    def _matches(self, call: Call, condition: AttributeMatch, values: Sequence[str]) -> Formula:
         self._prover.charge(len(values))
         return any_of(self._matches_value(call, condition, value) for value in values)
 
-    def _matches_value(self, call: Call, condition: Condition, value: str) -> Formula:
+    def _matches_value(self, call: Call, condition: AttributeMatch, value: str) -> Formula:
         attribute = condition.attribute
         if attribute in keys.IDENTITY_KEYS and isinstance(known := call.matches(condition, (value,)), bool):
             return known

@@ -1,16 +1,68 @@
-"""Converts the authorizations of workload policies into the parts of a snapshot."""
+"""Converts intentions and the authorizations of workload policies into the parts of a snapshot."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
+import msgspec
+
+from mesh.policies.authorization import AttributeMatch, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import PATH, parse_key
 from mesh.policies.paths import normalized_forms
+from mesh.requests import JwtRequirement, RequestMatch, header_match
 from mesh.services.labels import CONTAINER_PORTS
-from mesh.snapshot.requests import Condition, Policy, PolicyMatch
 from model.budget import charge
 from model.namespaces import spelled
 from model.structs.catalog import NodeService
+from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission
 from model.structs.workload_policy import PolicyAuthorization, PolicyCondition, PolicyRule, WorkloadPolicyConfigEntry
+
+
+def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
+    """Return intentions as rules for the proxy of their destination."""
+    return tuple(
+        Rule(
+            source_name=intention.source_name,
+            destination_name=intention.destination_name,
+            source_peer=intention.source_peer,
+            source_ns=spelled(intention.source_ns),
+            destination_ns=spelled(intention.destination_ns),
+            action=intention.action,
+            permissions=tuple(_permission(permission) for permission in intention.permissions or ()),
+            jwt=jwt_requirements(intention.jwt),
+        )
+        for intention in ordered
+    )
+
+
+def jwt_requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequirement, ...]:
+    """Return the accepted tokens, one of which a request must have."""
+    providers = (requirement.providers if requirement is not None else None) or ()
+    return tuple(
+        JwtRequirement(
+            provider.name, tuple((tuple(claim.path or ()), claim.value) for claim in provider.verify_claims or ())
+        )
+        for provider in providers
+    )
+
+
+def _permission(permission: IntentionPermission) -> Permission:
+    http = permission.http
+    if http is None:
+        return Permission(permission.action, jwt=jwt_requirements(permission.jwt))
+    return Permission(
+        permission.action,
+        RequestMatch(
+            path_exact=http.path_exact,
+            path_prefix=http.path_prefix,
+            path_regex=http.path_regex,
+            methods=tuple(http.methods or ()),
+            headers=tuple(
+                msgspec.structs.replace(header_match(header), contains=header.contains, ignores_case=header.ignore_case)
+                for header in http.header or ()
+            ),
+        ),
+        jwt_requirements(permission.jwt),
+    )
 
 
 def compile_policies(entries: Iterable[WorkloadPolicyConfigEntry], ports: Mapping[str, int]) -> tuple[Policy, ...]:
@@ -63,14 +115,14 @@ def _compile_rule(rule: PolicyRule, allows: bool) -> PolicyMatch:
     )
 
 
-def _compile_conditions(conditions: Iterable[PolicyCondition], allows: bool) -> Iterator[Condition]:
+def _compile_conditions(conditions: Iterable[PolicyCondition], allows: bool) -> Iterator[AttributeMatch]:
     for condition in conditions:
         values, not_values = tuple(condition.values or ()), tuple(condition.not_values or ())
         charge(5 + 2 * (len(values) + len(not_values)))
         attribute, names = parse_key(condition.key) or (condition.key, ())
         if attribute == PATH:  # No request has a path that normalization changes: deny what it becomes.
             values, not_values = (values, _with_forms(not_values)) if allows else (_with_forms(values), not_values)
-        yield Condition(attribute, names, values, not_values)
+        yield AttributeMatch(attribute, names, values, not_values)
 
 
 def _with_forms(paths: tuple[str, ...]) -> tuple[str, ...]:

@@ -13,6 +13,8 @@ ANY_POD = "*"
 """The `kubernetes_namespace` that selects the Pods of all of them."""
 ALLOW_ANY, REGISTRY_ONLY = "allow-any", "registry-only"
 """Whether calls to destinations that a transparent proxy is not configured for pass, or are refused."""
+PERMISSIVE = "permissive"
+"""The mode of mutual TLS in which a service accepts plain connections, too."""
 EDGE_KINDS = (ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY)
 """The gateways that accept calls from outside the mesh."""
 _APP_KEYS = tuple(map(metadata_key, ("app.kubernetes.io/name", "app", "k8s-app")))

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Mapping
 
-from mesh.snapshot.endpoints import EXPOSES_SERVERS
 from model.kinds import ServiceKind
 
 _KEY = re.compile(r"[A-Za-z0-9_-]+")
@@ -11,6 +10,8 @@ _MAX_KEY = 128
 _MAX_VALUE = 512
 MAX_PAIRS = 64
 """Maximum number of pairs of a node or service."""
+EXPOSES_SERVERS = "consul-wan-federation"
+"""The metadata key of a mesh gateway that also exposes servers; its value is "1"."""
 _RESERVED = "consul-"
 
 

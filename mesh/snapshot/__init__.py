@@ -1,7 +1,6 @@
 """The snapshot of a proxy: its whole configuration, composed purely, read by every data plane.
 
     parts         the parts of a snapshot: listeners, route tables, clusters, endpoints, identities
-    requests      HTTP requests in them: conditions, routes and authorization
     endpoints     the endpoints of instances, as far as proxies can connect to them
     dependencies  the data that a snapshot depends on, one small class for each query of the cluster
     pod           the inbound side of a Pod that is behind several Services

@@ -8,10 +8,11 @@ import msgspec
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
-from mesh.entries.headers import DEFAULT_HEADERS_KB
+from mesh.entries.gateway_tokens import accepted_tokens
 from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
-from mesh.gateways.tokens import accepted_tokens
-from mesh.intentions import jwt_requirements
+from mesh.headers import DEFAULT_HEADERS_KB
+from mesh.policies.rules import jwt_requirements
+from mesh.requests import DirectResponse, Normalization, RequestMatch, Route, VirtualHost
 from mesh.snapshot.authorization import compose_provider
 from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.draft import Draft
@@ -19,8 +20,7 @@ from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_routes import Rank, RouteComposer, ranked_matches, resolve_claims
 from mesh.snapshot.gateway_tls import PortChains, add_key_pair
 from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
-from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, TcpProxy, UdpListener
-from mesh.snapshot.requests import DirectResponse, Normalization, RequestMatch, Route, RouteTable, VirtualHost
+from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, RouteTable, TcpProxy, UdpListener
 from mesh.snapshot.route_filters import pin_shares, with_filters
 from model.kinds import EntryKind
 from model.namespaces import qualified, resolve

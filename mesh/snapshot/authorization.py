@@ -10,12 +10,12 @@ from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import DISCOVERY_PATH, provider_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.intentions import plain_intention
+from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
 from mesh.policies.rules import compile_policy, named_ports
 from mesh.policies.selection import Policies, Workload, default_action, workload_of
 from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint
-from mesh.snapshot.requests import Authorization, Authorizer, JwtProvider, Permission, Rule
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.go.json import to_json
 from model.go.weak_decode import decode_ignoring_unknown

@@ -14,7 +14,9 @@ import msgspec
 
 from mesh import naming
 from mesh.naming import LOCAL_CLUSTER, PUBLIC_LISTENER
+from mesh.policies.authorization import Authorization, Rule
 from mesh.policies.calls import may_deny
+from mesh.requests import Part, WeightedCluster
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -26,7 +28,6 @@ from mesh.snapshot.parts import (
     TcpProxy,
     TrustBundle,
 )
-from mesh.snapshot.requests import Authorization, Part, Rule, WeightedCluster
 from model.kinds import CONNECT_PROXY
 
 CHECKS_NAMESPACES = "checks-namespaces"

@@ -12,8 +12,10 @@ import msgspec
 
 from mesh.exports import allowed_callers_by_namespace
 from mesh.gateways.links import address_tag
-from mesh.intentions import rules_of
-from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
+from mesh.localities import UNKNOWN_LOCALITY, locality_of
+from mesh.policies.authorization import Rule
+from mesh.policies.rules import rules_of
+from mesh.requests import Part
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import (
     CLUSTER,
@@ -30,8 +32,8 @@ from mesh.snapshot.endpoints import (
     tagged_addresses,
     wake_timeout,
 )
-from mesh.snapshot.parts import Endpoint, Leaf, Module, TrustBundle
-from mesh.snapshot.requests import Part, Rule
+from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
+from mesh.wasm.references import Module
 from model.kinds import CRITICAL, ServiceKind
 from model.namespaces import spelled
 from model.structs.base import Meta, Query

@@ -11,10 +11,11 @@ from typing import Any, Literal, NamedTuple, TypeVar, cast
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
+from mesh.localities import UNKNOWN_LOCALITY
 from mesh.naming import PREPARED_QUERY, gateway_wildcards, local_cluster_name
 from mesh.policies.selection import Workload, select, workload_of
+from mesh.requests import Normalization
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
-from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.dependencies import (
     Chain,
     Dependency,
@@ -34,14 +35,14 @@ from mesh.snapshot.parts import (
     FilterChain,
     KeyPair,
     Listener,
-    Module,
     NameServer,
+    RouteTable,
     TlsVersions,
     TrustBundle,
     UdpListener,
 )
-from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
+from mesh.wasm.references import Module
 from model.budget import charge
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import partition_problem, resolve

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from mesh import naming
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, POD_UID, SYNTHETIC, WORKLOAD, metadata_key
+from mesh.services.metadata import EXPOSES_SERVERS
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import WITHDRAWN
 from mesh.services.unproxied_pods import is_unproxied
@@ -20,8 +21,6 @@ from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 
 CLUSTER = "virtual"
 """The tagged address that holds a service's Kubernetes cluster IP."""
-EXPOSES_SERVERS = "consul-wan-federation"
-"""The metadata key of a mesh gateway that also exposes servers; its value is "1"."""
 MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
 _WORKLOAD_KEYS = (

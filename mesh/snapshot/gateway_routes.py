@@ -6,10 +6,10 @@ from typing import TypeVar
 
 import msgspec
 
+from mesh import requests
 from mesh.chains import L7_PROTOCOLS
 from mesh.entries.api_gateways import responds_locally
 from mesh.naming import NO_CLUSTER
-from mesh.snapshot import requests
 from mesh.snapshot.calls.extensions import scale_copies
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options

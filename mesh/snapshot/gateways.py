@@ -12,6 +12,7 @@ from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
+from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization, policies_for_port
@@ -43,11 +44,11 @@ from mesh.snapshot.parts import (
     HttpProxy,
     KeyPair,
     Listener,
+    RouteTable,
     ServerTls,
     TcpProxy,
     port_protocol,
 )
-from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND

@@ -7,11 +7,12 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import UDP
-from mesh.entries.defaults import PERMISSIVE
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.policies import rules
-from mesh.policies.selection import mutual_tls_mode
+from mesh.policies.authorization import Authorization
+from mesh.policies.selection import PERMISSIVE, mutual_tls_mode
+from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS, TRANSPARENT
 from mesh.services.labels import ACCOUNT
 from mesh.snapshot.authorization import (
@@ -32,20 +33,13 @@ from mesh.snapshot.parts import (
     FilterChain,
     HttpProxy,
     Listener,
+    RouteTable,
     ServerTls,
     TcpProxy,
     UdpTunnel,
     port_protocol,
 )
 from mesh.snapshot.policies.plain_callers import checking_plain_proxy
-from mesh.snapshot.requests import (
-    Authorization,
-    RequestMatch,
-    Route,
-    RouteTable,
-    VirtualHost,
-    WeightedCluster,
-)
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
 from model.structs.catalog import ExposePath

@@ -3,11 +3,12 @@
 from collections.abc import Iterable
 
 from mesh import naming
+from mesh.requests import VirtualHost
 from mesh.snapshot import parts
 from mesh.snapshot.dependencies import GatewayServices
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
-from mesh.snapshot.requests import RouteTable, VirtualHost
+from mesh.snapshot.parts import RouteTable
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
 from model.go.durations import SECOND

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from mesh.services.localities import UNKNOWN_LOCALITY, distance
+from mesh.localities import UNKNOWN_LOCALITY, distance
 from mesh.snapshot.dependencies import Instances
 from mesh.snapshot.parts import Endpoint
 from model.structs.catalog import Locality

@@ -13,15 +13,9 @@ from typing import Literal
 import msgspec
 
 from mesh import naming
-from mesh.snapshot.requests import (
-    Authorization,
-    HashPolicy,
-    Normalization,
-    Part,
-    RouteTable,
-    UpstreamExtension,
-    WeightedCluster,
-)
+from mesh.policies.authorization import Authorization, JwtProvider
+from mesh.requests import HashPolicy, Normalization, Part, UpstreamExtension, VirtualHost, WeightedCluster
+from mesh.wasm.references import Module
 from model.structs.catalog import ServiceRef
 
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
@@ -452,14 +446,20 @@ class Extension(Part, frozen=True):
     """If set, the only clusters and route tables that it applies to, with the chains that lead to them."""
 
 
-class Module(msgspec.Struct, frozen=True):
-    """A WebAssembly module that the agent has pulled; `digest` is the SHA-256 of its image's layer, or else its own."""
+class RouteTable(Part, frozen=True):
+    """The routes of a listener. `authorization` is None where every caller is allowed.
 
-    digest: str
-    code: bytes
+    `any_port`: whether hosts also match with any port in the request, which need not be the listener's.
+    `validates_clusters`: whether the table is rejected if it leads to a cluster that does not exist. `providers` are
+    those of the `tokens` of its routes.
+    """
 
-    def __repr__(self) -> str:
-        return f"Module({self.digest!r}, {len(self.code)} bytes)"
+    name: str
+    hosts: tuple[VirtualHost, ...]
+    authorization: Authorization | None = None
+    any_port: bool = False
+    validates_clusters: bool = False
+    providers: tuple[JwtProvider, ...] = ()
 
 
 class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):

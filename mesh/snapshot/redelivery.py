@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from mesh.requests import RetryPolicy, Route, WeightedCluster
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, FilterChain, TcpProxy
-from mesh.snapshot.requests import RetryPolicy, Route, WeightedCluster
 
 SAFE_CONDITIONS = ("connect-failure", "refused-stream")
 """Failures before a request has reached a proxy."""

@@ -8,8 +8,8 @@ import msgspec
 
 from mesh.extensions.rules import STICKY
 from mesh.naming import NO_CLUSTER
+from mesh.requests import CorsPolicy, Fault, HeaderMatch, Persistence, Route
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.requests import CorsPolicy, Fault, HeaderMatch, Persistence, Route
 from model.go.durations import SECOND
 from model.structs.routing import HTTPCors, HTTPFault, RegexRewrite, SessionPersistence
 

@@ -10,9 +10,9 @@ from typing import Any
 
 from mesh import telemetry_socket
 from mesh.proxy_code import UNPRIVILEGED
+from mesh.ranges import MAX_MILLISECONDS
 from model.go.durations import SECOND, DurationError, parse_duration
 
-MAX_MILLISECONDS = 365 * 24 * 3600_000
 EXACT_BALANCE = "exact_balance"
 """The only mode for balancing connections across a proxy's threads."""
 ACCEPT_PROXY_PROTOCOL = "gateway_accept_proxy_protocol"

@@ -8,13 +8,13 @@ import msgspec
 
 from mesh import naming, telemetry_socket
 from mesh.chains import dialed_routes, for_caller
-from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import (
     BARRED_STATS,
     OUTBOUND_LISTENER,
     PREPARED_QUERY,
     UNKNOWN_STATS,
 )
+from mesh.policies.selection import PERMISSIVE
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.calls.addresses import compose_address_chains
 from mesh.snapshot.calls.callers import selects_caller

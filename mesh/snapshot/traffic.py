@@ -10,7 +10,21 @@ from mesh import naming
 from mesh.chains import L7_PROTOCOLS, dialed_routes, for_caller
 from mesh.entries.direct_responses import authority_problem
 from mesh.extensions import own
-from mesh.services.localities import BY_LOCALITY
+from mesh.localities import BY_LOCALITY
+from mesh.requests import (
+    DirectResponse,
+    HashPolicy,
+    HeaderChanges,
+    Mirror,
+    QueryMatch,
+    Redirect,
+    RequestMatch,
+    RetryPolicy,
+    Route,
+    UpstreamExtension,
+    WeightedCluster,
+    header_match,
+)
 from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.calls.extensions import (
     cluster_extensions,
@@ -32,20 +46,6 @@ from mesh.snapshot.parts import (
     OutlierDetection,
     TlsVersions,
     port_protocol,
-)
-from mesh.snapshot.requests import (
-    DirectResponse,
-    HashPolicy,
-    HeaderChanges,
-    Mirror,
-    QueryMatch,
-    Redirect,
-    RequestMatch,
-    RetryPolicy,
-    Route,
-    UpstreamExtension,
-    WeightedCluster,
-    header_match,
 )
 from mesh.snapshot.route_filters import (
     compose_cors,

@@ -7,6 +7,7 @@ from mesh.chains import UDP
 from mesh.naming import (
     PREPARED_QUERY,
 )
+from mesh.requests import VirtualHost
 from mesh.services.central_defaults import UPSTREAM_ROUTERS, find_router
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
@@ -21,9 +22,9 @@ from mesh.snapshot.parts import (
     FilterChain,
     HttpProxy,
     Listener,
+    RouteTable,
     TcpProxy,
 )
-from mesh.snapshot.requests import RouteTable, VirtualHost
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
 from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic

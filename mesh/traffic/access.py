@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from mesh import intentions as logic
 from mesh.lookup import bind_lookup
 from mesh.naming import ServiceIdentity
+from mesh.policies.authorization import AttributeMatch
 from mesh.policies.calls import PLAIN, Call
 from mesh.policies.conditions import TRUST_DOMAIN
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE, Evaluator, IntentionResult, evaluate, find_denials
@@ -18,7 +19,6 @@ from mesh.policies.index import PolicyIndex
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
 from mesh.policies.selection import Policies, Workload, default_action, egress, mutual_tls_mode, workload_of
 from mesh.sameness import expand_intentions
-from mesh.snapshot.requests import Condition
 from model.budget import charge
 from model.kinds import CONNECT_PROXY, EntryKind
 from model.names import EntryKey
@@ -197,7 +197,7 @@ class AccessRules:
         return next(filter(None, modes), "") == "permissive", logic.PLAIN_CALLERS in extensions
 
 
-def _matches(call: Call, condition: Condition, values: Sequence[str]) -> Formula:
+def _matches(call: Call, condition: AttributeMatch, values: Sequence[str]) -> Formula:
     is_unknown = call.peer_domain and condition.attribute == TRUST_DOMAIN  # The call has only the peer's name.
     results = ((value, None if is_unknown else call.matches(condition, (value,))) for value in values)
     return any_of(

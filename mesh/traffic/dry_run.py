@@ -5,9 +5,9 @@ from typing import Any
 
 import msgspec
 
+from mesh.entries.intentions import apply_change, check_entry, skip_check
 from mesh.entries.plan import key_of
 from mesh.entries.validation import normalize_entry
-from mesh.intention_changes import apply_change, check_entry, skip_check
 from mesh.policies.formulas import all_of, may_hold, negate
 from mesh.traffic.access import AccessRules, Instances, list_cases, was_allowed
 from mesh.traffic.verdicts import TrafficDryRun, TrafficVerdict

@@ -1,6 +1,6 @@
 """The WebAssembly modules that Envoy cannot download itself: OCI images, and URLs without a checksum.
 
-    references   the names of images
+    references   modules, and the names of their images
     manifests    finds the module's layer in an image
     archives     unpacks a module
     addresses    the servers that a pull may send requests to

@@ -14,12 +14,11 @@ import msgspec
 
 from http_client.request import Request, Target, follow_redirect, parse_url
 from http_client.response import ExchangeError, Head
-from mesh.snapshot.parts import Module
 from mesh.wasm.addresses import Peers, is_local_host, is_private
 from mesh.wasm.archives import MAX_MODULE, TOO_LARGE, unpack_module
 from mesh.wasm.errors import PullError
 from mesh.wasm.manifests import MEDIA_TYPES, Manifest, choose_image, choose_layer, parse_manifest
-from mesh.wasm.references import Image, parse_image
+from mesh.wasm.references import Image, Module, parse_image
 
 MAX_REDIRECTS = 5
 MAX_DOCUMENT = 256 << 10

@@ -1,7 +1,9 @@
-"""The names of OCI images, with Docker's defaults for the registry and the tag."""
+"""Modules, and the names of their OCI images, with Docker's defaults for the registry and the tag."""
 
 import re
 from typing import NamedTuple
+
+import msgspec
 
 SCHEME = "oci://"
 LATEST = "latest"
@@ -10,6 +12,16 @@ _REGISTRY = re.compile(r"(?:[A-Za-z0-9_.-]{1,253}|\[[0-9a-fA-F:]{2,39}\])(?::([0
 _COMPONENT = r"[a-z0-9][a-z0-9._-]*"
 _IMAGE = re.compile(rf"({_COMPONENT}(?:/{_COMPONENT})*)(?::(\w[\w.-]{{0,127}}))?(?:@sha256:([0-9a-f]{{64}}))?", re.A)
 _MAX_LENGTH = 1024
+
+
+class Module(msgspec.Struct, frozen=True):
+    """A WebAssembly module that the agent has pulled; `digest` is the SHA-256 of its image's layer, or else its own."""
+
+    digest: str
+    code: bytes
+
+    def __repr__(self) -> str:
+        return f"Module({self.digest!r}, {len(self.code)} bytes)"
 
 
 class Image(NamedTuple):

@@ -9,7 +9,7 @@ from collections.abc import Collection, Container, Iterable
 
 import msgspec
 
-from mesh.entries.defaults import PERMISSIVE
+from mesh.policies.selection import PERMISSIVE
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
 from model.budget import charge

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from mesh.entries.intentions import apply_change, skip_check
 from mesh.entries.references import chained_services
-from mesh.intention_changes import apply_change, skip_check
 from mesh.intentions import WILDCARD, source_of
 from mesh.lookup import Lookup, WithoutNamespaces, bind_lookup
 from mesh.policies.index import invited_namespaces

@@ -10,6 +10,8 @@ import msgspec
 from connect_proxy.listeners import Listeners
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity, service_sni
+from mesh.policies.authorization import Authorization, Rule
+from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -22,7 +24,6 @@ from mesh.snapshot.parts import (
     TcpProxy,
     TrustBundle,
 )
-from mesh.snapshot.requests import Authorization, Rule, WeightedCluster
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 

@@ -13,8 +13,9 @@ from connect_proxy import identity
 from connect_proxy.inbound_tls import InboundTls, InboundTlsContexts
 from connect_proxy.runner import log_unraisable
 from mesh.naming import peered_sni, service_sni
+from mesh.policies.authorization import Authorization, Rule
+from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import FilterChain, Leaf, Listener, ServerTls, TcpProxy, TlsVersions, TrustBundle
-from mesh.snapshot.requests import Authorization, Rule, WeightedCluster
 from rpc.tls import Tls
 from tests.connect_proxy.mesh import DOMAIN, Authority, Mesh
 

@@ -17,7 +17,9 @@ from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import ProxyCollector
 from mesh.naming import ServiceIdentity, parse_identity
+from mesh.policies.authorization import Rule
 from mesh.policies.rules import compile_policies
+from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -27,7 +29,6 @@ from mesh.snapshot.parts import (
     TcpProxy,
     TrustBundle,
 )
-from mesh.snapshot.requests import Rule, WeightedCluster
 from tests.connect_proxy.mesh import DOMAIN, Authority, Mesh, echo, public, snapshot_of
 from tests.mesh.policies.entries import decoded, policy, rule
 

@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from connect_proxy.traffic import Series, TrafficMeter, TrafficReporter
+from mesh.policies.authorization import Rule
 from mesh.policies.rules import compile_policies
 from mesh.snapshot.parts import Cluster, Endpoint
-from mesh.snapshot.requests import Rule
 from mesh.traffic.observations import MAX_OBSERVATIONS, Observation
 from tests.connect_proxy.mesh import Mesh, public
 from tests.mesh.policies.entries import decoded, policy, rule

@@ -4,8 +4,9 @@ import itertools
 
 import pytest
 
-from mesh.intention_changes import check_entry
-from mesh.intentions import PLAIN_CALLERS, decide, for_destination, intentions_of, plain_intention, rules_of
+from mesh.entries.intentions import check_entry
+from mesh.intentions import PLAIN_CALLERS, decide, for_destination, intentions_of, plain_intention
+from mesh.policies.rules import rules_of
 from model.errors import RpcError
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry

@@ -6,7 +6,7 @@ from mesh.documents.definitions import BackendPolicy, ListenerPolicy
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateway_api.listeners import read_authorities
-from mesh.gateways.tokens import requirement_problem
+from mesh.entries.gateway_tokens import requirement_problem
 from model.structs.api_gateway import APIGatewayListener, APIGatewayPolicy
 from model.structs.intentions import IntentionJWTClaimVerification, IntentionJWTProvider, IntentionJWTRequirement
 from model.structs.routing import BackendTLS

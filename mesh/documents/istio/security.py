@@ -23,9 +23,9 @@ from mesh.documents.istio.topology import PROXY_CONFIG
 from mesh.documents.names import ISTIO_ROOT
 from mesh.documents.policies.scope import Scope, select_namespace
 from mesh.documents.tokens import Issuer, Token
-from mesh.entries.defaults import PERMISSIVE
 from mesh.extensions.rules import JWT
 from mesh.policies import conditions as keys
+from mesh.policies.selection import PERMISSIVE
 from model.go.booleans import TRUE
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import MeshConfigEntry

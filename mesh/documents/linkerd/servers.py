@@ -10,7 +10,7 @@ from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES, default_cli
 from mesh.documents.linkerd.server_routes import describe_requests
 from mesh.documents.policies.callers import extend_rule
 from mesh.documents.policies.scope import Scope, select_namespace
-from mesh.entries.defaults import PERMISSIVE
+from mesh.policies.selection import PERMISSIVE
 from mesh.services.labels import DEFAULT_INBOUND_POLICY, DEFAULTS, REQUIRES_IDENTITY
 from model.structs.workload_policy import (
     LabelRequirement,

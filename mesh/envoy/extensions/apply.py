@@ -49,8 +49,17 @@ from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
 from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, LINKERD_IDENTITY, TRACING, version_matches
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
-from mesh.snapshot.parts import Cluster, Endpoint, Extension, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry
-from mesh.snapshot.requests import RouteTable
+from mesh.snapshot.parts import (
+    Cluster,
+    Endpoint,
+    Extension,
+    FilterChain,
+    HttpProxy,
+    Listener,
+    RouteTable,
+    TcpProxy,
+    Telemetry,
+)
 from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.namespaces import resolve

@@ -9,7 +9,7 @@ from mesh.envoy.extensions.filters import ROUTER, add_http_filter, position_befo
 from mesh.envoy.http.route_filters import CORS, FAULT, RBAC, fault_config
 from mesh.envoy.messages import Message, duration, named_config, pack
 from mesh.extensions import own
-from mesh.snapshot.requests import Fault
+from mesh.requests import Fault
 from model.go.durations import SECOND
 
 

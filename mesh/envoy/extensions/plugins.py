@@ -32,7 +32,8 @@ from mesh.envoy.versions import Release, describe_requirement
 from mesh.extensions.base import BackOff, RetryPolicy
 from mesh.extensions.plugins import PHASES, Plugin
 from mesh.extensions.rules import PLUGIN
-from mesh.snapshot.parts import Cluster, Extension, Module
+from mesh.snapshot.parts import Cluster, Extension
+from mesh.wasm.references import Module
 from model.codec.protobuf import begin_field
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown

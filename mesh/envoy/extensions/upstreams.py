@@ -15,8 +15,8 @@ from mesh.envoy.messages import Message, duration, encode_field, pack
 from mesh.extensions import own
 from mesh.extensions.base import Arguments
 from mesh.extensions.rules import KINDS, LIMITS, version_matches
-from mesh.snapshot.parts import Cluster
-from mesh.snapshot.requests import Persistence, RouteTable, UpstreamExtension
+from mesh.requests import Persistence, UpstreamExtension
+from mesh.snapshot.parts import Cluster, RouteTable
 from mesh.snapshot.traffic import subset_balancing
 from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_ignoring_unknown

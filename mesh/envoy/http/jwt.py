@@ -25,8 +25,9 @@ from mesh.computed_headers import Claim, Pattern, parse_pattern
 from mesh.entries.jwt_providers import DEFAULT_LOCATIONS
 from mesh.envoy.http.matchers import header_matcher
 from mesh.envoy.messages import ADS, Message, duration, pack
+from mesh.policies.authorization import JwtProvider
+from mesh.requests import HeaderMatch, JwtRequirement
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
-from mesh.snapshot.requests import HeaderMatch, JwtProvider, JwtRequirement
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown
 from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTLocation, JWTProviderConfigEntry, RemoteJWKS

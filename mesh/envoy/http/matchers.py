@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from mesh.snapshot.requests import HeaderMatch, RequestMatch
+from mesh.requests import HeaderMatch, RequestMatch
 
 
 def header_matcher(match: HeaderMatch) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from envoy.config.core.v3 import protocol_pb2
 from envoy.config.route.v3 import route_components_pb2
 
 from mesh.envoy.messages import Message
-from mesh.snapshot.requests import Normalization
+from mesh.requests import Normalization
 
 _DOT_SEGMENT = r"/(?:\.|%2e){1,2}(?:/|$)"
 _ESCAPED_UNRESERVED = "%(?:2[de]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5f|7e)"

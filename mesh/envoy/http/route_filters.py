@@ -12,8 +12,8 @@ from envoy.extensions.http.stateful_session.header.v3 import header_pb2
 
 from mesh.envoy.http import jwt
 from mesh.envoy.messages import Message, duration, named_config
+from mesh.requests import CorsPolicy, Fault, JwtRequirement, Persistence, Route
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.requests import CorsPolicy, Fault, JwtRequirement, Persistence, Route
 
 CORS = "envoy.filters.http.cors"
 RBAC = "envoy.filters.http.rbac"

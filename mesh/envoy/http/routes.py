@@ -19,9 +19,8 @@ from mesh.envoy.policies.access import access_rules
 from mesh.envoy.policies.filters import INTENTION_AUDIT, intention_audit_settings
 from mesh.envoy.tap import MARK_PREFIX, tap_rules
 from mesh.naming import NO_CLUSTER
-from mesh.snapshot.redelivery import RETRIES
-from mesh.snapshot.requests import (
-    Authorization,
+from mesh.policies.authorization import Authorization
+from mesh.requests import (
     HashPolicy,
     HeaderChanges,
     Mirror,
@@ -30,10 +29,11 @@ from mesh.snapshot.requests import (
     RequestMatch,
     RetryPolicy,
     Route,
-    RouteTable,
     VirtualHost,
     WeightedCluster,
 )
+from mesh.snapshot.parts import RouteTable
+from mesh.snapshot.redelivery import RETRIES
 from mesh.taps import TapFilter
 
 _REDIRECTS = {

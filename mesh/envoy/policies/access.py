@@ -13,9 +13,10 @@ from mesh.envoy.messages import Message
 from mesh.envoy.policies.conditions import identity_expressions, match_values
 from mesh.envoy.policies.formulas import denying_rules, from_message, named_policies
 from mesh.intentions import WILDCARD
+from mesh.policies.authorization import Authorization, Authorizer, Policy
 from mesh.policies.decision import Evaluator, IntentionResult, Matcher, evaluate, find_denials, required_identities
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
-from mesh.snapshot.requests import Authorization, Authorizer, JwtRequirement, Policy
+from mesh.requests import JwtRequirement
 
 NETWORK_RBAC = "envoy.filters.network.rbac"
 _UNTRUSTED, _PEER_MARK = "trust-domain", "has_peers_"

@@ -15,9 +15,9 @@ from mesh.envoy.policies.formulas import from_message
 from mesh.envoy.rbac import match_trust_domain
 from mesh.naming import ACCOUNT_DOMAIN, ANY_SEGMENT
 from mesh.policies import conditions as keys
+from mesh.policies.authorization import AttributeMatch, Authorization
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
 from mesh.policies.identities import matches_peer, name_patterns
-from mesh.snapshot.requests import Authorization, Condition
 
 _ADDRESS_FIELDS = {
     keys.SOURCE_IP: "direct_remote_ip",
@@ -31,7 +31,9 @@ _ALTERNATIVES = 32
 """The most alternatives in one regular expression, whose size Envoy limits."""
 
 
-def match_values(authorization: Authorization, provider: str, condition: Condition, values: Sequence[str]) -> Formula:
+def match_values(
+    authorization: Authorization, provider: str, condition: AttributeMatch, values: Sequence[str]
+) -> Formula:
     """Return whether the attribute of a condition matches one of some values, given the token of `provider`, if any."""
     attribute = condition.attribute
     if attribute in keys.IDENTITY_KEYS:
@@ -41,7 +43,7 @@ def match_values(authorization: Authorization, provider: str, condition: Conditi
     return any_of(Term(_matcher(condition, value)) for value in values)
 
 
-def _matcher(condition: Condition, value: str) -> dict[str, Any]:
+def _matcher(condition: AttributeMatch, value: str) -> dict[str, Any]:
     attribute = condition.attribute
     if attribute in _ADDRESS_FIELDS:
         block = ipaddress.ip_network(value, strict=False)
@@ -120,7 +122,7 @@ def _foreign_expression(attribute: str, value: str) -> str:
     return naming.uri_pattern(f"{segment}/.*") if attribute == keys.TRUST_DOMAIN else naming.namespace_pattern(segment)
 
 
-def identity_expressions(authorization: Authorization, condition: Condition) -> Iterator[str]:
+def identity_expressions(authorization: Authorization, condition: AttributeMatch) -> Iterator[str]:
     """Yield expressions of which a name in a certificate of the mesh must match one, to match a condition's values."""
     for item in filter(None, (name_patterns(condition.attribute, value) for value in condition.values)):
         yield naming.service_pattern(authorization.trust_domain, item.name, item.namespace)
@@ -132,7 +134,9 @@ def identity_expressions(authorization: Authorization, condition: Condition) -> 
 # Tokens
 
 
-def _match_token(authorization: Authorization, provider: str, condition: Condition, values: Sequence[str]) -> Formula:
+def _match_token(
+    authorization: Authorization, provider: str, condition: AttributeMatch, values: Sequence[str]
+) -> Formula:
     if condition.attribute == keys.REQUEST_PRINCIPAL:
         return any_of(_match_request_principal(provider, value) for value in values)
     path = _CLAIMS.get(condition.attribute, condition.names)

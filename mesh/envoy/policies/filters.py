@@ -15,9 +15,9 @@ from mesh.envoy.messages import Message, named_config
 from mesh.envoy.policies.access import NETWORK_RBAC, access_rules, mark_prefix, match_mark, policy_evaluator
 from mesh.envoy.policies.formulas import named_policies
 from mesh.extensions.authorization import ExtAuthz
+from mesh.policies.authorization import Authorization, Policy
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
 from mesh.snapshot.parts import AccessLog
-from mesh.snapshot.requests import Authorization, Policy
 from model.go.weak_decode import decode_ignoring_unknown
 from model.namespaces import qualified
 

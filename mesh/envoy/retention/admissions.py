@@ -7,9 +7,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from mesh.entries.external_hosts import parse_network
 from mesh.envoy.system_roots import CERTIFICATE
 from mesh.naming import PASSTHROUGH_CLUSTER, outbound_stats
+from mesh.policies.authorization import Authorization
 from mesh.policies.revocation import describe_issuer, may_revoke
-from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, TcpProxy, UdpTunnel
-from mesh.snapshot.requests import Authorization, Part, RequestMatch, Route, RouteTable
+from mesh.requests import Part, RequestMatch, Route
+from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy, UdpTunnel
 
 _CLOSED = "closed"
 _OPEN = Authorization("", "", plain=True)

@@ -17,7 +17,7 @@ from mesh.envoy.chain_matcher import NO_CHAIN
 from mesh.envoy.messages import Message, encode_resource
 from mesh.envoy.resource import Resource
 from mesh.envoy.retention.admissions import Admission, ListenerLayout
-from mesh.snapshot.requests import Part
+from mesh.requests import Part
 
 MAX_BODY, MAX_BODIES = 256 << 10, 4 << 20
 """Maximum bytes of a listener that its version repeats, and of all. Others lose what changes during a reconnect."""

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from mesh import naming
+from mesh.requests import WeightedCluster
 from mesh.snapshot.calls.extensions import cluster_extensions
 from mesh.snapshot.dependencies import Instances
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, TcpProxy, port_protocol
-from mesh.snapshot.requests import WeightedCluster
 from mesh.snapshot.upstreams import Upstreams
 from model.structs.catalog import Upstream
 

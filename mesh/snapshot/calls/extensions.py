@@ -12,9 +12,9 @@ import msgspec
 from mesh.extensions.base import Arguments
 from mesh.extensions.own import Mirror, UpstreamArguments
 from mesh.extensions.rules import CALL_EXTENSIONS, KINDS, version_matches
+from mesh.requests import UpstreamExtension
 from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.requests import UpstreamExtension
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.structs.catalog import EnvoyExtension
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget

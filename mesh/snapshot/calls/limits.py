@@ -6,13 +6,13 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from mesh.entries.headers import DEFAULT_HEADERS_KB, MAX_HEADERS_KB
 from mesh.extensions.own import Connections
 from mesh.extensions.rules import CONNECTIONS
+from mesh.headers import DEFAULT_HEADERS_KB, MAX_HEADERS_KB
+from mesh.requests import UpstreamExtension, WeightedCluster
 from mesh.snapshot.calls.extensions import CACHE_SIZE, decode_extensions
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import FilterChain, HttpProxy, TcpProxy
-from mesh.snapshot.requests import UpstreamExtension, WeightedCluster
 from mesh.snapshot.settings import Settings
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown

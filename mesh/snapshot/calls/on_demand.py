@@ -6,10 +6,10 @@ The timeouts are longer even while such a service is awake: a caller learns too 
 import msgspec
 
 from mesh import naming
+from mesh.requests import Route
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import wake_timeout
 from mesh.snapshot.parts import Endpoint, UdpTunnel
-from mesh.snapshot.requests import Route
 
 DEFAULT_TIMEOUT, DEFAULT_IDLE_TIMEOUT = 15.0, 300.0
 """Envoy's seconds for a request, and for a stream without data."""

@@ -13,14 +13,14 @@ from mesh import naming
 from mesh.chains import L7_PROTOCOLS
 from mesh.entries.external_hosts import TLS, Network, covers, parse_network, port_name
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
+from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.dependencies import Defaults, Endpoints, IntentionDestinations
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.hosts import home_of, is_binding, require_hosts
 from mesh.snapshot.egress.scope import Scope
 from mesh.snapshot.endpoints import is_address
-from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, TcpProxy
-from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
+from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, RouteTable, TcpProxy
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, chain_traffic

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from mesh.intentions import EVERY_SERVICE, WILDCARD, source_side
+from mesh.policies.authorization import Authorization, JwtProvider, Rule
 from mesh.snapshot.authorization import derive
-from mesh.snapshot.requests import Authorization, JwtProvider, Rule
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.catalog import ServiceRef

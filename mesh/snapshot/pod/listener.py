@@ -11,10 +11,12 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming
-from mesh.entries.defaults import PERMISSIVE
 from mesh.naming import OTHER_PORTS_CLUSTER, PERMISSIVE_LISTENER
+from mesh.policies.authorization import Authorization
 from mesh.policies.conditions import PORT
 from mesh.policies.rules import named_ports
+from mesh.policies.selection import PERMISSIVE
+from mesh.requests import WeightedCluster
 from mesh.snapshot import inbound
 from mesh.snapshot.dependencies import Identity
 from mesh.snapshot.draft import Draft, PodServices
@@ -22,7 +24,6 @@ from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import InboundPort
 from mesh.snapshot.parts import Cluster, FilterChain, KeyPair, TcpProxy
 from mesh.snapshot.pod.intentions import inherit, share_port
-from mesh.snapshot.requests import Authorization, WeightedCluster
 from model.budget import charge
 from model.structs.catalog import NodeService
 

@@ -3,10 +3,10 @@
 import msgspec
 
 from mesh.naming import PERMISSIVE_LISTENER
+from mesh.policies.authorization import Authorization
 from mesh.policies.conditions import HTTP_KEYS, SERVER_NAME
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import FilterChain, HttpProxy, TcpProxy
-from mesh.snapshot.requests import Authorization
 
 
 def add_policy_filters(draft: Draft) -> None:

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from mesh.naming import FORBIDDEN_ROUTES
+from mesh.requests import DirectResponse, Route, VirtualHost
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_ip_address
-from mesh.snapshot.parts import FilterChain, HttpProxy
-from mesh.snapshot.requests import DirectResponse, Route, RouteTable, VirtualHost
+from mesh.snapshot.parts import FilterChain, HttpProxy, RouteTable
 
 _REFUSAL = Route((), direct_response=DirectResponse(403, "RBAC: access denied"))
 """What the service's own proxy would respond."""

@@ -2,13 +2,13 @@
 
 import msgspec
 
+from mesh.policies.authorization import Authorization
 from mesh.policies.calls import PLAIN, Call, find_connection_denial
 from mesh.policies.decision import IntentionResult
 from mesh.policies.selection import EDGE_KINDS
 from mesh.snapshot.authorization import policies_for_port, with_policies
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import FilterChain, HttpProxy, TcpProxy
-from mesh.snapshot.requests import Authorization
 
 
 def add_gateway_policies(draft: Draft, trust_domain: str) -> None:

@@ -3,11 +3,12 @@
 import msgspec
 
 from mesh import naming
+from mesh.policies.authorization import Authorization
 from mesh.policies.calls import PLAIN, Call, find_dry_run_denial, intention_result, is_allowed, possible_evaluator
 from mesh.policies.decision import INTENTIONS, evaluate
+from mesh.requests import VirtualHost
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import HttpProxy, TcpProxy
-from mesh.snapshot.requests import Authorization, VirtualHost
 
 
 def checking_plain_proxy(

@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 
 from mesh.entries.defaults import check_proxy_defaults_name, keep_declared
+from mesh.entries.intentions import check_sources_unqualified
 from mesh.entries.references import Conflict
 from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
-from mesh.intention_changes import check_sources_unqualified
 from mesh.services import central_defaults
 from model.budget import charge_by_size
 from model.errors import RpcError

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from mesh.entries.graph import check_change
-from mesh.intention_changes import apply_change
-from mesh.intention_changes import check_change as check_intention
+from mesh.entries.intentions import apply_change
+from mesh.entries.intentions import check_change as check_intention
 from mesh.intentions import has_audited
 from mesh.policies.audit_mode import check_audited
 from model.commands import CommandType

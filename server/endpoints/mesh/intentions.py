@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh import intentions as logic
-from mesh.intention_changes import check_unqualified, find
+from mesh.entries.intentions import check_unqualified, find
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
 from mesh.sameness import expand_intentions
@@ -318,7 +318,7 @@ async def apply(context: Context, args: IntentionRequest) -> str:
 
 
 # The mutation that each operation writes to the log. It changes the entry that exists when the log is applied
-# (`mesh.intention_changes`); random values and times are decided here.
+# (`mesh.entries.intentions`); random values and times are decided here.
 
 
 def _create(context: Context, intention: Intention) -> IntentionMutation:

@@ -8,8 +8,8 @@ import pytest
 from agent.proxies import module_store
 from agent.proxies.module_store import ModuleStore
 from mesh.snapshot.dependencies import ModuleState, PluginModule
-from mesh.snapshot.parts import Module
 from mesh.wasm.errors import PullError
+from mesh.wasm.references import Module
 from model.structs.catalog_rpc import DCSpecificRequest
 from tests.support.waiting import until_async
 

@@ -11,30 +11,30 @@ import msgspec
 from envoy.service.discovery.v3 import discovery_pb2
 
 from agent.proxies.translator import Translator
+from mesh import requests
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message, unpack
 from mesh.envoy.resource import CLUSTER, LISTENER, ROUTES, Resources
 from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import MIN_RELEASE
 from mesh.pod_proxies import Network
-from mesh.snapshot import parts, requests
+from mesh.policies.authorization import Authorization, JwtProvider, Policy, Rule
+from mesh.snapshot import parts
 from tests.mesh.envoy.fields import RELEASES, sent_fields, unknown_fields
 from tests.mesh.envoy.issuer import issuer
 
 TOKEN = requests.JwtRequirement("okta", ((("role",), "admin"),))
-PROVIDER = requests.JwtProvider("okta", json.dumps({**issuer("okta")[0], "ClaimHeaders": {"x-user": "sub"}}))
-RULES = requests.Authorization(
-    "web", "a.consul", (requests.Rule("shop", action="allow", jwt=(TOKEN,)),), False, providers=(PROVIDER,)
-)
+PROVIDER = JwtProvider("okta", json.dumps({**issuer("okta")[0], "ClaimHeaders": {"x-user": "sub"}}))
+RULES = Authorization("web", "a.consul", (Rule("shop", action="allow", jwt=(TOKEN,)),), False, providers=(PROVIDER,))
 TO_APP = (requests.WeightedCluster("local_app"),)
 AUTHORIZER = {"Target": {"URI": "127.0.0.1:9000"}, "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "x-id"}]}}
 COLLECTORS = [{"Type": kind, "Host": "logs", "Port": 1} for kind in ("envoy-http", "opentelemetry")]
 LOGS = {"Filter": "response.code > 499", "Providers": [{"Type": "file"}, *COLLECTORS]}
 
 
-def table(name: str, authorization: requests.Authorization | None = None, **route: Any) -> requests.RouteTable:
+def table(name: str, authorization: Authorization | None = None, **route: Any) -> parts.RouteTable:
     host = requests.VirtualHost(name, ("*",), (requests.Route(TO_APP, **route),))
-    return requests.RouteTable(name, (host,), authorization)
+    return parts.RouteTable(name, (host,), authorization)
 
 
 SNAPSHOT = parts.Snapshot(
@@ -54,7 +54,7 @@ SNAPSHOT = parts.Snapshot(
     routes=(
         table("public_listener", RULES, request_headers=requests.HeaderChanges((("a", "1"),), (("b", "2"),))),
         table("pets", cors=requests.CorsPolicy(("https://a.b",), ("GET",), ("a",), ("b",), max_age=9), tokens=(TOKEN,)),
-        table("guarded", msgspec.structs.replace(RULES, policies=(requests.Policy("default/none", "allow"),))),
+        table("guarded", msgspec.structs.replace(RULES, policies=(Policy("default/none", "allow"),))),
         table("sticky", persistence=requests.Persistence(header="x-session")),
     ),
     clusters=(

@@ -14,7 +14,8 @@ from mesh.envoy.policies.access import access_rules, peer_rules
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
 from mesh.intentions import caller_of, decide, destination_side, precedence, source_side
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
-from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
+from mesh.policies.authorization import Authorization, Permission, Rule
+from mesh.requests import RequestMatch
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
 from tests.mesh.envoy.rbac_model import Attributes, is_allowed

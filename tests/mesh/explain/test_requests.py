@@ -3,7 +3,7 @@
 import pytest
 
 from mesh.explain.requests import Request, covers, matches
-from mesh.snapshot.requests import RequestMatch
+from mesh.requests import RequestMatch
 
 API, ANY_API = (RequestMatch(path_prefix="/api", ignores_case=ignores) for ignores in (False, True))
 

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from mesh.snapshot.requests import Rule
+from mesh.policies.authorization import Rule
 
 
 class Caller(NamedTuple):

@@ -13,9 +13,9 @@ from mesh.entries.workload_policies import normalize_policy
 from mesh.envoy.policies.access import access_rules, admitted_identities
 from mesh.intentions import decide
 from mesh.policies import calls
+from mesh.policies.authorization import Authorization, Rule
 from mesh.policies.decision import evaluate
 from mesh.policies.rules import compile_policies
-from mesh.snapshot.requests import Authorization, Rule
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
 from tests.mesh.envoy import rbac_model

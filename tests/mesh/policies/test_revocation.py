@@ -8,18 +8,17 @@ from msgspec.structs import replace
 
 from mesh.intentions import destination_side, precedence, source_side
 from mesh.naming import ServiceIdentity
-from mesh.policies.revocation import may_revoke
-from mesh.snapshot.requests import (
+from mesh.policies.authorization import (
+    AttributeMatch,
     Authorization,
-    Condition,
     JwtProvider,
-    JwtRequirement,
     Permission,
     Policy,
     PolicyMatch,
-    RequestMatch,
     Rule,
 )
+from mesh.policies.revocation import may_revoke
+from mesh.requests import JwtRequirement, RequestMatch
 from tests.mesh.envoy.rbac_model import Attributes, is_allowed
 
 SHOP, BATCH = Rule("shop", "web", action="allow"), Rule("batch", "web", action="allow")
@@ -35,7 +34,7 @@ def rules(*items, default_allow=False, **more):
 
 
 def policy(action, attribute, *values, not_values=()):
-    condition = Condition(attribute, (), values, not_values)
+    condition = AttributeMatch(attribute, (), values, not_values)
     return Policy(f"default/{action} {condition}", action, (PolicyMatch((((condition,),),)),))
 
 

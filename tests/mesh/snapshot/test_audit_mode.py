@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
+from mesh.policies.authorization import Authorization, Rule
 from mesh.snapshot.authorization import for_plain_callers
 from mesh.snapshot.parts import TcpProxy
 from mesh.snapshot.pod.intentions import inherit, share_port
-from mesh.snapshot.requests import Authorization, Rule
 from tests.mesh.snapshot.world import World, listener
 
 DENIAL = Rule("*", "web", action="deny")

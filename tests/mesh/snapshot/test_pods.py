@@ -15,11 +15,11 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.intentions import decide, destination_side, precedence, source_side
 from mesh.naming import OTHER_PORTS_CLUSTER
 from mesh.pod_proxies import Network
+from mesh.policies.authorization import Authorization, Permission, Rule
 from mesh.services.labels import ACCOUNT
 from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import FilterChain, HttpProxy, Snapshot, TcpProxy
 from mesh.snapshot.pod.intentions import share_port
-from mesh.snapshot.requests import Authorization, Permission, Rule
 from model.scoped_ids import ScopedID
 from model.structs.catalog import NodeService, ServiceRef
 from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from mesh.intentions import decide
+from mesh.requests import HeaderChanges, RetryPolicy
 from mesh.services.labels import POD_UID
 from mesh.snapshot.dependencies import Endpoints, Intentions
 from mesh.snapshot.draft import Draft, Registration
 from mesh.snapshot.parts import Endpoint, HttpProxy, Snapshot, TcpProxy, port_protocol
-from mesh.snapshot.requests import HeaderChanges, RetryPolicy
 from model.structs.catalog import NodeService, ServiceRef
 from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener, table
 

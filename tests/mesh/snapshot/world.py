@@ -8,13 +8,12 @@ import yaml
 from agent.proxies.key_discovery import KeyDiscovery
 from mesh.documents.names import Names
 from mesh.documents.translation import translate
+from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
-from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, Reusable, compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
-from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, TrustBundle
-from mesh.snapshot.requests import RouteTable
+from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, RouteTable, Snapshot, TrustBundle
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
 from model.scoped_ids import ScopedID

@@ -22,7 +22,7 @@ from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
 from mesh import naming
-from mesh.envoy.inspection import CheckResult, Dump, Upstream, check_certificates, check_stats
+from mesh.explain.envoy_dumps import CheckResult, Dump, Upstream, check_certificates, check_stats
 from mesh.explain.facts import ProxyState
 from model.go.json import JsonError, from_json
 from model.namespaces import split_namespace

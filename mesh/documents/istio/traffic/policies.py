@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from mesh.documents.document import Fields
-from mesh.services.localities import NEAR_FIRST
+from mesh.localities import NEAR_FIRST
 from model.go.durations import format_duration
 from model.go.json import to_json
 from model.structs import routing

@@ -5,8 +5,8 @@ import pytest
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.policies.access import access_rules
+from mesh.policies.authorization import Authorization
 from mesh.policies.rules import compile_policies
-from mesh.snapshot.requests import Authorization
 from tests.mesh.documents.translations import translated
 from tests.mesh.envoy import rbac_model
 

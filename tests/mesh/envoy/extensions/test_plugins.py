@@ -15,7 +15,7 @@ from mesh.envoy.shared_envoy import HostResources, rename_resources
 from mesh.envoy.translate import translate_snapshot
 from mesh.proxy_code import UNPRIVILEGED, code_of_entry
 from mesh.snapshot.dependencies import ModuleState, PluginModule
-from mesh.snapshot.parts import Module
+from mesh.wasm.references import Module
 from model.structs.catalog import EnvoyExtension
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from tests.mesh.snapshot.world import World

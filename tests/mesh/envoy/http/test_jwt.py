@@ -17,8 +17,9 @@ from mesh.envoy.rbac import rbac_rules
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET, Resources
 from mesh.envoy.tls import client_socket
 from mesh.envoy.translate import translate_snapshot
+from mesh.policies.authorization import Authorization, JwtProvider, Permission, Rule
+from mesh.requests import JwtRequirement
 from mesh.snapshot.parts import ClientTls
-from mesh.snapshot.requests import Authorization, JwtProvider, JwtRequirement, Permission, Rule
 from tests.mesh.envoy import rbac_model
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from mesh.envoy.inspection import Dump, Upstream, check_certificates, check_stats
+from mesh.explain.envoy_dumps import Dump, Upstream, check_certificates, check_stats
 from mesh.explain.facts import ProxyState
 
 KIND = "type.googleapis.com/envoy.admin.v3."

@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
-from mesh.snapshot.settings import MAX_MILLISECONDS
 from model.errors import RpcError
 from model.structs.config_entries import MAX_TRUSTED_HOPS, ClientAddressConfig
 
+MAX_MILLISECONDS = 365 * 24 * 3600_000
 MAX_COUNT = (1 << 32) - 1
 
 

@@ -1,0 +1,146 @@
+"""The rules for the callers of a service, as a part of its proxy's snapshot; `decision` says what they mean."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from mesh.policies.conditions import PATH, PATH_REGEX
+from mesh.requests import JwtRequirement, Part, RequestMatch
+from model.namespaces import DEFAULT_NAMESPACE
+
+
+class Permission(Part, frozen=True):
+    """The action for requests that meet a condition: "allow" or "deny"."""
+
+    action: str
+    match: RequestMatch = RequestMatch()
+    jwt: tuple[JwtRequirement, ...] = ()
+
+
+class Rule(Part, frozen=True):
+    """An intention as its destination sees it: an `action` for everything, or permissions for requests.
+
+    `source_name` is a service or `*`; `source_peer` is the peer that it was imported from. The names are those of
+    `model.structs.intentions.Intention`, and `mesh.intentions.decide` accepts both.
+    """
+
+    source_name: str
+    destination_name: str = "*"
+    source_peer: str = ""
+    action: str = ""
+    permissions: tuple[Permission, ...] = ()
+    jwt: tuple[JwtRequirement, ...] = ()
+    source_ns: str = DEFAULT_NAMESPACE
+    destination_ns: str = DEFAULT_NAMESPACE
+
+
+class JwtProvider(Part, frozen=True):
+    """A configured issuer of tokens. `definition` is its jwt-provider entry as JSON, as the API shows it."""
+
+    name: str
+    definition: str
+
+
+class AttributeMatch(Part, frozen=True):
+    """A condition of a policy, with the parts of its key; see `model.structs.workload_policy.PolicyCondition`."""
+
+    attribute: str
+    names: tuple[str, ...] = ()
+    values: tuple[str, ...] = ()
+    not_values: tuple[str, ...] = ()
+
+
+class PolicyMatch(Part, frozen=True):
+    """A rule of a policy: in each of the `groups`, a call must meet all conditions of one alternative."""
+
+    groups: tuple[tuple[tuple[AttributeMatch, ...], ...], ...] = ()
+
+    @property
+    def conditions(self) -> Iterator[AttributeMatch]:
+        """Those of all alternatives."""
+        return (condition for group in self.groups for alternative in group for condition in alternative)
+
+
+class Authorizer(Part, frozen=True):
+    """An authorization service: the arguments of `builtin/ext-authz` as JSON, and its cluster."""
+
+    arguments: str
+    cluster: str
+
+
+class Policy(Part, frozen=True):
+    """The authorization of a workload policy, for some port numbers or for all (None).
+
+    A custom one without an `authorizer` denies the calls that it matches.
+    """
+
+    name: str
+    action: str
+    rules: tuple[PolicyMatch, ...] = ()
+    ports: tuple[int, ...] | None = None
+    dry_run: bool = False
+    is_fallback: bool = False
+    authorizer: Authorizer | None = None
+
+
+class Authorization(Part, frozen=True):
+    """The rules for callers of a service: the first for a source decides, without one the default.
+
+    Callers are identified by the names in their certificates: those of `trust_domain`, and of the domain that each of
+    the `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
+    request with a token that none of the `providers` accepts gets 401. `namespace` is the service's, in stored form;
+    `has_namespaces` is whether the cluster has them enabled (see `mesh.intentions.caller_of`).
+
+    `policies` come before the rules (`mesh.policies.decision`). They see the `port` of the service, 0 if it is unknown,
+    and the tokens of the `policy_providers`. Their `default_action` is part of `default_allow`. `foreign` callers have
+    verified certificates from outside the mesh.
+    """
+
+    service: str
+    trust_domain: str
+    rules: tuple[Rule, ...] = ()
+    default_allow: bool = True
+    peers: tuple[tuple[str, str], ...] = ()
+    providers: tuple[JwtProvider, ...] = ()
+    plain: bool = False
+    validates: bool = False
+    namespace: str = ""
+    has_namespaces: bool = False
+    policies: tuple[Policy, ...] = ()
+    port: int = 0
+    policy_providers: tuple[str, ...] = ()
+    space_delimited_claims: tuple[str, ...] = ()
+    default_action: str = ""
+    foreign: bool = False
+    audit_rules: tuple[Rule, ...] | None = None
+    """What the `rules` would be if the intentions in audit mode were enforced; None without such intentions."""
+
+    def enforce_audited(self) -> "Authorization":
+        """Return the authorization as it would be if the intentions in audit mode were enforced."""
+        if self.audit_rules is None:
+            return self
+        return msgspec.structs.replace(self, rules=self.audit_rules, audit_rules=None)
+
+    @property
+    def trust_domains(self) -> tuple[str, ...]:
+        """This cluster's, and those of the peers."""
+        return self.trust_domain, *(domain for _, domain in self.peers)
+
+    @property
+    def has_policies(self) -> bool:
+        """Whether workload policies may refuse calls, or need to see them."""
+        return bool(self.policies or self.policy_providers or self.default_action == "deny")
+
+    def has_condition(self, *attributes: str) -> bool:
+        """Return whether a policy has a condition on one of some attributes."""
+        rules = (rule for policy in self.policies for rule in policy.rules)
+        return any(condition.attribute in attributes for rule in rules for condition in rule.conditions)
+
+    @property
+    def matches_paths(self) -> bool:
+        """Whether a permission or a policy depends on the path of a request."""
+        return self.has_condition(PATH, PATH_REGEX) or any(
+            permission.match.path_exact or permission.match.path_prefix or permission.match.path_regex
+            for rule in self.rules
+            for permission in rule.permissions
+        )
