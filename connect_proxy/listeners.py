@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from connect_proxy import identity
-from connect_proxy.access import CallerIdentity, find_audit_denial, is_allowed
+from connect_proxy.access import CallerIdentity, is_allowed
 from connect_proxy.channels import SocketChannel
 from connect_proxy.clusters import ProxyState
 from connect_proxy.inbound_tls import InboundTls
@@ -251,7 +251,7 @@ class ProxyListener:
         """Log an allowed call if a rule in audit mode would deny it; returns how to count it."""
         reason = proxy.audit_denial
         if source is not None and proxy.authorization is not None:
-            reason = find_audit_denial(source, proxy.authorization)
+            reason = source.call.find_audit_denial(proxy.authorization)
         if not reason:
             return ()
         names = source or PLAIN_CALLERS, self.state.service

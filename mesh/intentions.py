@@ -1,7 +1,7 @@
-"""Intentions: their precedence, and the decision for a source and a destination.
+"""Intentions: their precedence, and the first that matches a source and a destination.
 
 Each side is `namespace/name`, `namespace/*` or `*/*`. The more exact one wins, and the destination's side weighs more
-than the source's. The first intention that matches decides; without one the default does.
+than the source's. `mesh.policies.decision` says what the first intention that matches means for a call.
 
 A `ServiceRef` has its namespace in stored form, an `Intention` and a `Rule` have theirs spelled.
 
@@ -13,11 +13,10 @@ The servers' `intentions_to`, `intentions_from`, `all_intentions` and `Intention
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 
-from mesh.naming import ServiceIdentity
 from model.budget import charge
 from model.kinds import EntryKind
 from model.names import ServiceName
@@ -44,6 +43,11 @@ def _count_wildcards(side: ServiceRef) -> int:
 def covers(side: ServiceRef, service: ServiceRef) -> bool:
     """Return whether one side of an intention applies to a service, or to all that a wildcard stands for."""
     return side.name in (service.name, WILDCARD) and side.namespace in (service.namespace, ANY_NAMESPACE)
+
+
+def covering_sides(side: ServiceRef) -> tuple[ServiceRef, ...]:
+    """Return one side of an intention, and then the wildcards that cover it, which may be itself again."""
+    return side, ServiceRef(WILDCARD, side.namespace), EVERY_SERVICE
 
 
 def destination_of(entry: ServiceIntentionsConfigEntry) -> ServiceRef:
@@ -196,44 +200,32 @@ class IntentionLike(Sides, Protocol):
 J = TypeVar("J", bound=IntentionLike)
 
 
-class Decision(NamedTuple, Generic[J]):
-    """Whether a connection may be opened, and the deciding intention; None when the default applies."""
+def find_intention(
+    ordered: Iterable[J],
+    source: ServiceRef,
+    destination: ServiceRef | None = None,
+    peer: str = "",
+    has_namespaces: bool = True,
+) -> J | None:
+    """Return the first intention that matches calls from `source`, a service of this cluster or of a peer.
 
-    allowed: bool
-    by: J | None
-
-
-def decide(
-    ordered: Iterable[J], source: ServiceRef, destination: ServiceRef, default_allow: bool, peer: str = ""
-) -> Decision[J]:
-    """Decide whether `source`, a service of this cluster or of a peer, may open a connection to `destination`.
-
-    The first of the `ordered` intentions that matches both decides. One with permissions applies to HTTP requests, so
-    it does not allow a connection as such.
+    Without a `destination`, all are for the same one. A peer may have namespaces while this cluster has none; only a
+    wildcard can then be about their services.
     """
-    sources, destinations = (source.name, WILDCARD), (destination.name, WILDCARD)
+    if source.namespace and not has_namespaces:
+        source = ServiceRef(WILDCARD)
+    sources = source.name, WILDCARD
+    destinations = None if destination is None else (destination.name, WILDCARD)
     for intention in ordered:
         if (
             intention.source_name in sources
-            and intention.destination_name in destinations
+            and (destinations is None or intention.destination_name in destinations)
             and intention.source_peer == peer
             and stored(intention.source_ns) in (source.namespace, ANY_NAMESPACE)
-            and stored(intention.destination_ns) in (destination.namespace, ANY_NAMESPACE)
+            and (destination is None or stored(intention.destination_ns) in (destination.namespace, ANY_NAMESPACE))
         ):
-            return Decision(intention.action == "allow" and not intention.permissions, intention)
-    return Decision(default_allow, None)
-
-
-def caller_of(identity: ServiceIdentity, has_namespaces: bool, default_allow: bool) -> ServiceRef:
-    """Return the source that the holder of a certificate is for intentions.
-
-    A peer may have namespaces while this cluster has none, so that no intention can name them. A denial of `*` then
-    covers their services too, but an allowance does not.
-    """
-    namespace = stored(identity.namespace)
-    if namespace and default_allow and not has_namespaces:
-        return ServiceRef(WILDCARD)
-    return ServiceRef(identity.service, namespace)
+            return intention
+    return None
 
 
 def plain_intention(ordered: Iterable[J], destination: ServiceRef) -> J | None:
@@ -243,7 +235,7 @@ def plain_intention(ordered: Iterable[J], destination: ServiceRef) -> J | None:
     """
     for intention in ordered:
         namespace = stored(intention.source_ns) if intention.source_name == PLAIN_CALLERS else destination.namespace
-        if decide((intention,), ServiceRef(PLAIN_CALLERS, namespace), destination, default_allow=True).by is not None:
+        if find_intention((intention,), ServiceRef(PLAIN_CALLERS, namespace), destination) is not None:
             return intention
     return None
 

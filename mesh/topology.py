@@ -7,9 +7,10 @@ calls only what its proxies register.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from mesh.intentions import EVERY_SERVICE, WILDCARD, decide, destination_side, for_destination, for_source
+from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side, find_intention, for_destination, for_source
 from mesh.policies.calls import Call
 from mesh.policies.index import PolicyIndex
+from mesh.policies.summaries import summarize
 from model.namespaces import ANY_NAMESPACE
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.catalog_rpc import IntentionDecisionSummary
@@ -51,9 +52,10 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
 
     Where policies allow only some of them, the summary is that of an intention with permissions.
     """
-    allowed, intention = decide(mesh.intentions, source, destination, mesh.default_allow)
-    is_partial = intention is not None and bool(intention.permissions)
-    if mesh.policies is not None:
+    intention = find_intention(mesh.intentions, source, destination)
+    if mesh.policies is None:
+        outcomes = {summarize(intention, mesh.default_allow)}
+    else:
         instances = mesh.instances.get(destination) or [
             NodeService(service=destination.name, namespace=destination.namespace)
         ]
@@ -63,7 +65,7 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
             for call in calls
             for item in mesh.policies.find_distinct(instances)
         }
-        allowed, is_partial = outcomes == {True}, outcomes not in ({True}, {False})
+    allowed, is_partial = outcomes == {True}, outcomes not in ({True}, {False})
     if intention is None:
         return IntentionDecisionSummary(allowed=allowed, has_permissions=is_partial, default_allow=mesh.default_allow)
     return IntentionDecisionSummary(
@@ -82,7 +84,7 @@ def allows_some_calls(decision: IntentionDecisionSummary) -> bool:
 
 def callable_namespaces(caller: ServiceRef, intentions: Sequence[Intention], default_allow: bool) -> list[str]:
     """Return a caller's own namespace and those in which its `intentions` may let it call something; or only "*"."""
-    if decide(intentions, caller, EVERY_SERVICE, default_allow).allowed:
+    if summarize(find_intention(intentions, caller, EVERY_SERVICE), default_allow):
         return [ANY_NAMESPACE]
     opened = {destination_side(item).namespace for item in intentions if item.action != "deny" and not item.source_peer}
     return sorted({caller.namespace, *opened} - {ANY_NAMESPACE})
@@ -138,5 +140,5 @@ def _edge_reason(
 ) -> str:
     if decision.has_exact:
         return SPECIFIC_INTENTION
-    intention = decide(mesh.intentions, source, destination, mesh.default_allow).by
+    intention = find_intention(mesh.intentions, source, destination)
     return DEFAULT_ALLOW if intention is None else WILDCARD_INTENTION

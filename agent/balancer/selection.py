@@ -12,6 +12,7 @@ import msgspec
 
 from agent.balancer.tables import MAPPED_PREFIX, Backend
 from mesh.policies.selection import Policies, Workload, may_select, selects
+from mesh.policies.summaries import restricts_calls
 from model.compat.consul_support import RESTRICTION, find_policy_losses
 from model.kinds import CRITICAL, WARNING
 from model.namespaces import DEFAULT_NAMESPACE, stored
@@ -20,6 +21,8 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry
 PORTS_KEY = "balance-ports"
 """The key in the metadata of `service-defaults` that asks for balancing."""
 MAX_PORTS = 64
+_OTHER_GUARDS = ("EnvoyExtensions", "JWTProviders", "MutualTLS")
+"""The parts of a policy that may refuse a call before or after the decision about it."""
 _PORT = re.compile(r"\s*([0-9]{1,5})(?:\s*=\s*([a-z0-9-]+))?\s*")
 
 
@@ -114,7 +117,7 @@ def find_restricting_policy(policies: Policies, entry: Entry, instances: Sequenc
     """Return the name of a workload policy that restricts the calls to one of a service's instances; "" if none."""
     namespace = stored(entry.namespace)
     for policy in policies:
-        if may_select(policy, entry.name, namespace) and _is_specific(policy) and _restricts_calls(policy):
+        if may_select(policy, entry.name, namespace) and _is_specific(policy) and _needs_proxy(policy):
             workloads = (Workload(entry.name, namespace, instance.service.meta or {}) for instance in instances)
             if any(selects(policy, workload) for workload in workloads):
                 return policy.name
@@ -128,9 +131,10 @@ def _is_specific(policy: WorkloadPolicyConfigEntry) -> bool:
     return bool(selector.services or selector.labels or selector.expressions or names_hosts)
 
 
-def _restricts_calls(policy: WorkloadPolicyConfigEntry) -> bool:
+def _needs_proxy(policy: WorkloadPolicyConfigEntry) -> bool:
     """Return whether incoming calls would evade a part of a policy if no proxy enforced it."""
-    return any(item.loss is RESTRICTION and item.path != "Egress" for item in find_policy_losses(policy))
+    others = (item for item in find_policy_losses(policy) if item.path in _OTHER_GUARDS)
+    return restricts_calls([policy]) or any(item.loss is RESTRICTION for item in others)
 
 
 def parse_ports(text: str) -> dict[int, str]:

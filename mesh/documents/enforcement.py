@@ -37,7 +37,7 @@ from model.structs.catalog import EnvoyExtension
 
 MAX_PERMISSIONS = 20_000
 """Maximum number of permissions in the intentions for one service."""
-_JUDGES_PLAIN_CALLERS = EnvoyExtension(name=extensions.PLAIN_CALLERS)
+_JUDGES_PLAIN_CALLERS = EnvoyExtension(name=extensions.PLAIN_CALLERS_EXTENSION)
 _Tokens = list[tuple[Token, Document]]
 
 
@@ -108,7 +108,7 @@ class Enforcement:
         if service == WILDCARD:
             entries = (*(part.entry for part in self._draft.parts.values()), *self._baseline.entries.values())
         listed = (item for entry in entries for item in getattr(entry, "envoy_extensions", None) or ())
-        return self._state.is_survey or any(item.name == extensions.PLAIN_CALLERS for item in listed)
+        return self._state.is_survey or any(item.name == extensions.PLAIN_CALLERS_EXTENSION for item in listed)
 
     def _is_permissive(self, service: str) -> bool:
         entries = (*self._defaults_of(service), *self._defaults_of(WILDCARD))
@@ -135,7 +135,7 @@ class Enforcement:
             rules = [item for rule in rules if (item := rule.without(PLAIN_CALLERS)).sources or rule.allows]
             if self._is_permissive(service):
                 reason = f"does not apply to calls without TLS, which the defaults of {service} let in"
-                documents[0].note("", f"{reason} without the extension {extensions.PLAIN_CALLERS}")
+                documents[0].note("", f"{reason} without the extension {extensions.PLAIN_CALLERS_EXTENSION}")
         if not rules and not tokens:
             for document in documents:
                 document.note("", f"has no effect: {service} accepts no calls without TLS")

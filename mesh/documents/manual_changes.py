@@ -7,7 +7,8 @@ import msgspec
 
 from mesh.documents.access import origin_of
 from mesh.documents.namespaces import with_relative_sources
-from mesh.intentions import decide, destination_of, enforced, intentions_of, source_of
+from mesh.intentions import destination_of, enforced, find_intention, intentions_of, source_of
+from mesh.policies.summaries import summarize
 from model.codec.wire import Wire
 from model.structs.config_entries import DeclaredProtocols, ServiceConfigEntry, ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
@@ -65,8 +66,8 @@ def find_revoked(
         was_there = not item.audit and all(key in form for form in rows)
         if not was_there or key in remaining or key in earlier or (item.action == "deny" and not item.permissions):
             continue
-        decision = decide(ordered, source_of(present, item), destination_of(present), default_allow, item.peer)
-        if item.sameness_group or not (decision.allowed or (decision.by is not None and decision.by.permissions)):
+        intention = find_intention(ordered, source_of(present, item), destination_of(present), item.peer)
+        if item.sameness_group or summarize(intention, default_allow) is False:
             denials.append(origin_of(item).denial(item.name))
     return denials
 

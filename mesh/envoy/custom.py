@@ -16,7 +16,8 @@ from google.protobuf import any_pb2, json_format
 from mesh.envoy.http.jwt import jwt_filter
 from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.messages import Message, named_config, pack
-from mesh.envoy.policies.access import access_rules, admitted_identities
+from mesh.envoy.policies.access import access_rules
+from mesh.envoy.policies.handshake import admitted_identities
 from mesh.envoy.tls import client_socket, server_socket
 from mesh.policies.authorization import Authorization
 from mesh.requests import Normalization

@@ -29,8 +29,10 @@ from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.http.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import ADS, Message, ads_source, duration, named_config
-from mesh.envoy.policies.access import NETWORK_RBAC, access_rules, admitted_identities, peer_rules
+from mesh.envoy.policies.access import access_rules, peer_rules
+from mesh.envoy.policies.atoms import NETWORK_RBAC
 from mesh.envoy.policies.filters import audit_logs, custom_filters, intention_audit_filters, shadow_filters
+from mesh.envoy.policies.handshake import admitted_identities
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel

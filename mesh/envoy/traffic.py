@@ -17,7 +17,7 @@ from mesh.envoy.bootstrap.traffic_sink import PREFIX
 from mesh.envoy.extensions.filters import change_chain_proxies, speaks_http
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message, duration, named_config, stats_scope
-from mesh.envoy.policies.access import NETWORK_RBAC
+from mesh.envoy.policies.atoms import NETWORK_RBAC
 from mesh.envoy.traffic_reports import BROKEN_RESPONSE, GRPC_FAILURES, GRPC_REFUSALS
 from mesh.snapshot.parts import Listener
 from model.kinds import ServiceKind

@@ -7,6 +7,6 @@
     envoy_dumps  what `troubleshoot` finds in the output of an Envoy's admin interface
     entries      a cluster of which only configuration entries are known, such as those of a directory
 
-No mesh rule is implemented here: chains are compiled by `mesh.chains`, intentions decided by `mesh.intentions`,
+No mesh rule is implemented here: chains are compiled by `mesh.chains`, calls decided by `mesh.policies`,
 instances chosen by `mesh.snapshot`. This package calls the same functions and describes their results.
 """

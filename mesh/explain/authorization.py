@@ -1,15 +1,20 @@
-"""Checks whether intentions allow the call, and reports the deciding one."""
+"""What is known about the call for the decision about it, and the report on the intention that decides."""
 
+import itertools
 from collections.abc import Sequence
+from typing import NamedTuple
 
-from mesh.chains import L7_PROTOCOLS
+import msgspec
+
 from mesh.computed_headers import Claim, parse_header
-from mesh.explain.facts import Call, CallPath, Cluster, Unknown, format_pair
+from mesh.explain.facts import Call, Cluster, Unknown, format_pair
 from mesh.explain.findings import Findings, Level
-from mesh.explain.requests import ALL_REQUESTS, Request, describe_match, has_token, permission_matches
-from mesh.intentions import PLAIN_CALLERS, WILDCARD, decide, destination_side, plain_intention, source_side
-from mesh.policies.authorization import Permission, Rule
-from mesh.policies.rules import rules_of
+from mesh.explain.requests import Request, describe_match, has_token, permission_matches
+from mesh.intentions import WILDCARD, destination_side, source_side
+from mesh.policies import calls
+from mesh.policies.authorization import Authorization, Permission, Rule
+from mesh.policies.decision import Atom, Decision, Evaluator, IsRequest, decide
+from mesh.policies.formulas import Formula, Term, all_of
 from mesh.requests import JwtRequirement
 from mesh.snapshot.draft import request_normalization
 from model.kinds import EntryKind
@@ -20,55 +25,78 @@ from model.structs.intentions import Intention
 from model.structs.jwt import JWTProviderConfigEntry
 
 
-def check_intentions(
-    call: Call,
-    service: ServiceRef,
-    cluster: Cluster,
-    findings: Findings,
-    default: bool | None = None,
-    denies_plain: bool = False,
-) -> bool:
-    """Report the decision of a service's intentions; returns whether it depends on request permissions.
+class Access(NamedTuple):
+    """The rules of a proxy for the call, and what is known about it. `intention` is the first for its caller."""
 
-    `default` replaces the cluster's; it applies to callers without TLS only if it `denies_plain`.
-    """
-    intentions = cluster.intentions(service)
-    if isinstance(intentions, Unknown):
-        if intentions.why != "unasked":
-            text = f"The intentions for {service} are not visible: {intentions.reason}"
-            findings.hidden("not-visible", text)
-        return False
-    is_plain = call.source.name == PLAIN_CALLERS
-    intention = (
-        plain_intention(intentions, service)
-        if is_plain
-        else decide(intentions, call.source, service, default_allow=False, peer=call.source_peer).by
-    )
+    call: Call
+    cluster: Cluster
+    authorization: Authorization
+    is_http: bool
+    known: calls.Call
+    intention: Intention | None = None
+
+    def evaluate(self, atom: Atom) -> Formula:
+        """Return whether an atom holds. A token counts as valid, and as having the claims that allow."""
+        request = self.call.request
+        if isinstance(atom, JwtRequirement):
+            if request is not None:
+                return may_have_token(request, (atom,), self.cluster)
+            return any(atom in rule.jwt for rule in self.authorization.rules) or Term(atom)
+        if isinstance(atom, IsRequest) and request is not None:
+            return self._is_request(atom, request)
+        return self.known.evaluate(atom)
+
+    def _is_request(self, atom: IsRequest, request: Request) -> Formula:
+        mesh = self.cluster.entry(EntryKind.MESH, "mesh")
+        config = request_normalization(mesh) if isinstance(mesh, MeshConfigEntry) else None
+        normalizes = config is None or not config.insecure_disable_path_normalization
+        results: list[Formula] = [permission_matches(atom.match, request, atom.denies, normalizes)]
+        for condition, holds in filter(None, map(parse_header, atom.match.headers)):
+            if isinstance(condition, Claim) and not self.evaluate(JwtRequirement(condition.provider)):
+                results.append(not holds)
+            else:
+                results.append(not atom.denies or Term(condition))
+        return all_of(results)
+
+    def decide(self) -> Decision:
+        """Decide about the call."""
+        return decide(self.authorization, self.is_http, self.evaluate)
+
+
+def report_intentions(
+    access: Access, service: ServiceRef, intentions: Sequence[Intention], knows_default: bool, findings: Findings
+) -> None:
+    """Report what the intentions of a service and the default decide, without policies."""
+    access = access._replace(authorization=msgspec.structs.replace(access.authorization, policies=()))
+    call, allowed = access.call, access.decide().is_allowed
+    by_default = allowed if knows_default else None
     names = {**call._replace(destination=service).placeholders(), "PEER": call.source_peer}
-    if intention is None and is_plain and not denies_plain:
-        findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
-        return False
-    if intention is None:
-        reason = f"No intention covers calls from {call.source} to {service}"
-        undecided = None if call.source_peer else (call.source, service)
-        allowed = cluster.default_allow(undecided) if default is None else default
+    if access.intention is None:
+        if access.authorization.plain and allowed:
+            findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
+            return
         kind = "peer-source-denied" if call.source_peer else "default-denies"
-        _check_default(reason, kind, allowed, findings, **names)
-        if allowed is not False:
-            _report_narrow_denial(call, service, intentions, findings)
-        return False
-    (rule,) = rules_of([intention])
-    words = f"The intention {_describe_intention(intention)}"
-    if rule.permissions:
-        _check_permissions(
-            call, service, rule, words, cluster, cluster.default_allow() if default is None else default, findings
+        _report_default(
+            f"No intention covers calls from {call.source} to {service}", kind, by_default, findings, **names
         )
-    elif rule.action != "allow":
-        kind = "peer-source-denied" if call.source_peer else "intention-denies"
-        findings.fault(kind, f"{words} denies the call", **names)
-    elif check_tokens(call, rule.jwt, words, cluster, findings):
-        findings.note("allowed", f"{words} allows the call")
-    return bool(rule.permissions)
+        if by_default is not False:
+            _report_narrow_denial(call, service, intentions, findings)
+        return
+    (rule,), words = access.authorization.rules, f"The intention {_describe_intention(access.intention)}"
+    if not allowed and not access.is_http and (rule.permissions or rule.action == "allow"):
+        text = f"{words} depends on requests, but the port of {service} carries TCP, so it denies all connections"
+        findings.fault("permissions-need-http", text)
+    elif rule.permissions and call.request is None:
+        _report_all_requests(rule, words, allowed, findings)
+    elif not allowed and rule.action == "deny":
+        findings.fault(
+            "peer-source-denied" if call.source_peer else "intention-denies", f"{words} denies the call", **names
+        )
+    elif check_tokens(call, rule.jwt, words, access.cluster, findings):
+        if rule.permissions:
+            _report_request(access, rule, words, allowed, knows_default, findings)
+        else:
+            findings.note("allowed", f"{words} allows the call")
 
 
 def _describe_intention(intention: Intention) -> str:
@@ -89,21 +117,7 @@ def _report_narrow_denial(call: Call, service: ServiceRef, intentions: Sequence[
             return
 
 
-def _check_permissions(
-    call: Call, service: ServiceRef, rule: Rule, words: str, cluster: Cluster, default: bool | None, findings: Findings
-) -> None:
-    """Check the permissions for requests, by the protocol of the called service, as its proxy applies them."""
-    chain = cluster.chain(service, CallPath())
-    if not isinstance(chain, Unknown) and chain.protocol not in L7_PROTOCOLS:
-        text = f"{words} depends on requests, but {service} speaks {chain.protocol}, so it denies all connections"
-        findings.fault("permissions-need-http", text)
-    elif call.request is None:
-        _check_all_requests(rule, words, default, findings)
-    elif check_tokens(call, rule.jwt, words, cluster, findings):
-        _check_request(call, rule, words, cluster, default, findings)
-
-
-def _check_default(reason: str, fault_kind: str, allowed: bool | None, findings: Findings, **names: str) -> None:
+def _report_default(reason: str, fault_kind: str, allowed: bool | None, findings: Findings, **names: str) -> None:
     if allowed is None:
         findings.hidden("default-unknown", f"{reason}, and the default policy is not visible")
     elif allowed:
@@ -112,65 +126,44 @@ def _check_default(reason: str, fault_kind: str, allowed: bool | None, findings:
         findings.fault(fault_kind, f"{reason}, and the default policy denies them", **names)
 
 
-def _check_request(
-    call: Call, rule: Rule, words: str, cluster: Cluster, default: bool | None, findings: Findings
+def _report_request(
+    access: Access, rule: Rule, words: str, allowed: bool | None, knows_default: bool, findings: Findings
 ) -> None:
-    """Report the first permission that matches the request. One with a JWT only matches requests with a token."""
-    request = call.request
+    """Report the permissions that may match the request, and a token without which it is denied."""
+    call, cluster, request = access.call, access.cluster, access.call.request
     assert request is not None
     description = f"{request.method} {request.path}"
-    mesh = cluster.entry(EntryKind.MESH, "mesh")
-    config = request_normalization(mesh) if isinstance(mesh, MeshConfigEntry) else None
-    normalizes = config is None or not config.insecure_disable_path_normalization
-    matching = [permission for permission in rule.permissions if permission_matches(permission, request, normalizes)]
-    computed = {permission: _meets_computed(permission, request, cluster) for permission in matching}
-    matching = [permission for permission in matching if computed[permission] is not False]
-    applicable = [
-        permission for permission in matching if not permission.jwt or may_have_token(request, permission.jwt, cluster)
-    ]
-    while applicable and computed[applicable[0]] is None and applicable[0].action == "deny":
-        text = f"{words} denies {_describe_permission(applicable.pop(0))}, which only the proxy can check"
+
+    matches = list(Evaluator(access.authorization, True, access.evaluate).find_permissions(rule))
+    decisive = matches.pop()[0] if matches and matches[-1][1] is True else None
+    for permission, _ in matches:
+        text = f"{words} denies {_describe_permission(permission)}, which only the proxy can check"
         findings.add(Level.PARTIAL, "permissions-decide", text)
-    decisive = applicable[0] if applicable else None
-    allowed = decisive.action == "allow" if decisive is not None else default
-    earlier = matching[: matching.index(decisive)] if decisive is not None else matching
-    with_token = next((permission for permission in earlier if permission.action == "allow"), None)
-    if allowed is False and with_token is not None:
-        check_tokens(call, with_token.jwt, f"{words} for {_describe_permission(with_token)}", cluster, findings)
-    elif decisive is None:
+    if allowed is False and (decisive or knows_default):
+        for permission in itertools.takewhile(lambda item: item is not decisive, rule.permissions):
+            plain = tuple(header for header in permission.match.headers if parse_header(header) is None)
+            match = IsRequest(msgspec.structs.replace(permission.match, headers=plain), False)
+            if permission.action == "allow" and permission.jwt and access.evaluate(match):
+                check_tokens(call, permission.jwt, f"{words} for {_describe_permission(permission)}", cluster, findings)
+                return
+    if decisive is None:
         reason = f"No permission of the{words[3:]} matches {description}"
-        _check_default(reason, "no-permission-matches", allowed, findings)
-    elif not allowed:
-        findings.fault(
-            "permission-denies", f"{words} denies {description}: its permission for {_describe_permission(decisive)}"
-        )
+        _report_default(reason, "no-permission-matches", allowed is not False if knows_default else None, findings)
+    elif allowed is False:
+        text = f"{words} denies {description}: its permission for {_describe_permission(decisive)}"
+        findings.fault("permission-denies", text)
     elif check_tokens(call, decisive.jwt, f"{words} for {_describe_permission(decisive)}", cluster, findings):
         findings.note("allowed", f"{words} allows {description}: its permission for {_describe_permission(decisive)}")
 
 
-def _meets_computed(permission: Permission, request: Request, cluster: Cluster) -> bool | None:
-    """Return whether a request meets the conditions on claims and ports; None if only the proxy can determine that."""
-    result: bool | None = True
-    for condition, holds in filter(None, map(parse_header, permission.match.headers)):
-        if not isinstance(condition, Claim) or may_have_token(request, (JwtRequirement(condition.provider),), cluster):
-            result = None
-        elif holds and not permission.jwt:  # A missing token that is required gets a finding of its own.
-            return False
-    return result
-
-
-def _check_all_requests(rule: Rule, words: str, default: bool | None, findings: Findings) -> None:
-    """Report whether all requests have the same outcome, and the permissions if not."""
-    outcomes = {permission.action for permission in rule.permissions}
-    if not any(_describe_permission(permission) == ALL_REQUESTS for permission in rule.permissions):
-        outcomes.add("allow" if default else "deny")
+def _report_all_requests(rule: Rule, words: str, allowed: bool | None, findings: Findings) -> None:
     listed = "; ".join(f"{permission.action} {_describe_permission(permission)}" for permission in rule.permissions)
-    if outcomes == {"allow"}:
-        findings.note("allowed", f"{words} allows all requests")
-    elif outcomes == {"deny"}:
-        findings.fault("permission-denies", f"{words} denies all requests: {listed}")
-    else:
+    if allowed is None:
         findings.add(Level.PARTIAL, "permissions-decide", f"{words} depends on the request: {listed}")
+    elif allowed:
+        findings.note("allowed", f"{words} allows all requests")
+    else:
+        findings.fault("permission-denies", f"{words} denies all requests: {listed}")
 
 
 def _describe_permission(permission: Permission) -> str:

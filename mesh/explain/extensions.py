@@ -11,7 +11,7 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lua, Wasm
 from mesh.extensions.own import Fault
-from mesh.extensions.rules import KINDS, PLAIN_CALLERS, decode_arguments, validated_providers
+from mesh.extensions.rules import KINDS, PLAIN_CALLERS_EXTENSION, decode_arguments, validated_providers
 from mesh.policies.selection import PERMISSIVE
 from mesh.requests import JwtRequirement
 from mesh.services.central_defaults import resolve_defaults
@@ -32,7 +32,7 @@ def accepts_plain_calls(service: ServiceRef, cluster: Cluster) -> bool:
     """Return whether the entries let the sidecars of a service accept calls without TLS at their own ports."""
     defaults = _defaults(service, cluster)
     return defaults.mutual_tls_mode == PERMISSIVE and any(
-        item.name == PLAIN_CALLERS for item in defaults.envoy_extensions or ()
+        item.name == PLAIN_CALLERS_EXTENSION for item in defaults.envoy_extensions or ()
     )
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Call, Cluster, PodService, Unknown
 from mesh.explain.findings import Findings
-from mesh.intentions import WILDCARD, decide
+from mesh.intentions import WILDCARD, find_intention
 from model.structs.catalog import ServiceRef
 
 
@@ -28,7 +28,7 @@ def check_shared_port(
     for other in (ServiceRef(item.name, item.namespace) for item in pod if port in (item.ports or ())):
         if other == service or isinstance(intentions := cluster.intentions(other), Unknown):
             continue
-        intention = decide(intentions, call.source, other, default_allow=True, peer=call.source_peer).by
+        intention = find_intention(intentions, call.source, other, call.source_peer)
         if intention is not None and intention.destination_name != WILDCARD and intention.action == "deny":
             text = f"An intention denies {call.source} at {other}, which leads to the same port of the Pod"
             findings.fault("intention-denies", text, **call._replace(destination=other).placeholders())

@@ -1,23 +1,23 @@
-"""Checks whether workload policies allow the call, and leaves the rest to the intentions."""
+"""Finds the rules that the called proxies have for the call, and reports the workload policies that decide."""
 
 from collections.abc import Iterable, Sequence
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.explain.authorization import check_intentions, may_have_token
+from mesh.explain.authorization import Access, may_have_token, report_intentions
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import normalize_path
-from mesh.intentions import PLAIN_CALLERS, decide, plain_intention
+from mesh.intentions import PLAIN_CALLERS, find_intention, plain_intention
 from mesh.policies import calls
-from mesh.policies.authorization import Policy
+from mesh.policies.authorization import Authorization, Policy
 from mesh.policies.conditions import HOST, HTTP_KEYS, METHOD, PATH
-from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE, IntentionResult, evaluate, find_denials
-from mesh.policies.rules import compile_policies, named_ports
-from mesh.policies.selection import Policies, Workload, default_action, select, workload_of
+from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
+from mesh.policies.rules import for_plain_callers, instance_authorization, with_policies
+from mesh.policies.selection import Policies, Workload, select, workload_of
 from mesh.requests import JwtRequirement
 from mesh.services.ports import find_port_number
 from model.structs.catalog import NodeService, ServiceRef
-from model.structs.workload_policy import WorkloadPolicyConfigEntry
+from model.structs.intentions import Intention
 
 MAX_NAMES = 5
 """The most policies that a finding lists."""
@@ -32,29 +32,41 @@ def check_access(
     cluster: Cluster,
     findings: Findings,
 ) -> bool:
-    """Like `check_intentions` for the `deciding` service, with the policies of some instances of `service`."""
-    entries = cluster.policies(service)
-    if isinstance(entries, Unknown) or not entries:
-        return check_intentions(call, deciding, cluster, findings)
-    groups: dict[object, tuple[list[WorkloadPolicyConfigEntry], NodeService, int]] = {}
+    """Report what decides at some instances of `service`, where the intentions of the `deciding` service apply.
+
+    Returns whether that depends on requests, which only Envoy can read.
+    """
+    entries, intentions = cluster.policies(service), cluster.intentions(deciding)
+    entries = () if isinstance(entries, Unknown) else entries
+    intention, default = (
+        (None, None)
+        if isinstance(intentions, Unknown)
+        else _find_intention(call, deciding, intentions, entries, cluster)
+    )
+    caller = _find_caller(call, cluster) if entries else calls.Call(call.source, peer=call.source_peer)
+    chain, cases = cluster.chain(service, CallPath(port=port)), {}
     for instance in instances or [NodeService(service=service.name, namespace=service.namespace)]:
-        selected = select(entries, workload_of(instance) or Workload(service.name, service.namespace))
-        proxy = instance.proxy
+        selected, proxy = (
+            select(entries, workload_of(instance) or Workload(service.name, service.namespace)),
+            instance.proxy,
+        )
         number = find_port_number(proxy.local_service_ports, port) or proxy.local_service_port
-        groups.setdefault((number if selected else 0, *map(id, selected)), (selected, instance, number))
-    chain = cluster.chain(service, CallPath(port=port))
-    is_http = isinstance(chain, Unknown) or chain.protocol in L7_PROTOCOLS
-    results, needs_envoy = [Findings() for _ in groups], False
-    for (selected, instance, number), result in zip(groups.values(), results, strict=True):
-        policies = compile_policies(selected, named_ports(instance))
-        known = _describe_call(call, _find_caller(call, cluster), selected, cluster)
-        intentions = _find_intentions(call, deciding, cluster, is_http)
-        is_restricted = _report_policies(policies, known, number, is_http, intentions, service, result)
-        needs_envoy |= is_http and any(map(_needs_requests, policies))
-        if not is_restricted and not result.has_fault:
-            action = default_action(selected)
-            default = action == "allow" if action else cluster.default_allow()
-            needs_envoy |= check_intentions(call, deciding, cluster, result, default, action == "deny")
+        own_protocol = "" if port else str((proxy.config or {}).get("protocol") or "")
+        is_http = isinstance(chain, Unknown) or (own_protocol or chain.protocol) in L7_PROTOCOLS
+        cases[number if selected else 0, is_http, *map(id, selected)] = instance, number, selected, is_http
+    results, needs_envoy = [Findings() for _ in cases], False
+    for (instance, number, selected, is_http), result in zip(cases.values(), results, strict=True):
+        rules = instance_authorization(instance, number, intention, selected, bool(default))
+        rules = for_plain_callers(rules) if call.source.name == PLAIN_CALLERS else rules
+        access = Access(call, cluster, rules, is_http, _describe_call(call, caller, rules, cluster), intention)
+        needs_envoy |= is_http and rules.has_condition(*HTTP_KEYS)
+        if _report_policies(access, service, result) or result.has_fault:
+            continue
+        if not isinstance(intentions, Unknown):
+            report_intentions(access, deciding, intentions, default is not None or bool(rules.default_action), result)
+            needs_envoy |= any(rule.permissions or (rule.jwt and is_http) for rule in rules.rules)
+        elif intentions.why != "unasked":
+            result.hidden("not-visible", f"The intentions for {deciding} are not visible: {intentions.reason}")
     for result in results:
         findings.merge(result, partly=not all(other.has_fault for other in results))
     return needs_envoy
@@ -66,76 +78,62 @@ def check_gateway(call: Call, port: int, is_http: bool, cluster: Cluster, findin
     if isinstance(entries, Unknown) or not entries:
         return True
     gateway = next((row.service for row in rows), None) if not isinstance(rows, Unknown) else None
-    selected = select(
-        entries, Workload(call.source.name, call.source.namespace, (gateway and gateway.meta) or {}, True)
+    workload = Workload(call.source.name, call.source.namespace, (gateway and gateway.meta) or {}, True)
+    rules = with_policies(Authorization(workload.name, "", port=port), select(entries, workload), {})
+    access, result = (
+        Access(call, cluster, rules, is_http, _describe_call(call, calls.Call(), rules, cluster)),
+        Findings(),
     )
-    known = _describe_call(call, calls.Call(), selected, cluster)
-    result, default = Findings(), IntentionResult(default_action(selected) != "deny")
-    _report_policies(compile_policies(selected, {}), known, port, is_http, default, call.source, result)
+    _report_policies(access, call.source, result, has_intentions=False)
     findings.merge(result)
     return not result.has_fault
 
 
-def _find_caller(call: Call, cluster: Cluster) -> calls.Call:
+def _find_intention(
+    call: Call, service: ServiceRef, intentions: Sequence[Intention], entries: Policies, cluster: Cluster
+) -> tuple[Intention | None, bool | None]:
+    """Return the first intention for the caller, and the cluster's default if it is visible."""
     if call.source.name == PLAIN_CALLERS:
-        return calls.Call(calls.PLAIN)
-    if call.source_peer:
-        return calls.Call(call.source, "", peer_domain=call.source_peer)
+        return plain_intention(intentions, service), cluster.default_allow()
+    intention = find_intention(intentions, call.source, service, call.source_peer)
+    is_undecided = not (intention or call.source_peer or any(entry.authorization for entry in entries))
+    return intention, cluster.default_allow((call.source, service) if is_undecided else None)
+
+
+def _find_caller(call: Call, cluster: Cluster) -> calls.Call:
+    if call.source_peer or call.source.name == PLAIN_CALLERS:
+        return calls.Call(call.source, "", call.source_peer)
     rows = cluster.instances(InstanceQuery(call.source))
     instances = [row.service for row in rows if row.service is not None] if not isinstance(rows, Unknown) else []
     accounts = {calls.call_from(call.source, instance).account for instance in instances}
     return calls.Call(call.source, accounts.pop() if len(accounts) == 1 else None)
 
 
-def _describe_call(call: Call, caller: calls.Call, selected: Policies, cluster: Cluster) -> calls.Call:
-    providers = tuple(JwtRequirement(name) for entry in selected for name in entry.jwt_providers or ())
+def _describe_call(call: Call, caller: calls.Call, rules: Authorization, cluster: Cluster) -> calls.Call:
     if (request := call.request) is None:
-        return caller._replace(has_token=None if providers else False)
+        return caller
     attributes = {METHOD: request.method, PATH: normalize_path(request.path.partition("?")[0])}
     attributes |= {HOST: request.headers["host"]} if "host" in request.headers else {}
-    has_token = None if may_have_token(request, providers, cluster) else False
+    has_token = None if may_have_token(request, tuple(map(JwtRequirement, rules.policy_providers)), cluster) else False
     return caller._replace(attributes=attributes, headers=request.headers, has_token=has_token)
-
-
-def _find_intentions(call: Call, service: ServiceRef, cluster: Cluster, is_http: bool) -> IntentionResult:
-    """Return what the intentions add to allow policies; where they decide alone, `check_intentions` reports that."""
-    intentions = cluster.intentions(service)
-    if isinstance(intentions, Unknown):
-        return IntentionResult(True)
-    if call.source.name == PLAIN_CALLERS:
-        intention = plain_intention(intentions, service)
-    else:
-        intention = decide(intentions, call.source, service, default_allow=False, peer=call.source_peer).by
-    return calls.intention_result(intention, True, is_http)._replace(is_allowed=True)
 
 
 def _needs_requests(policy: Policy) -> bool:
     return any(condition.attribute in HTTP_KEYS for rule in policy.rules for condition in rule.conditions)
 
 
-def _report_policies(
-    policies: Sequence[Policy],
-    call: calls.Call,
-    port: int,
-    is_http: bool,
-    intentions: IntentionResult,
-    service: ServiceRef,
-    findings: Findings,
-) -> bool:
+def _report_policies(access: Access, service: ServiceRef, findings: Findings, has_intentions: bool = True) -> bool:
     """Report the policies that deny or may deny a call; returns whether allow policies select its port."""
-    evaluator = calls.possible_evaluator(call, port, is_http)
-    result = evaluate(policies, evaluator)
-    allowing = [
-        item for item in policies if item.action == "allow" and not item.dry_run and evaluator.covers_port(item)
-    ]
-    custom = {policy.name for policy in policies if policy.action == "custom"}
-    denials = list(find_denials(result, intentions))
-    for reason, condition in denials:
+    decision = access.decide()
+    allowing, is_restricted = [policy for policy, _ in decision.grants], decision.is_restricted is True
+    custom = {policy.name for policy in access.authorization.policies if policy.action == "custom"}
+    for reason, condition in decision.denials:
         if reason == INTENTIONS:
-            findings.fault("intention-overrides", f"An intention or the default for {service} denies the caller")
+            if is_restricted or not has_intentions:
+                findings.fault("intention-overrides", f"An intention or the default for {service} denies the caller")
         elif reason == NO_ALLOWANCE and condition is True:
             text = f"None of the policies that allow calls to {service} matches: {_list_names(allowing)}"
-            if not is_http and any(map(_needs_requests, allowing)):
+            if not access.is_http and any(map(_needs_requests, allowing)):
                 text += ". The port carries TCP, where rules about requests allow nothing"
             findings.fault("no-policy-allows", text)
         elif reason == NO_ALLOWANCE:
@@ -147,11 +145,11 @@ def _report_policies(
             findings.fault("policy-denies", f"The policy {reason} denies the call")
         else:
             findings.add(Level.PARTIAL, "policies-decide", f"The policy {reason} denies some calls")
-    if result.is_restricted is True and not any(reason in (INTENTIONS, NO_ALLOWANCE) for reason, _ in denials):
-        granting = [policy for policy in allowing if evaluator.is_matched(policy) is True]
+    if is_restricted and not any(reason in (INTENTIONS, NO_ALLOWANCE) for reason, _ in decision.denials):
+        granting = [policy for policy, is_match in decision.grants if is_match is True]
         subject = f"The policy {granting[0].name}" if granting else "An intention that names the caller"
         findings.note("allowed", f"{subject} allows the call")
-    return result.is_restricted is True
+    return is_restricted
 
 
 def _list_names(policies: Iterable[Policy]) -> str:

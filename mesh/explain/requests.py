@@ -8,7 +8,6 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 
 from mesh.computed_headers import Port, parse_header
-from mesh.policies.authorization import Permission
 from mesh.requests import HeaderMatch, QueryMatch, RequestMatch
 from mesh.snapshot.traffic import header_changes
 from model.go.regexp import compile_regexp
@@ -76,17 +75,15 @@ def matches(match: RequestMatch, request: Request, ignore_case: bool = False) ->
     )
 
 
-def permission_matches(permission: Permission, request: Request, normalizes: bool = True) -> bool:
-    """Return whether a permission matches a request, by its path as proxies see it; denials ignore case.
+def permission_matches(match: RequestMatch, request: Request, ignore_case: bool, normalizes: bool) -> bool:
+    """Return whether a request meets the conditions of a permission, by its path as proxies see it.
 
     Computed headers are left to the caller.
     """
     path, mark, query = request.path.partition("?")
     plain = request._replace(path=normalize_path(path) + mark + query) if normalizes else request
-    headers = tuple(header for header in permission.match.headers if parse_header(header) is None)
-    return matches(
-        msgspec.structs.replace(permission.match, headers=headers), plain, ignore_case=permission.action == "deny"
-    )
+    headers = tuple(header for header in match.headers if parse_header(header) is None)
+    return matches(msgspec.structs.replace(match, headers=headers), plain, ignore_case)
 
 
 def normalize_path(path: str) -> str:

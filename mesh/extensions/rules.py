@@ -16,7 +16,7 @@ from model.errors import RpcError
 from model.go.weak_decode import WeakError, decode_ignoring_unknown, format_errors
 from model.structs.catalog import EnvoyExtension
 
-JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
+JWT, PLAIN_CALLERS_EXTENSION, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 EXT_AUTHZ = "builtin/ext-authz"
 CONNECTIONS, LIMITS, STICKY = "lictor/connections", "lictor/limits", "lictor/sticky"
 ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
@@ -40,7 +40,7 @@ KINDS: dict[str, type[Arguments]] = {
     LINKERD_IDENTITY: own.LinkerdIdentity,
     "lictor/load-balancer": own.Balancer,
     "lictor/mirror": own.Mirror,
-    PLAIN_CALLERS: own.PlainCallers,
+    PLAIN_CALLERS_EXTENSION: own.PlainCallers,
     PLUGIN: Plugin,
     "lictor/rate-limit": own.RateLimit,
     "lictor/retry-budget": own.RetryBudget,

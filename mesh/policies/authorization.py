@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-import msgspec
+from msgspec.structs import replace
 
 from mesh.policies.conditions import PATH, PATH_REGEX
 from mesh.requests import JwtRequirement, Part, RequestMatch
@@ -21,7 +21,7 @@ class Rule(Part, frozen=True):
     """An intention as its destination sees it: an `action` for everything, or permissions for requests.
 
     `source_name` is a service or `*`; `source_peer` is the peer that it was imported from. The names are those of
-    `model.structs.intentions.Intention`, and `mesh.intentions.decide` accepts both.
+    `model.structs.intentions.Intention`, and `mesh.intentions.find_intention` accepts both.
     """
 
     source_name: str
@@ -89,7 +89,7 @@ class Authorization(Part, frozen=True):
     Callers are identified by the names in their certificates: those of `trust_domain`, and of the domain that each of
     the `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
     request with a token that none of the `providers` accepts gets 401. `namespace` is the service's, in stored form;
-    `has_namespaces` is whether the cluster has them enabled (see `mesh.intentions.caller_of`).
+    `has_namespaces` is whether the cluster has them enabled.
 
     `policies` come before the rules (`mesh.policies.decision`). They see the `port` of the service, 0 if it is unknown,
     and the tokens of the `policy_providers`. Their `default_action` is part of `default_allow`. `foreign` callers have
@@ -119,7 +119,12 @@ class Authorization(Part, frozen=True):
         """Return the authorization as it would be if the intentions in audit mode were enforced."""
         if self.audit_rules is None:
             return self
-        return msgspec.structs.replace(self, rules=self.audit_rules, audit_rules=None)
+        return replace(self, rules=self.audit_rules, audit_rules=None)
+
+    def enforce_dry_runs(self) -> "Authorization":
+        """Return only the policies in a dry run, enforced: as in Istio, they are evaluated by themselves."""
+        enforced = (replace(item, dry_run=False, is_fallback=False) for item in self.policies if item.dry_run)
+        return replace(self, rules=(), default_allow=True, policies=tuple(enforced), audit_rules=None)
 
     @property
     def trust_domains(self) -> tuple[str, ...]:

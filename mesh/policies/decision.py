@@ -1,157 +1,268 @@
-"""The order in which policies and intentions decide, for Envoy's rules and for every other evaluation alike.
+"""Decides whether a call is allowed, in the order that the manual gives. Everything else only presents the result.
 
 1. The authorization service of a custom policy may deny a call, and a deny policy denies it.
 2. If allow policies select the port, the call needs one of them, or an intention that names its caller. An intention
    for exactly this destination that denies the caller overrides them.
-3. Otherwise intentions decide, and then the default.
+3. Otherwise the first intention for the caller decides, and then the default.
 
-A request may have several tokens. A rule matches if it would match with one of them alone.
+The result is a formula over *atoms*, the simplest statements about a call. A `Facts` function says what each is worth:
+true or false if that is known, else a term of its own, such as a matcher of Envoy.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.policies.authorization import AttributeMatch, Policy, PolicyMatch
+from mesh.intentions import EVERY_SERVICE, WILDCARD, covering_sides, covers, source_side
+from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import HTTP_KEYS, IDENTITY_KEYS, PORT, TOKEN_KEYS, is_known
-from mesh.policies.formulas import UNKNOWN, Formula, all_of, any_of, negate
+from mesh.policies.formulas import Formula, all_of, any_of, assume, negate
+from mesh.requests import JwtRequirement, Part, RequestMatch
+from model.budget import charge
+from model.structs.catalog import ServiceRef
 
 INTENTIONS, NO_ALLOWANCE = "intentions", "no-allow-policy-matches"
 """The reasons for denials other than by a policy, whose name has a slash."""
-Matcher = Callable[[AttributeMatch, Sequence[str]], Formula]
+_DEFAULT_SERVICES = ServiceRef(WILDCARD)
+
+
+class IsFrom(Part, frozen=True):
+    """The caller has a certificate of a peer, or of this cluster: any at all, or that of a service in `source`."""
+
+    peer: str
+    source: ServiceRef | None = None
+
+
+class HasValue(Part, frozen=True):
+    """An attribute matches one of some values; a token's attribute is in the token of `provider`."""
+
+    attribute: str
+    names: tuple[str, ...]
+    values: tuple[str, ...]
+    provider: str = ""
+
+
+class IsRequest(Part, frozen=True):
+    """The request meets the conditions of a permission; if that denies, its path may be in any case."""
+
+    match: RequestMatch
+    denies: bool
+
+
+class IsApproved(Part, frozen=True):
+    """The authorization service of a custom policy has been asked, and has not refused the call."""
+
+    policy: Policy
+
+
+Atom = IsFrom | HasValue | IsRequest | IsApproved | JwtRequirement
+"""A `JwtRequirement` states that the request has such a token."""
+Facts = Callable[[Atom], Formula]
+"""Where it returns `UNKNOWN` for the port, that counts against the call."""
+
+
+def is_identity(atom: Atom) -> bool:
+    """Return whether an atom is about the caller's certificate."""
+    return isinstance(atom, IsFrom) or (isinstance(atom, HasValue) and atom.attribute in IDENTITY_KEYS)
+
+
+class Decision(NamedTuple):
+    """A call is denied if the condition of one of the `denials` holds, which are by their reasons.
+
+    If `is_restricted`, allow policies select the port; `grants` are those, each with the condition that it matches.
+    """
+
+    denials: Sequence[tuple[str, Formula]]
+    is_restricted: Formula
+    grants: Sequence[tuple[Policy, Formula]]
+
+    @property
+    def is_denied(self) -> Formula:
+        """The condition under which a call is denied for any reason."""
+        return any_of(condition for _, condition in self.denials)
+
+    @property
+    def is_allowed(self) -> bool | None:
+        """None if that depends on what is not known."""
+        return not is_denied if isinstance(is_denied := self.is_denied, bool) else None
+
+    @property
+    def refusal(self) -> str:
+        """The first reason for which a call may be denied, or "". What is not known counts against the call."""
+        return self.denials[0][0] if self.denials else ""
+
+
+def decide(authorization: Authorization, is_http: bool, facts: Facts) -> Decision:
+    """Decide about the requests to a port if it `is_http`, or else about its connections."""
+    evaluator = Evaluator(authorization, is_http, facts)
+    enforced = [policy for policy in authorization.policies if not policy.dry_run]
+    denials: list[tuple[str, Formula]] = []
+    for policy in enforced:
+        if policy.action not in ("allow", "audit"):
+            is_approved = policy.action == "custom" and facts(IsApproved(policy))
+            denials.append((policy.name, all_of((negate(is_approved), evaluator.matches_policy(policy)))))
+
+    is_restricted, grants = evaluator.find_grants([policy for policy in enforced if policy.action == "allow"])
+    is_forbidden, is_named = (False, False) if is_restricted is False else evaluator.find_overrides()
+    is_refused = is_restricted is not True and evaluator.intentions_deny()
+    is_granted = any_of(condition for _, condition in grants)
+    denials += (
+        (INTENTIONS, any_of((all_of((is_restricted, is_forbidden)), all_of((negate(is_restricted), is_refused))))),
+        (NO_ALLOWANCE, all_of((is_restricted, negate(is_granted), negate(is_named)))),
+    )
+    if authorization.policies and not authorization.port:
+        denials = [(reason, assume(condition, True)) for reason, condition in denials]
+    return Decision([denial for denial in denials if denial[1] is not False], is_restricted, grants)
 
 
 class Evaluator(NamedTuple):
-    """Evaluates policies for calls to a port, which is 0 if it is unknown.
+    """The steps of `decide`."""
 
-    `matches` returns whether the attribute of a condition matches one of some values, and `is_approved` whether the
-    authorization service of a custom policy has been asked.
-    """
+    authorization: Authorization
+    is_http: bool
+    facts: Facts
 
-    matches: Matcher
-    port: int = 0
-    is_http: bool = False
-    is_approved: Callable[[Policy], Formula] = lambda policy: False
-    unknown_port: Formula | None = None
-    """The result of conditions on an unknown port; None for whichever denies."""
-    tokens: Sequence[tuple[Formula, Matcher]] = ()
-    """Where requests may have several: for each token, and for none, whether a request has it, and its `matches`."""
+    # Workload policies
 
-    def covers_port(self, policy: Policy) -> Formula:
+    def find_grants(self, policies: Sequence[Policy]) -> tuple[Formula, list[tuple[Policy, Formula]]]:
+        """Return whether some allow policies select the port, and which. A fallback counts only where no other does."""
+        selecting = [policy for policy in policies if self.selects_port(policy) is not False]
+        grants = [(policy, self.matches_policy(policy)) for policy in selecting if not policy.is_fallback]
+        is_restricted = any_of(self.selects_port(policy) for policy, _ in grants)
+        for policy in selecting:
+            if policy.is_fallback and is_restricted is not True:
+                grants.append((policy, all_of((negate(is_restricted), self.matches_policy(policy)))))
+                is_restricted = any_of((is_restricted, self.selects_port(policy)))
+        return is_restricted, grants
+
+    def selects_port(self, policy: Policy) -> Formula:
         """Return whether a policy is about the port."""
-        if policy.ports is None or self.port or not policy.ports:
-            return policy.ports is None or self.port in policy.ports
-        return True if self.unknown_port is None else self.unknown_port
+        return policy.ports is None or self._has_value(AttributeMatch(PORT), tuple(map(str, policy.ports)))
 
-    def is_matched(self, policy: Policy) -> Formula:
-        """Return whether a call matches one of a policy's rules."""
-        allows = policy.action == "allow"
-        if allows and policy.ports is not None and not self.port and self.unknown_port is None:
-            return False
-        return all_of((self.covers_port(policy), any_of(self._matches_rule(rule, allows) for rule in policy.rules)))
+    def matches_policy(self, policy: Policy) -> Formula:
+        """Return whether a policy selects the port, and a call matches one of its rules."""
+        rules = (self._matches_rule(rule, policy.action == "allow") for rule in policy.rules)
+        return all_of((self.selects_port(policy), any_of(rules)))
 
     def _matches_rule(self, rule: PolicyMatch, allows: bool) -> Formula:
-        """As in Istio, a rule that cannot be evaluated in full never allows, and denies by its other conditions."""
+        """As in Istio, a rule that cannot be evaluated in full never allows, and denies by its other conditions.
+
+        With tokens of several providers, a request matches if it would with one of them alone.
+        """
         if allows and not all(map(self._can_evaluate, rule.conditions)):
             return False
-        if self.tokens and self.is_http and any(item.attribute in TOKEN_KEYS for item in rule.conditions):
-            return any_of(
-                all_of((is_present, self._replace(matches=matches, tokens=())._matches_rule(rule, allows)))
-                for is_present, matches in self.tokens
-            )
+        providers = self.authorization.policy_providers if self.is_http else ()
+        if len(providers) < 2 or not any(condition.attribute in TOKEN_KEYS for condition in rule.conditions):
+            return self._meets_conditions(rule, next(iter(providers), ""))
+        tokens = {provider: self.facts(JwtRequirement(provider)) for provider in providers}
+        tokens[""] = negate(any_of(tokens.values()))
+        return any_of(all_of((is_present, self._meets_conditions(rule, name))) for name, is_present in tokens.items())
+
+    def _can_evaluate(self, condition: AttributeMatch) -> bool:
+        return is_known(condition.attribute) and (self.is_http or condition.attribute not in HTTP_KEYS)
+
+    def _meets_conditions(self, rule: PolicyMatch, provider: str) -> Formula:
+        def holds(condition: AttributeMatch) -> Formula:
+            is_listed = not condition.values or self._has_value(condition, condition.values, provider)
+            return all_of((is_listed, negate(self._has_value(condition, condition.not_values, provider))))
+
         return all_of(
-            any_of(all_of(map(self._holds, filter(self._can_evaluate, conditions))) for conditions in alternatives)
+            any_of(all_of(map(holds, filter(self._can_evaluate, conditions))) for conditions in alternatives)
             for alternatives in rule.groups
         )
 
-    def _can_evaluate(self, condition: AttributeMatch) -> bool:
-        if condition.attribute == PORT:
-            return bool(self.port) or self.unknown_port is not None
-        return is_known(condition.attribute) and (self.is_http or condition.attribute not in HTTP_KEYS)
+    def _has_value(self, condition: AttributeMatch, values: tuple[str, ...], provider: str = "") -> Formula:
+        attribute = condition.attribute
+        if not values or (attribute in IDENTITY_KEYS and self.authorization.plain):
+            return False
+        if attribute == PORT and self.authorization.port:
+            return str(self.authorization.port) in values
+        if attribute in TOKEN_KEYS:
+            return bool(provider) and self.facts(HasValue(attribute, condition.names, values, provider))
+        return self.facts(HasValue(attribute, condition.names, values))
 
-    def _holds(self, condition: AttributeMatch) -> Formula:
-        is_listed = self._matches(condition, condition.values) if condition.values else True
-        is_excluded = self._matches(condition, condition.not_values) if condition.not_values else False
-        return all_of((is_listed, negate(is_excluded)))
+    # Intentions
 
-    def _matches(self, condition: AttributeMatch, values: Sequence[str]) -> Formula:
-        if condition.attribute == PORT:
-            return str(self.port) in values if self.port else UNKNOWN
-        return self.matches(condition, values)
+    def find_overrides(self) -> tuple[Formula, Formula]:
+        """Return whether an intention denies a call despite allow policies, and whether one allows it without them."""
+        forbidden, named = [], []
+        for intention, applies in self.find_intentions(denies=True):
+            if intention.action == "deny" and intention.destination_name != WILDCARD:
+                forbidden.append(applies)
+            elif intention.source_name != WILDCARD:
+                named.append(all_of((applies, self._allows(intention, default=False))))
+        return any_of(forbidden), any_of(named)
 
+    def intentions_deny(self) -> Formula:
+        """Return whether the intentions and the default deny a call."""
+        default = self.authorization.default_allow
+        outcomes = ((applies, self._allows(item, default)) for item, applies in self.find_intentions(denies=default))
+        if default:
+            return any_of(all_of((applies, negate(is_allowed))) for applies, is_allowed in outcomes)
+        return negate(any_of(map(all_of, outcomes)))
 
-class PolicyResult(NamedTuple):
-    """What some policies say about a call.
+    def find_intentions(self, denies: bool) -> Iterator[tuple[Rule, Formula]]:
+        """Yield each intention that may be the first for the caller, with the condition that it is.
 
-    `denials` are by the name of the policy. If `is_restricted`, allow policies select the port, and `is_granted` says
-    whether one of them matches.
-    """
+        `denies`: whether the condition is for denying calls, rather than for allowing them.
+        """
+        if self.authorization.plain:  # There is one at most.
+            yield from ((intention, True) for intention in self.authorization.rules)
+            return
+        by_peer: dict[str, dict[ServiceRef, Formula]] = {}
+        for intention in self.authorization.rules:
+            source, peer = source_side(intention), intention.source_peer
+            earlier = by_peer.setdefault(peer, {})
+            if earlier.keys().isdisjoint(covering_sides(source)):
+                narrower = earlier.items() if source.name == WILDCARD else ()
+                exceptions = [negate(is_from) for side, is_from in narrower if covers(source, side)]
+                earlier[source] = is_from = self.facts(IsFrom(peer, source))
+                if denies and source in (_DEFAULT_SERVICES, EVERY_SERVICE):
+                    is_from = self._is_from_or_unnamed(peer, source)
+                if (applies := all_of((is_from, *exceptions))) is not False:
+                    yield intention, applies
 
-    denials: Sequence[tuple[str, Formula]] = ()
-    is_restricted: Formula = False
-    is_granted: Formula = False
+    def _is_from_or_unnamed(self, peer: str, source: ServiceRef) -> Formula:
+        """`default/*` and `*/*` also deny, but never allow, the callers that no intention can name.
 
+        These are agents and mesh gateways, and while this cluster has no namespaces, the other namespaces of a peer.
+        """
+        if source == EVERY_SERVICE or not self.authorization.has_namespaces:
+            return self.facts(IsFrom(peer))
+        is_unnamed = all_of((self.facts(IsFrom(peer)), negate(self.facts(IsFrom(peer, EVERY_SERVICE)))))
+        return any_of((self.facts(IsFrom(peer, source)), is_unnamed))
 
-class IntentionResult(NamedTuple):
-    """What intentions say about a call.
+    def _allows(self, intention: Rule, default: bool) -> Formula:
+        """A request needs the intention's token; then its first matching permission decides, or else `default`."""
+        if not self.is_http and (intention.permissions or intention.jwt):
+            return False
+        if not intention.permissions:
+            return intention.action == "allow" and self._has_token(intention.jwt)
+        matches = list(self.find_permissions(intention))
+        if matches and matches[-1][1] is True:
+            default = matches.pop()[0].action == "allow"
+        exceptions, earlier = list[Formula](), list[Formula]()
+        for permission, is_match in matches:
+            if (permission.action == "allow") == default:
+                earlier.append(negate(is_match))
+            else:
+                charge(len(earlier))
+                exceptions.append(all_of((is_match, *earlier)))
+        return all_of((self._has_token(intention.jwt), negate(any_of(exceptions)) if default else any_of(exceptions)))
 
-    `is_allowed` includes the default. `is_named`: one that names the caller allows it. `is_forbidden`: one for exactly
-    this destination denies all calls of the caller.
-    """
+    def find_permissions(self, intention: Rule) -> Iterator[tuple[Permission, Formula]]:
+        """Yield the permissions that a request may match, with the condition, up to one that it certainly matches."""
+        for permission in intention.permissions:
+            denies = permission.action != "allow"
+            has_token = self._has_token(permission.jwt, () if denies else intention.jwt)
+            if (is_match := all_of((self.facts(IsRequest(permission.match, denies)), has_token))) is not False:
+                yield permission, is_match
+            if is_match is True:
+                return
 
-    is_allowed: Formula
-    is_named: Formula = False
-    is_forbidden: Formula = False
-
-
-def evaluate(policies: Sequence[Policy], evaluator: Evaluator) -> PolicyResult:
-    """Evaluate the policies that are enforced; the most specific comes first."""
-    return with_fallbacks(evaluate_regular(policies, evaluator), policies, evaluator)
-
-
-def evaluate_regular(policies: Iterable[Policy], evaluator: Evaluator) -> PolicyResult:
-    """Evaluate the policies that are enforced, without the fallbacks."""
-    enforced = [policy for policy in policies if not (policy.dry_run or policy.is_fallback or policy.action == "audit")]
-    allowing = [policy for policy in enforced if policy.action == "allow"]
-    denials = []
-    for policy in (policy for policy in enforced if policy.action != "allow"):
-        is_approved = evaluator.is_approved(policy) if policy.action == "custom" else False
-        if (is_denied := all_of((negate(is_approved), evaluator.is_matched(policy)))) is not False:
-            denials.append((policy.name, is_denied))
-    return PolicyResult(
-        denials, any_of(map(evaluator.covers_port, allowing)), any_of(map(evaluator.is_matched, allowing))
-    )
-
-
-def with_fallbacks(result: PolicyResult, policies: Iterable[Policy], evaluator: Evaluator) -> PolicyResult:
-    """Add the first of the fallbacks that is about the port, unless an allow policy is already."""
-    for policy in policies:
-        if policy.is_fallback and not policy.dry_run and result.is_restricted is not True:
-            is_granted = all_of((negate(result.is_restricted), evaluator.is_matched(policy)))
-            is_restricted = any_of((result.is_restricted, evaluator.covers_port(policy)))
-            result = PolicyResult(result.denials, is_restricted, any_of((result.is_granted, is_granted)))
-    return result
-
-
-def find_denials(policies: PolicyResult, intentions: IntentionResult) -> Iterator[tuple[str, Formula]]:
-    """Yield the reasons for which a call may be denied, each with its condition."""
-    yield from policies.denials
-    is_restricted = policies.is_restricted
-    by_intentions = any_of(
-        (
-            all_of((is_restricted, intentions.is_forbidden)),
-            all_of((negate(is_restricted), negate(intentions.is_allowed))),
+    def _has_token(self, accepted: Sequence[JwtRequirement], outer: Sequence[JwtRequirement] = ()) -> Formula:
+        """Return whether a request has one of some tokens, if any, with the claims that `outer` adds to them."""
+        return not accepted or any_of(
+            self.facts(JwtRequirement(own.provider, (*own.claims, *claims)))
+            for own in accepted
+            for claims in [item.claims for item in outer if item.provider == own.provider] or [()]
         )
-    )
-    unmatched = all_of((is_restricted, negate(policies.is_granted), negate(intentions.is_named)))
-    yield from (item for item in ((INTENTIONS, by_intentions), (NO_ALLOWANCE, unmatched)) if item[1] is not False)
-
-
-def required_identities(rule: PolicyMatch) -> Iterator[list[AttributeMatch]]:
-    """Yield sets of conditions on the caller's identity, of each of which a call must meet one."""
-    for alternatives in rule.groups:
-        firsts = [
-            next((item for item in conditions if item.attribute in IDENTITY_KEYS and item.values), None)
-            for conditions in alternatives
-        ]
-        if None not in firsts:
-            yield list(filter(None, firsts))

@@ -1,6 +1,6 @@
 """Boolean formulas that simplify as they are built, so that what is known decides as much as it can."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -29,6 +29,7 @@ class Junction:
 
 Formula = bool | Term | Not | Junction
 UNKNOWN = Term()
+"""A condition that nothing can evaluate; see `assume`."""
 
 
 def all_of(formulas: Iterable[Formula]) -> Formula:
@@ -61,6 +62,38 @@ def negate(formula: Formula) -> Formula:
     if isinstance(formula, bool):
         return not formula
     return formula.operand if isinstance(formula, Not) else Not(formula)
+
+
+def push_negations(formula: Formula, is_negated: bool = False) -> Formula:
+    """Return a formula, or its negation, in a form where only terms are negated."""
+    if isinstance(formula, Not):
+        return push_negations(formula.operand, not is_negated)
+    if isinstance(formula, Junction):
+        return _join(formula.needs_all != is_negated, (push_negations(item, is_negated) for item in formula.operands))
+    return negate(formula) if is_negated else formula
+
+
+def assume(formula: Formula, result: bool) -> Formula:
+    """Replace each `UNKNOWN` by the value that brings a formula closer to `result`."""
+    if isinstance(formula, Not):
+        return negate(assume(formula.operand, not result))
+    if isinstance(formula, Junction):
+        return _join(formula.needs_all, (assume(operand, result) for operand in formula.operands))
+    return result if formula is UNKNOWN else formula
+
+
+def find_necessary(formula: Formula, is_wanted: Callable[[Any], bool], is_negated: bool = False) -> list[Any] | None:
+    """Return the contents of some wanted terms of which one holds whenever a formula does; None if there are none."""
+    if isinstance(formula, bool):
+        return [] if formula == is_negated else None
+    if isinstance(formula, Term):
+        return [formula.content] if not is_negated and is_wanted(formula.content) else None
+    if isinstance(formula, Not):
+        return find_necessary(formula.operand, is_wanted, not is_negated)
+    parts = [find_necessary(operand, is_wanted, is_negated) for operand in formula.operands]
+    if formula.needs_all != is_negated:
+        return next((part for part in parts if part is not None), None)
+    return None if None in parts else [content for part in parts for content in part or ()]
 
 
 def may_hold(formula: Formula, depth: int = 10) -> bool:

@@ -8,15 +8,27 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+import msgspec
+
 from mesh.intentions import IntentionLike
 from mesh.policies.authorization import Policy
-from mesh.policies.calls import Call, intention_result, is_allowed, possible_evaluator
+from mesh.policies.calls import Call
 from mesh.policies.conditions import PORT
-from mesh.policies.decision import PolicyResult, evaluate_regular, required_identities, with_fallbacks
-from mesh.policies.formulas import UNKNOWN, any_of
+from mesh.policies.decision import Evaluator, is_identity
+from mesh.policies.formulas import Term, find_necessary
 from mesh.policies.identities import name_patterns
 from mesh.policies.rules import compile_policies, named_ports, port_numbers
-from mesh.policies.selection import ANY_POD, PERMISSIVE, Workload, default_action, select, selects, workload_of
+from mesh.policies.selection import (
+    ANY_POD,
+    PERMISSIVE,
+    Workload,
+    allows_by_default,
+    default_action,
+    select,
+    selects,
+    workload_of,
+)
+from mesh.policies.summaries import ANY_PROVIDER, simplify_policies, summarize
 from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key, shadow_key
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
@@ -36,12 +48,12 @@ def invited_namespaces(entry: Entry) -> set[str]:
     """Return the `caller_keys` of which a caller must have one for a policy to open something to it."""
     if entry.default_action == "allow" or admits_plain_callers(entry):
         return {ANY_NAMESPACE}
-    keys = set()
-    allowing = (item for item in compile_policies([entry], {}) if item.action == "allow" and not item.dry_run)
-    for rule in (rule for policy in allowing for rule in policy.rules):
-        if (conditions := next(required_identities(rule), None)) is None:
+    keys, evaluator = set(), Evaluator(ANY_PROVIDER, True, Term)
+    for policy in (item for item in compile_policies([entry], {}) if item.action == "allow" and not item.dry_run):
+        is_match = evaluator.matches_policy(msgspec.structs.replace(policy, ports=None))
+        if (atoms := find_necessary(is_match, is_identity)) is None:
             return {ANY_NAMESPACE}
-        for item in filter(None, (name_patterns(one.attribute, value) for one in conditions for value in one.values)):
+        for item in filter(None, (name_patterns(atom.attribute, value) for atom in atoms for value in atom.values)):
             keys.add(ANY_NAMESPACE if "[^/]" in item.namespace else item.namespace)
     return keys
 
@@ -135,7 +147,7 @@ class PolicyIndex:
         charge(5 * sum(map(len, self._entries.values())))
         self._groups: dict[tuple[str, str], _Group] = {}
         self._policies: dict[object, tuple[Policy, ...]] = {}
-        self._results: dict[object, PolicyResult] = {}
+        self._results: dict[object, tuple[Policy, ...]] = {}
         self._verdicts: dict[object, Verdict] = {}
 
     def decide(
@@ -154,20 +166,16 @@ class PolicyIndex:
             specific = select(group.find_specific(workload), workload)
             charge(60 * (1 + len(specific)) * len(ports))
             ranked = select((*specific, *group.ranked), workload)
-            action = default_action(ranked)
-            intentions = intention_result(intention, action == "allow" if action else default_allow, is_http=True)
-            fallbacks = [policy for entry in filter(_is_fallback, ranked) for policy in self._compile(entry, names)]
             outcomes = set()
             for port in ports:
-                parts = [
-                    self._evaluate_common(call, group, port),
-                    *(self._evaluate(call, entry, port, names) for entry in specific),
-                ]
-                result = with_fallbacks(_merge(parts), fallbacks, possible_evaluator(call, port))
-                outcomes.add(is_allowed(result, intentions))
+                own = (item for entry in ranked for item in self._simplify(call, entry, port, names))
+                policies = tuple(dict.fromkeys((*self._simplify_common(call, group, port), *own)))
+                outcomes.add(summarize(intention, allows_by_default(ranked, default_allow), policies))
             verdict = self._verdicts[key] = Verdict(
                 outcomes.pop() if len(outcomes) == 1 else None,
-                action == "deny" or group.has_authorizations or any(entry.authorization for entry in specific),
+                default_action(ranked) == "deny"
+                or group.has_authorizations
+                or any(entry.authorization for entry in specific),
                 group.is_permissive or any(map(admits_plain_callers, specific)),
             )
         return verdict
@@ -207,30 +215,21 @@ class PolicyIndex:
             self._policies[key] = compile_policies([entry], names)
         return self._policies[key]
 
-    def _evaluate(self, call: Call, entry: Entry, port: int, names: dict[str, int]) -> PolicyResult:
+    def _simplify(self, call: Call, entry: Entry, port: int, names: dict[str, int]) -> tuple[Policy, ...]:
         key = call[:3], id(entry), port, _numbers_of(entry, names)
         if key not in self._results:
-            self._results[key] = _merge([evaluate_regular(self._compile(entry, names), possible_evaluator(call, port))])
+            self._results[key] = tuple(simplify_policies(self._compile(entry, names), call, port))
         return self._results[key]
 
-    def _evaluate_common(self, call: Call, group: _Group, port: int) -> PolicyResult:
+    def _simplify_common(self, call: Call, group: _Group, port: int) -> tuple[Policy, ...]:
+        """Few simplified policies differ, so the result has a constant size. It lacks the fallbacks."""
         key = call[:3], id(group), port
         if key not in self._results:
             charge(2 * len(group.common))
-            self._results[key] = _merge([self._evaluate(call, entry, port, {}) for entry in group.common])
+            policies = (item for entry in group.common for item in self._simplify(call, entry, port, {}))
+            self._results[key] = tuple(dict.fromkeys(item for item in policies if not item.is_fallback))
         return self._results[key]
 
 
 def _numbers_of(entry: Entry, names: dict[str, int]) -> tuple[int | None, ...]:
     return tuple(names.get(port.lower()) for port in (entry.authorization and entry.authorization.ports) or ())
-
-
-def _merge(results: Sequence[PolicyResult]) -> PolicyResult:
-    """Return the result of the policies of several results, in constant size."""
-    formulas = (
-        any_of(condition for result in results for _, condition in result.denials),
-        any_of(result.is_restricted for result in results),
-        any_of(result.is_granted for result in results),
-    )
-    is_denied, is_restricted, is_granted = (item if isinstance(item, bool) else UNKNOWN for item in formulas)
-    return PolicyResult((("", is_denied),), is_restricted, is_granted)

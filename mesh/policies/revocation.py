@@ -10,13 +10,15 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from mesh.computed_headers import parse_pattern
-from mesh.intentions import WILDCARD
+from mesh.intentions import WILDCARD, covers, source_side
 from mesh.policies import conditions as keys
-from mesh.policies.authorization import AttributeMatch, Authorization, JwtProvider, Permission, Rule
-from mesh.policies.calls import PLAIN, Call, intention_result
-from mesh.policies.decision import Evaluator, evaluate, find_denials
-from mesh.policies.formulas import Formula, Junction, Not, Term, all_of, any_of, negate
+from mesh.policies.authorization import Authorization, JwtProvider, Rule
+from mesh.policies.calls import Call
+from mesh.policies.decision import Atom, HasValue, IsApproved, IsFrom, IsRequest, decide
+from mesh.policies.formulas import UNKNOWN, Formula, Junction, Not, Term, all_of, any_of, negate, push_negations
 from mesh.requests import JwtRequirement
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.structs.catalog import ServiceRef
@@ -91,72 +93,53 @@ class _Rules:
 
     def allows(self, caller: _Caller, is_known: bool) -> Formula:
         """Return the condition on a caller's calls. Unless it `is_known`, policies leave its identity open."""
-        authorization, rule = self._authorization, self._find_rule(caller)
+        rule = self._find_rule(caller)
         if caller.peer and caller.peer not in self._peers:
             return False
-        if authorization.plain:
-            return self._compose(rule, Call(PLAIN))
+        source = ServiceRef(caller.name, stored(caller.namespace))
+        call = Call(source, peer=caller.peer, peer_domain=self._peers.get(caller.peer))
         if is_known and (caller.peer or caller.name != WILDCARD):
-            source = ServiceRef(caller.name, stored(caller.namespace))
-            return self._compose(rule, Call(source, peer_domain=self._peers.get(caller.peer, "")))
-        key = rule and (rule.action, rule.permissions, rule.jwt, rule.source_name == WILDCARD, rule.destination_name)
-        if key not in self._formulas:
-            self._formulas[key] = self._compose(rule, Call())
+            return self._compose(rule, call, call)
+        traits = rule and (rule.action, rule.permissions, rule.jwt, rule.source_name == WILDCARD, rule.destination_name)
+        if (key := (traits, rule and covers(source_side(rule), source))) not in self._formulas:
+            self._formulas[key] = self._compose(rule, call, Call())
         return self._formulas[key]
 
     def _find_rule(self, caller: _Caller) -> Rule | None:
-        """Like `mesh.intentions.decide` with `caller_of`, but in constant time."""
+        """Like `mesh.intentions.find_intention`, but in constant time."""
         authorization, (peer, namespace, name) = self._authorization, caller
         if authorization.plain:
             return next(iter(authorization.rules), None)
-        if namespace != DEFAULT_NAMESPACE and authorization.default_allow and not authorization.has_namespaces:
+        if namespace != DEFAULT_NAMESPACE and not authorization.has_namespaces:
             namespace, name = DEFAULT_NAMESPACE, WILDCARD
         sides = (peer, namespace, name), (peer, namespace, WILDCARD), (peer, ANY_NAMESPACE, WILDCARD)
         positions = [self._positions[side] for side in sides if side in self._positions]
         return authorization.rules[min(positions)] if positions else None
 
-    def _compose(self, rule: Rule | None, call: Call) -> Formula:
-        authorization, matches = self._authorization, functools.partial(self._matches, call)
-        evaluator = Evaluator(
-            matches, authorization.port, self._is_http, lambda item: bool(item.authorizer) and Term(item.authorizer)
-        )
-        intentions = intention_result(rule, authorization.default_allow, self._is_http)
-        if rule is not None and self._is_http:
-            intentions = intentions._replace(
-                is_allowed=self._allows_requests(rule, authorization.default_allow),
-                is_named=rule.source_name != WILDCARD and self._allows_requests(rule, False),
-            )
-        denials = [condition for _, condition in find_denials(evaluate(authorization.policies, evaluator), intentions)]
+    def _compose(self, rule: Rule | None, for_intentions: Call, for_policies: Call) -> Formula:
+        def evaluate(atom: Atom) -> Formula:
+            match atom:
+                case IsFrom():
+                    return for_intentions.evaluate(atom)
+                case HasValue(values=values):
+                    self._prover.charge(len(values))
+                    return any_of(self._has_value(for_policies, atom, value) for value in values)
+                case IsRequest():
+                    return _is_request(atom)
+                case IsApproved(policy):
+                    return bool(policy.authorizer) and Term(policy.authorizer)
+                case JwtRequirement(provider, claims):
+                    return self._is_valid(provider, *claims)
+
+        denying = sum(permission.action != "allow" for permission in rule.permissions) if rule else 0
+        self._prover.charge((1 + denying) * (len(rule.permissions) - denying) + denying if rule else 0)
+        # Policies see all their providers as one, so that adding one does not count as a revocation.
+        rules, providers = (rule,) if rule else (), self._authorization.policy_providers[:1]
+        authorization = msgspec.structs.replace(self._authorization, rules=rules, policy_providers=providers)
+        denials = [decide(authorization, self._is_http, evaluate).is_denied]
         if authorization.validates and self._is_http:
             denials.append(all_of((_HAS_TOKEN, *(negate(self._is_valid(name)) for name in self._issuers))))
-        return _push_negations(any_of(denials), is_negated=True)
-
-    def _allows_requests(self, rule: Rule, default_allow: bool) -> Formula:
-        allowed: list[Formula] = []
-        not_denied: list[Formula] = []
-        for permission in (*rule.permissions, Permission(rule.action or ("allow" if default_allow else "deny"))):
-            self._prover.charge(1 + len(not_denied))
-            if permission.action == "allow":
-                allowed.append(all_of((self._matches_request(permission), *not_denied)))
-            else:
-                not_denied.append(negate(self._matches_request(permission)))
-        return all_of((self._has_token(rule.jwt), any_of(allowed)))
-
-    def _matches_request(self, permission: Permission) -> Formula:
-        match = permission.match
-        conditions = [self._has_token(permission.jwt), *map(Term, match.headers)]
-        if match.methods:
-            conditions.append(any_of(Term(_Value(keys.METHOD, method)) for method in match.methods))
-        if match.path_exact or match.path_prefix not in ("", "/"):
-            # Denials ignore the case, so they are about another attribute.
-            attribute = keys.PATH if permission.action == "allow" else (keys.PATH, permission.action)
-            conditions.append(Term(_Value(attribute, match.path_exact or match.path_prefix, not match.path_exact)))
-        elif match.path_regex:
-            conditions.append(Term((match.path_regex, permission.action)))
-        return all_of(conditions)
-
-    def _has_token(self, requirements: Sequence[JwtRequirement]) -> Formula:
-        return not requirements or any_of(self._is_valid(item.provider, *item.claims) for item in requirements)
+        return push_negations(any_of(denials), is_negated=True)
 
     def _is_valid(self, provider: str, *claims: object) -> Formula:
         """Return whether a request has a token that a provider accepts, with some claims."""
@@ -166,16 +149,14 @@ class _Rules:
         is_addressed = not audiences or any_of(Term((issuer, "aud", audience)) for audience in audiences)
         return all_of((Term((issuer,)), is_addressed, *(Term((issuer, claim)) for claim in claims)))
 
-    def _matches(self, call: Call, condition: AttributeMatch, values: Sequence[str]) -> Formula:
-        self._prover.charge(len(values))
-        return any_of(self._matches_value(call, condition, value) for value in values)
-
-    def _matches_value(self, call: Call, condition: AttributeMatch, value: str) -> Formula:
-        attribute = condition.attribute
-        if attribute in keys.IDENTITY_KEYS and isinstance(known := call.matches(condition, (value,)), bool):
-            return known
-        if attribute in keys.TOKEN_KEYS:
-            claim = attribute, condition.names, value
+    def _has_value(self, call: Call, atom: HasValue, value: str) -> Formula:
+        attribute = atom.attribute
+        if attribute in keys.IDENTITY_KEYS:
+            return call.evaluate(HasValue(attribute, (), (value,)))
+        if attribute == keys.PORT:
+            return UNKNOWN
+        if atom.provider:
+            claim = attribute, atom.names, value
             return any_of(self._is_valid(provider, claim) for provider in self._authorization.policy_providers)
         if attribute in keys.ADDRESS_KEYS:
             block = ipaddress.ip_network(value, strict=False)
@@ -184,23 +165,26 @@ class _Rules:
         kind, text = parse_pattern(value)
         if attribute in (keys.PATH, keys.METHOD) and kind in ("exact", "prefix") and not keys.is_template(value):
             return Term(_Value(attribute, text, kind == "prefix"))
-        return Term((attribute, condition.names, value))
+        return Term((attribute, atom.names, value))
+
+
+def _is_request(atom: IsRequest) -> Formula:
+    match = atom.match
+    conditions: list[Formula] = list(map(Term, match.headers))
+    if match.methods:
+        conditions.append(any_of(Term(_Value(keys.METHOD, method)) for method in match.methods))
+    if match.path_exact or match.path_prefix not in ("", "/"):
+        attribute = (keys.PATH, "in any case") if atom.denies else keys.PATH
+        conditions.append(Term(_Value(attribute, match.path_exact or match.path_prefix, not match.path_exact)))
+    elif match.path_regex:
+        conditions.append(Term((match.path_regex, atom.denies)))
+    return all_of(conditions)
 
 
 def describe_issuer(provider: JwtProvider) -> tuple[str, tuple[str, ...]]:
     """Return the issuer and the audiences of a provider. New keys end no stream, nor does a token's expiry."""
     definition = json.loads(provider.definition)
     return definition.get("Issuer") or provider.name, tuple(definition.get("Audiences") or ())
-
-
-def _push_negations(formula: Formula, is_negated: bool) -> Formula:
-    """Return a formula, or its negation, in a form where only terms are negated."""
-    if isinstance(formula, Not):
-        return _push_negations(formula.operand, not is_negated)
-    if isinstance(formula, Junction):
-        join = all_of if formula.needs_all != is_negated else any_of
-        return join(_push_negations(operand, is_negated) for operand in formula.operands)
-    return negate(formula) if is_negated else formula
 
 
 def _operands(formula: Formula, needs_all: bool) -> Sequence[Formula]:

@@ -1,20 +1,72 @@
 """Converts intentions and the authorizations of workload policies into the parts of a snapshot."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
 
-from mesh.policies.authorization import AttributeMatch, Permission, Policy, PolicyMatch, Rule
+from mesh.intentions import plain_intention
+from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import PATH, parse_key
 from mesh.policies.paths import normalized_forms
+from mesh.policies.selection import Policies, Workload, allows_by_default, default_action, workload_of
 from mesh.requests import JwtRequirement, RequestMatch, header_match
 from mesh.services.labels import CONTAINER_PORTS
 from model.budget import charge
 from model.namespaces import spelled
-from model.structs.catalog import NodeService
+from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission
 from model.structs.workload_policy import PolicyAuthorization, PolicyCondition, PolicyRule, WorkloadPolicyConfigEntry
+
+
+def with_policies(authorization: Authorization, entries: Policies, ports: Mapping[str, int]) -> Authorization:
+    """Add the workload policies that select an instance, the most specific first, for these `named_ports`."""
+    return msgspec.structs.replace(
+        authorization,
+        default_allow=allows_by_default(entries, authorization.default_allow),
+        default_action=default_action(entries),
+        policies=compile_policies(entries, ports),
+        policy_providers=tuple(sorted({name for entry in entries for name in entry.jwt_providers or ()})),
+        space_delimited_claims=tuple(sorted({name for item in entries for name in item.space_delimited_claims or ()})),
+    )
+
+
+def instance_authorization(
+    instance: NodeService, port: int, intention: Intention | None, entries: Policies, default_allow: bool
+) -> Authorization:
+    """Return what the proxy of an instance enforces at a port, for a caller whose first intention is known.
+
+    `entries` select the instance. A gateway has no intentions, and allows the calls that its policies do not deny.
+    """
+    workload = workload_of(instance) or Workload(instance.service, instance.namespace)
+    rules = () if intention is None or workload.is_gateway else rules_of([intention])
+    default_allow = default_allow or workload.is_gateway
+    base = Authorization(workload.name, "", rules, default_allow, namespace=workload.namespace, port=port)
+    return with_policies(base, entries, named_ports(instance)) if entries else base
+
+
+def derive(change: Callable[..., Authorization], *authorizations: Authorization) -> Authorization:
+    """Return `change(*authorizations)`, and apply it in the same way to their rules in audit mode."""
+    result = change(*authorizations)
+    if all(item.audit_rules is None for item in authorizations):
+        return result
+    rules = change(*(item.enforce_audited() for item in authorizations)).rules
+    return msgspec.structs.replace(result, audit_rules=rules)
+
+
+def for_plain_callers(authorization: Authorization, has_intentions: bool = True) -> Authorization:
+    """Return the rules for callers without TLS; policies apply to them even where intentions do not."""
+    result = derive(lambda item: _for_plain_callers(item, has_intentions), authorization)
+    return result if has_intentions else msgspec.structs.replace(result, audit_rules=None)
+
+
+def _for_plain_callers(authorization: Authorization, has_intentions: bool) -> Authorization:
+    destination = ServiceRef(authorization.service, authorization.namespace)
+    rule = plain_intention(authorization.rules, destination) if has_intentions else None
+    if rule is None:
+        default_allow = authorization.default_action != "deny"
+        return msgspec.structs.replace(authorization, rules=(), default_allow=default_allow, plain=True)
+    return msgspec.structs.replace(authorization, rules=(rule,), plain=True)
 
 
 def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
@@ -67,13 +119,12 @@ def _permission(permission: IntentionPermission) -> Permission:
 
 def compile_policies(entries: Iterable[WorkloadPolicyConfigEntry], ports: Mapping[str, int]) -> tuple[Policy, ...]:
     """Return the authorizations of entries, for an instance with these `named_ports`."""
-    return tuple(compile_policy(entry, entry.authorization, ports) for entry in entries if entry.authorization)
+    return tuple(_compile_policy(entry, entry.authorization, ports) for entry in entries if entry.authorization)
 
 
-def compile_policy(
+def _compile_policy(
     entry: WorkloadPolicyConfigEntry, authorization: PolicyAuthorization, ports: Mapping[str, int]
 ) -> Policy:
-    """Return the authorization of one entry."""
     numbers = {int(port) if port.isdigit() else ports.get(port.lower(), 0) for port in authorization.ports or ()}
     return Policy(
         f"{spelled(entry.namespace)}/{entry.name}",

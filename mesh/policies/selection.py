@@ -133,6 +133,11 @@ def default_action(policies: Policies) -> str:
     return next((entry.default_action for entry in policies if entry.default_action), "")
 
 
+def allows_by_default(policies: Policies, default_allow: bool) -> bool:
+    """Return whether those calls are allowed, given the cluster's default."""
+    return action == "allow" if (action := default_action(policies)) else default_allow
+
+
 def mutual_tls_mode(policies: Policies, port: int, names: Mapping[str, int] = {}) -> str:
     """Return "strict" or "permissive" for a port number, which may be among the `names`; "" if no policy sets it."""
     skipped_rank = None

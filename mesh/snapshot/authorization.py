@@ -1,7 +1,7 @@
 """The intentions and the workload policies of a service, as the proxy in front of it needs them."""
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -9,10 +9,9 @@ from mesh import naming
 from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import DISCOVERY_PATH, provider_problem
 from mesh.extensions.authorization import ExtAuthz
-from mesh.intentions import plain_intention
 from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
-from mesh.policies.rules import compile_policy, named_ports
-from mesh.policies.selection import Policies, Workload, default_action, workload_of
+from mesh.policies.rules import derive, named_ports, with_policies
+from mesh.policies.selection import Policies, Workload, workload_of
 from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint
@@ -21,7 +20,7 @@ from model.go.json import to_json
 from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import resolve
-from model.structs.catalog import EnvoyExtension, ServiceRef
+from model.structs.catalog import EnvoyExtension
 from model.structs.jwt import JSONWebKeySet, JWTProviderConfigEntry
 
 OTHER_PORT = -1
@@ -55,40 +54,30 @@ def compose_authorization(
         audit_rules=audit_rules,
     )
     # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
-    return with_policies(draft, authorization, entries, validates=workload is not None) if entries else authorization
+    return compose_policies(draft, authorization, entries, workload is not None) if entries else authorization
 
 
-def with_policies(
+def compose_policies(
     draft: Draft, authorization: Authorization, entries: Policies, validates: bool = True
 ) -> Authorization:
-    """Add the workload policies that select a proxy to its authorization."""
-    names = sorted({name for entry in entries for name in entry.jwt_providers or ()})
-    providers = {*authorization.providers, *(compose_provider(draft, name) for name in names)}
-    action, ports = default_action(entries), named_ports(draft.service)
+    """Add the workload policies that select a proxy to its authorization, with their providers and services."""
+    authorization = with_policies(authorization, entries, named_ports(draft.service))
+    providers = {*authorization.providers, *(compose_provider(draft, name) for name in authorization.policy_providers)}
+    sections = [(entry.authorization, entry.namespace) for entry in entries if entry.authorization]
     policies = []
-    for entry in entries:
-        if (section := entry.authorization) is not None:
-            policy = compile_policy(entry, section, ports)
-            if draft.service.kind == ServiceKind.TERMINATING_GATEWAY and not all(map(str.isdigit, section.ports or ())):
-                draft.add_problem(f"the policy {policy.name} names a port, which a terminating gateway needs by number")
-                policy = msgspec.structs.replace(
-                    policy, ports=None, rules=() if policy.action == "allow" else policy.rules
-                )
-            if section.extension is not None and not policy.dry_run and draft.registration.reads_http:
-                authorizer = _compose_authorizer(draft, section.extension, entry.namespace, authorization.trust_domain)
-                policy = msgspec.structs.replace(policy, authorizer=authorizer)
-            policies.append(policy)
+    for policy, (section, namespace) in zip(authorization.policies, sections, strict=True):
+        if draft.service.kind == ServiceKind.TERMINATING_GATEWAY and not all(map(str.isdigit, section.ports or ())):
+            draft.add_problem(f"the policy {policy.name} names a port, which a terminating gateway needs by number")
+            policy = msgspec.structs.replace(policy, ports=None, rules=() if policy.action == "allow" else policy.rules)
+        if section.extension is not None and not policy.dry_run and draft.registration.reads_http:
+            authorizer = _compose_authorizer(draft, section.extension, namespace, authorization.trust_domain)
+            policy = msgspec.structs.replace(policy, authorizer=authorizer)
+        policies.append(policy)
     return msgspec.structs.replace(
         authorization,
-        default_allow=action == "allow" if action else authorization.default_allow,
-        default_action=action,
         policies=tuple(policies),
-        policy_providers=tuple(names),
-        space_delimited_claims=tuple(
-            sorted({name for entry in entries for name in entry.space_delimited_claims or ()})
-        ),
         providers=tuple(sorted(providers, key=lambda provider: provider.name)),
-        validates=authorization.validates or (validates and bool(names)),
+        validates=authorization.validates or (validates and bool(authorization.policy_providers)),
     )
 
 
@@ -113,30 +102,6 @@ def _compose_authorizer(
             return None
         name = max(shares, key=lambda share: share.weight).cluster
     return Authorizer(json.dumps(extension.arguments, sort_keys=True), name)
-
-
-def derive(change: Callable[..., Authorization], *authorizations: Authorization) -> Authorization:
-    """Return `change(*authorizations)`, and apply it in the same way to their rules in audit mode."""
-    result = change(*authorizations)
-    if all(item.audit_rules is None for item in authorizations):
-        return result
-    rules = change(*(item.enforce_audited() for item in authorizations)).rules
-    return msgspec.structs.replace(result, audit_rules=rules)
-
-
-def for_plain_callers(authorization: Authorization, has_intentions: bool = True) -> Authorization:
-    """Return the rules for callers without TLS; policies apply to them even where intentions do not."""
-    result = derive(lambda item: _for_plain_callers(item, has_intentions), authorization)
-    return result if has_intentions else msgspec.structs.replace(result, audit_rules=None)
-
-
-def _for_plain_callers(authorization: Authorization, has_intentions: bool) -> Authorization:
-    destination = ServiceRef(authorization.service, authorization.namespace)
-    rule = plain_intention(authorization.rules, destination) if has_intentions else None
-    if rule is None:
-        default_allow = authorization.default_action != "deny"
-        return msgspec.structs.replace(authorization, rules=(), default_allow=default_allow, plain=True)
-    return msgspec.structs.replace(authorization, rules=(rule,), plain=True)
 
 
 def for_port(authorization: Authorization, number: int) -> Authorization:

@@ -15,7 +15,7 @@ import msgspec
 from mesh import naming
 from mesh.naming import LOCAL_CLUSTER, PUBLIC_LISTENER
 from mesh.policies.authorization import Authorization, Rule
-from mesh.policies.calls import may_deny
+from mesh.policies.summaries import may_deny
 from mesh.requests import Part, WeightedCluster
 from mesh.snapshot.parts import (
     ClientTls,

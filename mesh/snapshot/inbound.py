@@ -7,21 +7,16 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import UDP
-from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
+from mesh.extensions.rules import PLAIN_CALLERS_EXTENSION, validated_providers
 from mesh.naming import PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.policies import rules
 from mesh.policies.authorization import Authorization
+from mesh.policies.rules import for_plain_callers
 from mesh.policies.selection import PERMISSIVE, mutual_tls_mode
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS, TRANSPARENT
 from mesh.services.labels import ACCOUNT
-from mesh.snapshot.authorization import (
-    OTHER_PORT,
-    compose_authorization,
-    for_plain_callers,
-    for_port,
-    policies_for_port,
-)
+from mesh.snapshot.authorization import OTHER_PORT, compose_authorization, for_port, policies_for_port
 from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
@@ -145,7 +140,7 @@ def tls_mode(draft: Draft, number: int, fallback: str = "") -> str:
 
 
 def _checks_plain_callers(draft: Draft) -> bool:
-    return any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
+    return any(item.name == PLAIN_CALLERS_EXTENSION for item in draft.service.proxy.envoy_extensions or ())
 
 
 def compose_direct_plain_chains(draft: Draft, default: InboundPort) -> list[FilterChain]:

@@ -7,17 +7,17 @@ Equal conditions have equal terms, so that the decisions of two sets of rules ca
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+import msgspec
+
 from mesh import intentions as logic
+from mesh.extensions.rules import PLAIN_CALLERS_EXTENSION
 from mesh.lookup import bind_lookup
-from mesh.naming import ServiceIdentity
-from mesh.policies.authorization import AttributeMatch
-from mesh.policies.calls import PLAIN, Call
-from mesh.policies.conditions import TRUST_DOMAIN
-from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE, Evaluator, IntentionResult, evaluate, find_denials
-from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
+from mesh.policies.calls import Call
+from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
+from mesh.policies.formulas import Formula, Term, any_of
 from mesh.policies.index import PolicyIndex
-from mesh.policies.rules import compile_policies, named_ports, port_numbers
-from mesh.policies.selection import Policies, Workload, default_action, egress, mutual_tls_mode, workload_of
+from mesh.policies.rules import for_plain_callers, instance_authorization, named_ports, port_numbers
+from mesh.policies.selection import Policies, Workload, egress, mutual_tls_mode, workload_of
 from mesh.sameness import expand_intentions
 from model.budget import charge
 from model.kinds import CONNECT_PROXY, EntryKind
@@ -73,7 +73,7 @@ class Case(NamedTuple):
 def list_cases(pair: TrafficPair, instances: Instances) -> Iterator[Case]:
     """Yield the cases that policies may tell apart. Behind a terminating gateway, no instance is known."""
     destination = destination_of(pair)
-    source = PLAIN if pair.source == logic.PLAIN_CALLERS else source_of(pair)
+    source = source_of(pair)
     accounts: Sequence[str | None] = pair.source_accounts or [None if pair.reporter == "source" else ""]
     stand_in = NodeService(service=destination.name, namespace=destination.namespace)
     for instance in (not pair.destination_datacenter and instances.get(destination)) or (stand_in,):
@@ -140,9 +140,8 @@ class AccessRules:
         destination = destination_of(pair)
         if pair.source == logic.PLAIN_CALLERS:
             return logic.plain_intention(self.intentions_to(destination), destination)
-        identity = ServiceIdentity("", pair.source_namespace, "", pair.source)
-        caller = logic.caller_of(identity, self.has_namespaces, self.default_allow)
-        return logic.decide(self.intentions_to(destination), caller, destination, True, pair.source_peer).by
+        ordered = self.intentions_to(destination)
+        return logic.find_intention(ordered, source_of(pair), destination, pair.source_peer, self.has_namespaces)
 
     def find_egress(self, pair: TrafficPair, instances: Instances) -> list[object]:
         """Return the settings for outgoing calls that the caller's instances have."""
@@ -152,34 +151,24 @@ class AccessRules:
     def decide(self, pair: TrafficPair, case: Case, is_http: bool) -> Outcome:
         """Decide about some of a pair's calls."""
         workload = workload_of(case.instance) or Workload(pair.destination)
-        selected = self._policies.select(workload)
+        selected, intention = self._policies.select(workload), self.find_intention(pair)
         charge(30 + 30 * len(selected))
-        action, denials = default_action(selected), list[tuple[str, Formula]]()
-        intention, default_allow = self.find_intention(pair), action == "allow" if action else self.default_allow
-        if workload.is_gateway:
-            intention, default_allow = None, action != "deny"
-        elif case.call.source is PLAIN:
+        authorization = instance_authorization(case.instance, case.port, intention, selected, self.default_allow)
+        authorization = msgspec.structs.replace(authorization, has_namespaces=self.has_namespaces)
+        denials = list[tuple[str, Formula]]()
+        if pair.source == logic.PLAIN_CALLERS:
             is_permissive, has_intentions = self._plain_settings(workload, case, selected)
-            intention = intention if has_intentions else None
-            default_allow = default_allow if intention else action != "deny"
+            authorization = for_plain_callers(authorization, has_intentions)
             denials += [] if is_permissive else [("The service would require mutual TLS", True)]
-        evaluator = Evaluator(
-            lambda condition, values: _matches(case.call, condition, values),
-            case.port,
-            is_http,
-            lambda policy: Term(policy.name),
-            Term("port"),
-        )
-        policies = evaluate(compile_policies(selected, named_ports(case.instance)), evaluator)
+        decision, intention = case.call.decide(authorization, is_http), intention if authorization.rules else None
         causes = {
             INTENTIONS: f"The intention {_format(intention)} would apply" if intention else "No intention would match",
             NO_ALLOWANCE: "Allow policies would select the service, and one of them has to match",
         }
-        for name, condition in find_denials(policies, _intention_result(intention, default_allow, is_http)):
-            denials.append((causes.get(name, f"The policy {name} would apply"), condition))
-        if providers := sorted({name for entry in selected for name in entry.jwt_providers or ()}):
-            denials.append(("Invalid tokens would be rejected", Term(providers)))
-        return Outcome(denials, intention, policies.is_restricted, default_allow)
+        denials += ((causes.get(name, f"The policy {name} would apply"), item) for name, item in decision.denials)
+        if authorization.policy_providers:
+            denials.append(("Invalid tokens would be rejected", Term(authorization.policy_providers)))
+        return Outcome(denials, intention, decision.is_restricted, authorization.default_allow)
 
     def _plain_settings(self, workload: Workload, case: Case, selected: Policies) -> tuple[bool, bool]:
         """Return whether callers without TLS are accepted, and whether intentions apply to them."""
@@ -194,41 +183,7 @@ class AccessRules:
             mutual_tls_mode(selected, case.port),
         )
         extensions = (item.name for layer in layers for item in layer.envoy_extensions or ())
-        return next(filter(None, modes), "") == "permissive", logic.PLAIN_CALLERS in extensions
-
-
-def _matches(call: Call, condition: AttributeMatch, values: Sequence[str]) -> Formula:
-    is_unknown = call.peer_domain and condition.attribute == TRUST_DOMAIN  # The call has only the peer's name.
-    results = ((value, None if is_unknown else call.matches(condition, (value,))) for value in values)
-    return any_of(
-        result if isinstance(result, bool) else Term((condition.attribute, condition.names, value))
-        for value, result in results
-    )
-
-
-def _intention_result(intention: Intention | None, default_allow: bool, is_http: bool) -> IntentionResult:
-    if intention is None:
-        return IntentionResult(default_allow)
-
-    def allows(fallback: bool) -> Formula:
-        if not is_http and (intention.permissions or intention.jwt):
-            return False
-        result: Formula = fallback if intention.permissions else intention.action == "allow"
-        for permission in reversed(intention.permissions or ()):
-            is_matched = all_of((permission.http == ALL_REQUESTS or Term(permission.http), _has_token(permission.jwt)))
-            is_allowing = permission.action == "allow"
-            result = any_of((is_matched, result)) if is_allowing else all_of((negate(is_matched), result))
-        return all_of((result, _has_token(intention.jwt)))
-
-    return IntentionResult(
-        allows(default_allow),
-        is_named=intention.source_name != logic.WILDCARD and allows(False),
-        is_forbidden=intention.action == "deny" and intention.destination_name != logic.WILDCARD,
-    )
-
-
-def _has_token(requirement: object) -> Formula:
-    return True if requirement is None else Term(requirement)
+        return next(filter(None, modes), "") == "permissive", PLAIN_CALLERS_EXTENSION in extensions
 
 
 def _format(intention: Intention) -> str:

@@ -8,8 +8,9 @@ from collections.abc import Iterable, Sequence
 
 from mesh import naming
 from mesh.exports import allowed_callers
-from mesh.intentions import WILDCARD, decide, for_destination, source_side
+from mesh.intentions import WILDCARD, find_intention, for_destination, source_side
 from mesh.naming import GatewayIdentity, ServiceIdentity
+from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
@@ -98,9 +99,8 @@ def _decide_callers(
     for namespace in sorted(names):
         decisions = PeeredDecisions(allowed=[], by_request=[], denied=[], source_namespace=namespace)
         for name in sorted(names[namespace]):
-            allowed, intention = decide(intentions, ServiceRef(name, namespace), service, default_allow, peer)
-            by_request = intention is not None and bool(intention.permissions)
-            callers = decisions.by_request if by_request else decisions.allowed if allowed else decisions.denied
+            allowed = summarize(find_intention(intentions, ServiceRef(name, namespace), service, peer), default_allow)
+            callers = {True: decisions.allowed, None: decisions.by_request, False: decisions.denied}[allowed]
             assert callers is not None
             callers.append(name)
         by_namespace.append(decisions)

@@ -5,12 +5,13 @@ import itertools
 import pytest
 
 from mesh.entries.intentions import check_entry
-from mesh.intentions import PLAIN_CALLERS, decide, for_destination, intentions_of, plain_intention
+from mesh.intentions import PLAIN_CALLERS, find_intention, for_destination, intentions_of, plain_intention
 from mesh.policies.rules import rules_of
 from model.errors import RpcError
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, IntentionPermission, SourceIntention
+from tests.mesh.policies.entries import allows
 
 
 def intention(source: str, destination: str, action: str = "allow", **fields: object) -> Intention:
@@ -28,37 +29,31 @@ ORDERED = (
 
 def test_the_first_intention_matching_both_sides_decides() -> None:
     for ordered in (ORDERED, rules_of(ORDERED)):  # Intentions and the proxy's rules alike.
-        assert not decide(ordered, ServiceRef("api"), ServiceRef("web"), default_allow=True).allowed
-        assert decide(ordered, ServiceRef("db"), ServiceRef("web"), default_allow=False).allowed
-        assert decide(ordered, ServiceRef("db"), ServiceRef("api"), default_allow=True).by == ordered[-1]
-        assert decide(ordered[:-1], ServiceRef("db"), ServiceRef("api"), default_allow=True) == (True, None)
+        assert not allows(ordered, ServiceRef("api"), ServiceRef("web"), default_allow=True)
+        assert allows(ordered, ServiceRef("db"), ServiceRef("web"), default_allow=False)
+        assert find_intention(ordered, ServiceRef("db"), ServiceRef("api")) == ordered[-1]
+        assert find_intention(ordered[:-1], ServiceRef("db"), ServiceRef("api")) is None
 
 
 def test_permissions_do_not_allow_a_connection() -> None:
-    decision = decide(ORDERED, ServiceRef("shop"), ServiceRef("web"), default_allow=True)
-    assert not decision.allowed
-    assert decision.by is ORDERED[1]
+    assert not allows(ORDERED, ServiceRef("shop"), ServiceRef("web"), default_allow=True)
+    assert find_intention(ORDERED, ServiceRef("shop"), ServiceRef("web")) is ORDERED[1]
 
 
 def test_a_peer_has_services_of_its_own() -> None:
-    assert decide(ORDERED, ServiceRef("api"), ServiceRef("web"), default_allow=False, peer="other").allowed
-    assert decide(ORDERED, ServiceRef("db"), ServiceRef("web"), default_allow=True, peer="other").by is None
+    assert allows(ORDERED, ServiceRef("api"), ServiceRef("web"), default_allow=False, peer="other")
+    assert find_intention(ORDERED, ServiceRef("db"), ServiceRef("web"), peer="other") is None
 
 
 def test_intentions_match_service_names_case_insensitively() -> None:
     for name in ("Web", "WEB", "web"):
         concerning = for_destination(ORDERED, ServiceRef(name))
         for ordered in (concerning, rules_of(concerning)):
-            assert not decide(ordered, ServiceRef("api"), ServiceRef(name), default_allow=True).allowed
-            assert decide(ordered, ServiceRef("db"), ServiceRef(name), default_allow=False).allowed
+            assert not allows(ordered, ServiceRef("api"), ServiceRef(name), default_allow=True)
+            assert allows(ordered, ServiceRef("db"), ServiceRef(name), default_allow=False)
     own = (intention("api", "Web"), *ORDERED)
-    assert (
-        decide(for_destination(own, ServiceRef("Web")), ServiceRef("api"), ServiceRef("Web"), default_allow=False).by
-        == own[0]
-    )
-    assert not decide(
-        for_destination(own, ServiceRef("web")), ServiceRef("api"), ServiceRef("web"), default_allow=True
-    ).allowed
+    assert find_intention(for_destination(own, ServiceRef("Web")), ServiceRef("api"), ServiceRef("Web")) == own[0]
+    assert not allows(for_destination(own, ServiceRef("web")), ServiceRef("api"), ServiceRef("web"), default_allow=True)
 
 
 def entry(destination: str, *sources: str) -> ServiceIntentionsConfigEntry:
@@ -81,7 +76,7 @@ def test_the_nine_precedences_decide_in_their_order() -> None:
     callers = ServiceRef("web", "prod"), ServiceRef("api", "prod"), ServiceRef("web", "staging")
     services = ServiceRef("db", "shop"), ServiceRef("cache", "shop"), ServiceRef("db")
     for rows in (ordered, rules_of(ordered)):
-        decisive = [decide(rows, caller, service, True).by for service in services for caller in callers]
+        decisive = [find_intention(rows, caller, service) for service in services for caller in callers]
         assert decisive == list(rows)
 
 
@@ -89,7 +84,7 @@ def test_a_source_without_a_namespace_is_in_that_of_its_destination() -> None:
     rows = intentions_of([entry("shop/db", "web", "default/web"), entry("db", "*"), entry("*/*", "api")])
     sources = [(row.source_ns, row.source_name, row.precedence) for row in rows]
     assert sources == [("default", "web", 9), ("shop", "web", 9), ("default", "*", 8), ("default", "api", 3)]
-    assert decide(rows, ServiceRef("web", "shop"), ServiceRef("db"), default_allow=True).by is None
+    assert find_intention(rows, ServiceRef("web", "shop"), ServiceRef("db")) is None
 
 
 @pytest.mark.parametrize(

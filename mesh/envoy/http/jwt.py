@@ -296,16 +296,9 @@ def _key_server_tls(host: str, trusted: JWKSTLSCertTrustedCA | None) -> ClientTl
     )
 
 
-def require_any_token(requirements: Sequence[JwtRequirement], outer: Sequence[JwtRequirement] = ()) -> dict[str, Any]:
-    """Return the condition that a request has a valid token of one of the providers, with the required claims.
-
-    If `outer` names its provider too, the same token must meet one of those requirements.
-    """
-    options = [
-        _require_token(JwtRequirement(own.provider, (*own.claims, *claims)))
-        for own in requirements
-        for claims in [item.claims for item in outer if item.provider == own.provider] or [()]
-    ]
+def require_any_token(requirements: Sequence[JwtRequirement]) -> dict[str, Any]:
+    """Return the condition that a request has a valid token of one of the providers, with the required claims."""
+    options = list(map(_require_token, requirements))
     return options[0] if len(options) == 1 else {"or_rules": {"rules": options}}
 
 

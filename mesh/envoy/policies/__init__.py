@@ -1,1 +1,1 @@
-"""Translates workload policies into access control."""
+"""Translates the decision about calls, from intentions and workload policies, into access control."""

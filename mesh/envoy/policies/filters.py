@@ -1,5 +1,6 @@
 """The filters for the rules that only mark calls: for an authorization service, for an audit, or in a dry run."""
 
+import functools
 import json
 import re
 from collections.abc import Iterable, Iterator
@@ -12,11 +13,13 @@ from mesh.envoy.extensions import ext_authz
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import Message, named_config
-from mesh.envoy.policies.access import NETWORK_RBAC, access_rules, mark_prefix, match_mark, policy_evaluator
+from mesh.envoy.policies.access import access_rules
+from mesh.envoy.policies.atoms import NETWORK_RBAC, mark_prefix, match_mark, translate_atom
 from mesh.envoy.policies.formulas import named_policies
 from mesh.extensions.authorization import ExtAuthz
 from mesh.policies.authorization import Authorization, Policy
-from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
+from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE, Evaluator
+from mesh.policies.formulas import assume
 from mesh.snapshot.parts import AccessLog
 from model.go.weak_decode import decode_ignoring_unknown
 from model.namespaces import qualified
@@ -58,8 +61,9 @@ def shadow_filters(authorization: Authorization, http: bool) -> Iterator[dict[st
 def _shadow_filter(
     authorization: Authorization, http: bool, prefix: str, action: str, policies: Iterable[Policy]
 ) -> dict[str, Any]:
-    evaluator = policy_evaluator(authorization, http)
-    rules = {"action": action, "policies": named_policies((item.name, evaluator.is_matched(item)) for item in policies)}
+    evaluator = Evaluator(authorization, http, functools.partial(translate_atom, authorization, http))
+    matches = ((item.name, assume(evaluator.matches_policy(item), item.action != "allow")) for item in policies)
+    rules = {"action": action, "policies": named_policies(matches)}
     return _rbac_filter(http, prefix, rules)
 
 

@@ -4,9 +4,9 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from mesh.intentions import EVERY_SERVICE, WILDCARD, source_side
+from mesh.intentions import WILDCARD, covering_sides, source_side
 from mesh.policies.authorization import Authorization, JwtProvider, Rule
-from mesh.snapshot.authorization import derive
+from mesh.policies.rules import derive
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.catalog import ServiceRef
@@ -96,7 +96,7 @@ def _source_of(rule: Rule) -> _Source:
 def _widen(source: _Source) -> tuple[_Source, ...]:
     """Return a source and the wildcards that cover it."""
     peer, caller = source
-    return source, (peer, ServiceRef(WILDCARD, caller.namespace)), (peer, EVERY_SERVICE)
+    return tuple((peer, side) for side in covering_sides(caller))
 
 
 def _count_wildcards(source: _Source) -> int:

@@ -3,10 +3,9 @@
 import msgspec
 
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import PLAIN, Call, find_connection_denial
-from mesh.policies.decision import IntentionResult
+from mesh.policies.calls import Call
 from mesh.policies.selection import EDGE_KINDS
-from mesh.snapshot.authorization import policies_for_port, with_policies
+from mesh.snapshot.authorization import compose_policies, policies_for_port
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import FilterChain, HttpProxy, TcpProxy
 
@@ -16,15 +15,14 @@ def add_gateway_policies(draft: Draft, trust_domain: str) -> None:
     if draft.service.kind not in EDGE_KINDS or not draft.policies:
         return
     base = Authorization(draft.service.service, trust_domain, namespace=draft.namespace)
-    authorization = with_policies(draft, base, draft.policies)
+    authorization = compose_policies(draft, base, draft.policies)
     for number, listener in enumerate(draft.listeners):
         if listener.port and (at_port := policies_for_port(authorization, listener.port)).has_policies:
             chains = tuple(_enforce(draft, chain, at_port) for chain in listener.chains)
             default = listener.default and _enforce(draft, listener.default, at_port)
             draft.listeners[number] = msgspec.structs.replace(listener, chains=chains, default=default)
-    default_result = IntentionResult(authorization.default_allow)
     for udp in list(draft.udp_listeners):
-        if reason := find_connection_denial(authorization.policies, udp.port, Call(PLAIN), default_result):
+        if reason := Call().decide(msgspec.structs.replace(authorization, plain=True, port=udp.port)).refusal:
             draft.add_problem(f"the UDP port {udp.port} is closed, as Envoy cannot check datagrams: {reason}")
             draft.udp_listeners.remove(udp)
 

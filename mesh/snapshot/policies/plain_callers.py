@@ -4,8 +4,7 @@ import msgspec
 
 from mesh import naming
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import PLAIN, Call, find_dry_run_denial, intention_result, is_allowed, possible_evaluator
-from mesh.policies.decision import INTENTIONS, evaluate
+from mesh.policies.calls import Call
 from mesh.requests import VirtualHost
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import HttpProxy, TcpProxy
@@ -21,20 +20,14 @@ def checking_plain_proxy(
         hosts = tuple(map(_without_default_timeouts, table.hosts)) if draft.policies else table.hosts
         draft.routes[name] = msgspec.structs.replace(table, name=name, hosts=hosts, authorization=authorization)
         return msgspec.structs.replace(secure, routes=name, client_certificate="drop", trust_domains=())
-    intentions = intention_result(next(iter(authorization.rules), None), authorization.default_allow)
-    result = evaluate(authorization.policies, possible_evaluator(Call(PLAIN), authorization.port, is_http=False))
-    allowed = is_allowed(result, intentions)
+    allowed = Call().decide(authorization).is_allowed
     # Envoy decides only at the caller's first byte, so a refusal that is known here leads to no cluster at all.
     needs_filters = bool(authorization.policies) or authorization.audit_rules is not None
     if allowed is not False and needs_filters and draft.registration.reads_http:
         return msgspec.structs.replace(secure, authorization=authorization)
     if not allowed:
         return TcpProxy(max_connections=secure.max_connections)
-    audit_denial = find_dry_run_denial(authorization.policies, authorization.port, Call(PLAIN))
-    if authorization.audit_rules:
-        audited = intention_result(authorization.audit_rules[0], authorization.default_allow)
-        audit_denial = INTENTIONS if is_allowed(result, audited) is False else audit_denial
-    return msgspec.structs.replace(secure, authorization=None, audit_denial=audit_denial)
+    return msgspec.structs.replace(secure, authorization=None, audit_denial=Call().find_audit_denial(authorization))
 
 
 def _without_default_timeouts(host: VirtualHost) -> VirtualHost:

@@ -9,6 +9,7 @@ from mesh import intentions as logic
 from mesh.entries.intentions import check_unqualified, find
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
+from mesh.policies.summaries import summarize
 from mesh.sameness import expand_intentions
 from model.budget import charge
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
@@ -268,12 +269,12 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     store, default_allow = context.fsm.store, context.acl.settings.allows_connections
     intentions, _ = intentions_to(store, destination, watch)
     relevant = logic.for_destination(intentions, destination)
-    decision = logic.decide(relevant, source, destination, default_allow)
+    intention = logic.find_intention(relevant, source, destination)
     if not (entries := policies_of(store, destination, watch)):
-        return IntentionQueryCheckResponse(allowed=decision.allowed)
+        return IntentionQueryCheckResponse(allowed=summarize(intention, default_allow) is True)
     policies, instances = PolicyIndex(entries), instances_of(store, destination, watch)[0]
     verdicts = (
-        policies.decide(call, instance, decision.by, default_allow)
+        policies.decide(call, instance, intention, default_allow)
         for call in calls_from(store, source, watch)
         for instance in instances
     )

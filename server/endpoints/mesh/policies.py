@@ -5,9 +5,10 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from mesh.intentions import WILDCARD, precedence
-from mesh.policies.calls import Call, call_from, may_deny
-from mesh.policies.rules import compile_policies, named_ports
-from mesh.policies.selection import default_action, may_select, select, workload_of
+from mesh.policies.calls import Call, call_from
+from mesh.policies.rules import named_ports
+from mesh.policies.selection import may_select, select, workload_of
+from mesh.policies.summaries import restricts_calls
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, spelled
 from model.store.watches import Watch
@@ -70,8 +71,7 @@ def deny_all_callers(
 
 def _is_restricted(entries: Sequence[WorkloadPolicyConfigEntry], instance: NodeService) -> bool:
     charge(3 * len(entries))
-    selected = select(entries, workload_of(instance))
-    return default_action(selected) == "deny" or may_deny(compile_policies(selected, named_ports(instance)))
+    return restricts_calls(select(entries, workload_of(instance)), named_ports(instance))
 
 
 def _deny_all(service: ServiceRef, peers: Sequence[str], has_namespaces: bool, reason: str) -> Iterator[Intention]:

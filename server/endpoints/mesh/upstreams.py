@@ -6,7 +6,7 @@ from typing import NamedTuple
 from mesh import topology
 from mesh.chains import L7_PROTOCOLS, protocol_of
 from mesh.entries.references import chained_services
-from mesh.intentions import WILDCARD, decide
+from mesh.intentions import WILDCARD, find_intention
 from mesh.lookup import Lookup, referred_namespace
 from mesh.policies.calls import Call
 from mesh.policies.index import PolicyIndex, caller_keys
@@ -131,7 +131,7 @@ def _further_services(
     mains = {meta.get(POD_UID): service for meta, service in proxies if MAIN_SERVICE in meta and service in reachable}
     pairs = {(service, mains.get(meta.get(POD_UID, ""))) for meta, service in proxies if service not in reachable}
     for service, main in sorted((pair for pair in pairs if pair[1]), key=str):
-        intention = main and decide(mesh.intentions, caller, main, mesh.default_allow).by
+        intention = main and find_intention(mesh.intentions, caller, main)
         is_exact = intention and intention.destination_name != WILDCARD
         if is_exact and lookup(EntryKind.SERVICE_INTENTIONS, service.name, service.namespace) is None:
             yield service

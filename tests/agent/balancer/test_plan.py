@@ -78,6 +78,8 @@ def test_a_transparent_proxy_gets_all_addresses() -> None:
         ({"Authorization": {"Action": "allow"}}, True),
         ({"Authorization": {"Action": "deny", "DryRun": True}}, False),
         ({"Authorization": {"Action": "audit"}}, False),
+        ({"Authorization": {"Action": "allow", "Rules": [{}]}}, False),
+        ({"Authorization": {"Action": "deny", "Rules": [{}], "Ports": ["admin"]}}, True),
         ({"MutualTLS": {"Mode": "permissive", "Ports": {"80": "strict"}}}, True),
         ({"JWTProviders": ["corp"]}, True),
         ({"EnvoyExtensions": [{"Name": "builtin/lua"}]}, True),

@@ -12,7 +12,7 @@ from msgspec.structs import force_setattr
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
 from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.workloads import PodTemplates
-from mesh.intentions import decide, intentions_of
+from mesh.intentions import find_intention, intentions_of
 from mesh.policies.selection import Workload, mutual_tls_mode, select
 from model.structs.catalog import ServiceRef
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
@@ -177,7 +177,7 @@ async def test_refused_intentions_deny_the_callers_that_they_restrict_in_other_n
     with namespaces_in_json(True):
         await cluster.sync()
     entries = [entry for key, entry in cluster.servers.entries.items() if key.kind == "service-intentions"]
-    assert not decide(intentions_of(entries), ServiceRef("shop", "team"), ServiceRef("web"), True).allowed
+    assert find_intention(intentions_of(entries), ServiceRef("shop", "team"), ServiceRef("web")).action == "deny"
 
 
 async def test_a_dry_run_denies_nothing(cluster: SimulatedCluster) -> None:

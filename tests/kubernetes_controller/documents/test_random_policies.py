@@ -16,7 +16,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.documents.state import Rejected, Submission
 from mesh.entries.plan import write_sort_key
-from mesh.envoy import rbac
+from mesh.envoy.policies import atoms
 from mesh.envoy.policies.access import access_rules
 from mesh.naming import account_uri, service_uri
 from mesh.snapshot import authorization
@@ -295,7 +295,7 @@ async def test_intentions_and_policies_from_files_add_up_as_in_istio() -> None:
 
 
 async def test_agents_without_computed_headers_lose_no_denial(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (rbac, authorization):
+    for module in (atoms, authorization):
         monkeypatch.setattr(module, "parse_header", lambda header: None)
     outcomes = sum([await compare_from_files(seed, True) for seed in range(SEEDS)], Counter[str]())
     assert outcomes["allowed"] and outcomes["denied"]

@@ -14,11 +14,12 @@ from mesh.entries.plan import key_of
 from mesh.entries.validation import normalize_entry
 from mesh.intentions import for_destination, intentions_of
 from mesh.naming import split_label
-from mesh.policies.calls import PLAIN, Call, is_allowed
-from mesh.policies.decision import Evaluator, IntentionResult, evaluate
-from mesh.policies.rules import compile_policies, named_ports
-from mesh.policies.selection import Workload, default_action, select
+from mesh.policies.authorization import Authorization, Rule
+from mesh.policies.calls import Call
+from mesh.policies.rules import named_ports, with_policies
+from mesh.policies.selection import Workload, select
 from model.names import EntryKey
+from model.namespaces import spelled
 from model.parsers.config_entry_input import parse_entry
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import SourceIntention
@@ -107,23 +108,24 @@ class Written:
 
         Services are given by their labels. The source's certificate may have an `account`; "" is a source without any.
         """
-        caller, destination = ServiceRef(*split_label(source)) if source else PLAIN, ServiceRef(*split_label(service))
+        caller, destination = ServiceRef(*split_label(source)), ServiceRef(*split_label(service))
         stored = [entry for key, entry in self.entries.items() if key.kind == "workload-policy"]
         selected = select(stored, Workload(destination.name, destination.namespace, meta, "gateway" in service))
-        default = default_action(selected) == "allow" if default_action(selected) else self._default_allow
         entries = [entry for (kind, _, _), entry in self.entries.items() if kind == "service-intentions"]
         intentions = for_destination(intentions_of(entries), destination)
-        intention = next((item for item in intentions if item.source_name in (caller.name, "*")), None)
-        result = IntentionResult(default)
-        if intention is not None:
-            allows = allowed_by(intention, request or "GET /", default)
-            is_forbidden = intention.action == "deny" and intention.destination_name != "*"
-            result = IntentionResult(allows, allows and intention.source_name != "*", is_forbidden)
+        rules = Authorization("", "", default_allow=self._default_allow, plain=not source, port=port)
+        rules = with_policies(rules, selected, named_ports(NodeService(meta=dict(meta))))
+        if intention := next((item for item in intentions if item.source_name in (caller.name, "*")), None):
+            allows = allowed_by(intention, request or "GET /", rules.default_allow)
+            action = "allow" if allows else "deny" if intention.action == "deny" else ""  # "" allows nothing.
+            rule = Rule(
+                intention.source_name, intention.destination_name, "", action, source_ns=spelled(caller.namespace)
+            )
+            rules = msgspec.structs.replace(rules, rules=(rule,))
         method, _, path = request.partition(" ")
         attributes = {"request.method": method, "request.path": path, "source.ip": address}
         call = Call(caller, account, attributes=attributes, headers={}, has_token=False)
-        policies = compile_policies(selected, named_ports(NodeService(meta=dict(meta))))
-        decision = is_allowed(evaluate(policies, Evaluator(call.matches, port, bool(request))), result)
+        decision = call.decide(rules, bool(request)).is_allowed
         assert decision is not None
         return decision
 

@@ -6,13 +6,16 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from mesh.envoy.policies.handshake import admitted_identities, exclude_names
+from mesh.policies.calls import Call
+from tests.mesh.policies.entries import allows
+
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC
 
 from mesh.envoy.policies.access import access_rules, peer_rules
-from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
-from mesh.intentions import caller_of, decide, destination_side, precedence, source_side
+from mesh.intentions import destination_side, precedence, source_side
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from mesh.policies.authorization import Authorization, Permission, Rule
 from mesh.requests import RequestMatch
@@ -58,9 +61,9 @@ def test_envoy_decides_as_intentions_do(rules: list[Rule], default_allow: bool, 
     ordered = tuple(sorted(rules, key=lambda rule: -precedence(source_side(rule), destination_side(rule))))
     authorization = Authorization("web", "x.consul", ordered, default_allow, has_namespaces=True)
     uri = ServiceIdentity("x.consul", namespace, "dc9", name).uri
-    allowed = decide(ordered, ServiceRef(name, stored(namespace)), ServiceRef("web"), default_allow).allowed
+    allowed = allows(ordered, ServiceRef(name, stored(namespace)), ServiceRef("web"), default_allow)
     assert denies(authorization, uri) != allowed
-    patterns = allowed_identities(authorization)
+    patterns = admitted_identities(authorization)
     assert allowed == (not patterns or any(re.fullmatch(pattern, uri) for pattern in patterns))
 
 
@@ -72,9 +75,7 @@ def test_without_namespaces_a_wildcard_denies_but_never_allows_those_of_a_peer(
     authorization = Authorization("web", "x.consul", rules, default_allow, (("west", "w.consul"),))
     identity = ServiceIdentity("w.consul", "prod", "dc1", "shop")
     assert denies(authorization, identity.uri)
-    assert not decide(
-        rules, caller_of(identity, False, default_allow), ServiceRef("web"), default_allow, "west"
-    ).allowed
+    assert Call(ServiceRef("shop", "prod"), peer="west").decide(authorization).refusal
 
 
 @pytest.mark.parametrize("has_namespaces", [False, True])
@@ -93,13 +94,22 @@ def test_a_permission_leaves_out_what_earlier_ones_matched() -> None:
         Permission("deny", RequestMatch(path_prefix="/", methods=("POST", "PUT"))),
     )
     rules = (Rule("client", permissions=permissions),)
-    (policy,) = rbac_rules(Authorization("web", "x.consul", rules), http=True).policies.values()
-    condition, earlier = policy.permissions[0].and_rules.rules
-    assert condition.and_rules.rules[0].url_path.path.ignore_case
-    assert condition.and_rules.rules[1].header.string_match.safe_regex.regex == "POST|PUT"
-    assert earlier.not_rule.url_path.path.prefix == "/open"
-    (bytes_only,) = rbac_rules(Authorization("web", "x.consul", rules), http=False).policies.values()
-    assert bytes_only.permissions[0].any, "what cannot be evaluated is denied"
+    authorization, client = (
+        Authorization("web", "x.consul", rules),
+        ServiceIdentity("x.consul", "default", "dc1", "client"),
+    )
+
+    def passes(method: str, path: str) -> bool:
+        request = Attributes(client.uri, {":method": method, ":path": path}, {})
+        return is_allowed(access_rules(authorization, http=True), request)
+
+    assert [passes("POST", "/open"), passes("POST", "/OPEN"), passes("PUT", "/"), passes("GET", "/")] == [
+        True,
+        False,
+        False,
+        True,
+    ]
+    assert denies(authorization, client.uri), "what cannot be evaluated is denied"
 
 
 @pytest.mark.parametrize("default_allow", [False, True])

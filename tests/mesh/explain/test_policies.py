@@ -39,3 +39,20 @@ def test_a_policy_for_some_instances_fails_some_calls() -> None:
     world.sidecar("db", 2, meta={"version": "v2"})
     world.write(**policy("v2", "deny", rule(), Selector={"Labels": {"version": "v2"}}))
     assert world.explain().works == "partly"
+
+
+def test_the_permissions_of_an_intention_that_names_the_caller_count_beside_allow_policies() -> None:
+    world = World()
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    world.write(**policy("none", "allow"))
+    permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/open"}}]
+    world.write(Kind="service-intentions", Name="db", Sources=[{"Name": "client", "Permissions": permissions}])
+    assert [world.explain(path).works for path in ("", "/open", "/other")] == ["partly", "yes", "no"]
+
+
+def test_the_protocol_in_a_registration_counts() -> None:
+    world = World()
+    world.write(**policy("reads", "allow", rule({"request.method": "GET"})))
+    assert world.explain("/").works == "no"
+    world.change("db-1-sidecar-proxy", proxy={"config": {"protocol": "http"}})
+    assert world.explain("/").works == "yes"

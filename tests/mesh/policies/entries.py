@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from mesh.intentions import find_intention
+from mesh.policies.summaries import summarize
 from model.go.weak_decode import decode_weakly
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
@@ -28,3 +30,8 @@ def policy(name: str, action: str = "", *rules: dict[str, Any], **fields: Any) -
 def decoded(raw: dict[str, Any]) -> WorkloadPolicyConfigEntry:
     """An entry as a struct."""
     return decode_weakly(WorkloadPolicyConfigEntry, raw)
+
+
+def allows(ordered, source, destination, default_allow, peer="") -> bool:
+    """Whether intentions alone allow all calls of a source."""
+    return summarize(find_intention(ordered, source, destination, peer), default_allow) is True

@@ -10,11 +10,10 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh import naming
 from mesh.entries.workload_policies import normalize_policy
-from mesh.envoy.policies.access import access_rules, admitted_identities
-from mesh.intentions import decide
+from mesh.envoy.policies.access import access_rules
+from mesh.envoy.policies.handshake import admitted_identities
 from mesh.policies import calls
 from mesh.policies.authorization import Authorization, Rule
-from mesh.policies.decision import evaluate
 from mesh.policies.rules import compile_policies
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
@@ -152,15 +151,11 @@ def as_envoy_sees(request: Request) -> rbac_model.Attributes:
 
 
 def decide_without_envoy(authorization: Authorization, request: Request) -> bool | None:
-    caller, call, intention = request.caller, calls.Call(calls.PLAIN), None
-    if caller is not None:
+    call = calls.Call(attributes=request.values, headers=headers_of(request), has_token=bool(request.tokens))
+    if (caller := request.caller) is not None:
         source = ServiceRef(caller.service, stored(caller.namespace))
-        call = calls.Call(source, caller.account, caller.peer and "east.consul")
-        intention = decide(authorization.rules, source, ServiceRef("db"), False, caller.peer).by
-    headers = headers_of(request)
-    call = call._replace(attributes=request.values, headers=headers, has_token=bool(request.tokens))
-    result = evaluate(authorization.policies, calls.possible_evaluator(call, request.port, request.is_http))
-    return calls.is_allowed(result, calls.intention_result(intention, authorization.default_allow))
+        call = call._replace(source=source, account=caller.account, peer=caller.peer, peer_domain="east.consul")
+    return call.decide(authorization, request.is_http).is_allowed
 
 
 def compare(seed: int) -> list[bool]:

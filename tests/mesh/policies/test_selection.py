@@ -5,10 +5,9 @@ from typing import Any
 
 import pytest
 
-from mesh.policies.calls import Call, intention_result, is_allowed, possible_evaluator
-from mesh.policies.decision import evaluate
+from mesh.policies.calls import Call
 from mesh.policies.index import PolicyIndex
-from mesh.policies.rules import compile_policies, named_ports, port_numbers
+from mesh.policies.rules import instance_authorization, port_numbers
 from mesh.policies.selection import (
     Workload,
     default_action,
@@ -119,9 +118,8 @@ def test_the_index_decides_as_the_selected_policies_do() -> None:
         index, call = PolicyIndex(entries), Call(ServiceRef("cart"), random.choice(("", "a/cart")))
         for instance in instances:
             selected = select(entries, workload_of(instance))
-            policies, default = compile_policies(selected, named_ports(instance)), default_action(selected) != "deny"
-            results = (evaluate(policies, possible_evaluator(call, port)) for port in port_numbers(instance))
-            outcomes = {is_allowed(result, intention_result(None, default)) for result in results}
+            rules = (instance_authorization(instance, port, None, selected, True) for port in port_numbers(instance))
+            outcomes = {call.decide(item, is_http=True).is_allowed for item in rules}
             assert index.decide(call, instance, None, True).is_allowed == (
                 outcomes.pop() if len(outcomes) == 1 else None
             ), seed

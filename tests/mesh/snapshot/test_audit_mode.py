@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from mesh.policies.authorization import Authorization, Rule
-from mesh.snapshot.authorization import for_plain_callers
+from mesh.policies.rules import for_plain_callers
 from mesh.snapshot.parts import TcpProxy
 from mesh.snapshot.pod.intentions import inherit, share_port
 from tests.mesh.snapshot.world import World, listener

@@ -12,10 +12,12 @@ from mesh.envoy.messages import unpack
 from mesh.envoy.resource import CLUSTER, LISTENER
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
-from mesh.intentions import decide, destination_side, precedence, source_side
+from mesh.intentions import destination_side, find_intention, precedence, source_side
 from mesh.naming import OTHER_PORTS_CLUSTER
 from mesh.pod_proxies import Network
 from mesh.policies.authorization import Authorization, Permission, Rule
+from mesh.policies.calls import Call
+from mesh.policies.summaries import summarize
 from mesh.services.labels import ACCOUNT
 from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import FilterChain, HttpProxy, Snapshot, TcpProxy
@@ -44,8 +46,7 @@ def chains(snapshot: Snapshot) -> tuple[FilterChain, ...]:
 def allows(snapshot: Snapshot, caller: str, service: str) -> bool:
     proxy = next(chain.proxy for chain in chains(snapshot) if chain.tls and chain.tls.certificate == service)
     assert isinstance(proxy, TcpProxy) and proxy.authorization is not None
-    rules = proxy.authorization
-    return decide(rules.rules, ServiceRef(caller), ServiceRef(service), rules.default_allow).allowed
+    return not Call(ServiceRef(caller)).decide(proxy.authorization).refusal
 
 
 async def test_a_services_chain_stays_the_same_while_others_come_and_go() -> None:
@@ -99,13 +100,10 @@ def test_a_denial_at_a_shared_port_holds_and_no_caller_gains_access() -> None:
         own, *others = (make(name, default) for name in ("own", "main", "third"))
         shared = share_port(own, others[0], others)
         for caller in itertools.starmap(ServiceRef, itertools.product("abc", ("", "prod", "team"))):
-            result, before, *theirs = (
-                decide(item.rules, caller, ServiceRef(item.service), default) for item in (shared, own, *others)
-            )
-            if any(item.by and item.by.destination_name != "*" and not item.allowed for item in theirs):
-                assert not result.allowed
-            else:
-                assert result.allowed == before.allowed
+            result, before = (summarize(find_intention(item.rules, caller), default) for item in (shared, own))
+            theirs = filter(None, (find_intention(item.rules, caller) for item in others))
+            is_denied = any(item.destination_name != "*" and item.action == "deny" for item in theirs)
+            assert result == (before and not is_denied)
 
 
 def test_the_main_services_conditions_hold_where_only_the_default_allows() -> None:

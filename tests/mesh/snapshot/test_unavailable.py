@@ -2,7 +2,7 @@
 
 import pytest
 
-from mesh.policies.calls import may_deny
+from mesh.policies.summaries import may_deny
 from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Entry, Intentions
 from mesh.snapshot.draft import Registration, Unavailable

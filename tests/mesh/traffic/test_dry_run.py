@@ -161,3 +161,10 @@ def test_an_intention_is_unused_only_if_its_destination_was_observed() -> None:
     pairs = [call("web"), call("shop", source_peer="east")]
     assert [item.source_name for item in find_unused(intentions, pairs, current, ())] == ["api", "idle", "monitor"]
     assert [item.source_name for item in find_unused(intentions, pairs, current, [ServiceRef("db")])] == ["idle"]
+
+
+def test_intentions_apply_to_plain_callers_with_the_extension_for_them() -> None:
+    pairs, denial = [call("plain.callers")], [entry("api", deny("plain.callers"))]
+    checking = {**PERMISSIVE, "EnvoyExtensions": [{"Name": "lictor/plain-callers"}]}
+    assert verdicts(pairs, rules(PERMISSIVE), write=denial) == {}
+    assert verdicts(pairs, rules(checking), write=denial) == {"plain.callers": "denied"}

@@ -14,10 +14,13 @@ from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_he
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from agent.proxies.xds_ports import DESCRIPTION, describe_ports
 from mesh.explain.facts import ProxyState
-from mesh.intentions import caller_of, decide
+from mesh.intentions import find_intention
 from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
-from mesh.policies.calls import Call, find_instance_denial
+from mesh.policies.authorization import Authorization
+from mesh.policies.calls import Call
 from mesh.policies.decision import INTENTIONS
+from mesh.policies.rules import named_ports, port_numbers, rules_of, with_policies
+from mesh.policies.selection import Policies, select, workload_of
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
@@ -158,19 +161,28 @@ async def authorize(request: ApiRequest) -> ApiResponse:
         usage.name("Intention.Match", "", request.token)
     reply = await request.cached_call("Intention.Match", args, always=True)
     intentions = reply.matches[0] if reply.matches else ()
-    default_allow = request.agent.access.allows_connections
-    caller = caller_of(identity, reply.has_namespaces, default_allow)
-    allowed, intention = decide(intentions, caller, ServiceRef(body.target, namespace), default_allow)
+    caller, target = ServiceRef(identity.service, stored(identity.namespace)), ServiceRef(body.target, namespace)
+    intention = find_intention(intentions, caller, target, has_namespaces=reply.has_namespaces)
+    rules, default_allow = rules_of([intention] if intention else ()), request.agent.access.allows_connections
+    authorization = Authorization(body.target, "", rules, default_allow, has_namespaces=reply.has_namespaces)
+    allowed = not Call(caller).decide(authorization).refusal
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     if reply.policies:
-        call = Call(ServiceRef(identity.service, stored(identity.namespace)))
-        instances = _local_instances(request, ServiceRef(body.target, namespace))
-        denials = (find_instance_denial(reply.policies, item, call, intention, default_allow) for item in instances)
-        denial = next(filter(None, denials), "")
+        denial = _find_refusal(Call(caller), authorization, reply.policies, _local_instances(request, target))
         if denial not in ("", INTENTIONS) or allowed == bool(denial):
             allowed, reason = not denial, f"Decided by workload policies: {denial or 'allowed'}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
+
+
+def _find_refusal(call: Call, base: Authorization, entries: Policies, instances: list[NodeService]) -> str:
+    """Return the first reason for which a connection to some port of the instances is refused, or ""."""
+    for instance in instances:
+        authorization = with_policies(base, select(entries, workload_of(instance)), named_ports(instance))
+        for port in port_numbers(instance):
+            if refusal := call.decide(msgspec.structs.replace(authorization, port=port)).refusal:
+                return refusal
+    return ""
 
 
 def _local_instances(request: ApiRequest, service: ServiceRef) -> list[NodeService]:

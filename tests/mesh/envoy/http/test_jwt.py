@@ -13,7 +13,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.clusters import cluster_message
 from mesh.envoy.http.jwt import key_clusters
 from mesh.envoy.messages import unpack
-from mesh.envoy.rbac import rbac_rules
+from mesh.envoy.policies.access import access_rules
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET, Resources
 from mesh.envoy.tls import client_socket
 from mesh.envoy.translate import translate_snapshot
@@ -124,6 +124,6 @@ def test_one_token_needs_the_claims_of_an_intention_and_of_its_permission(defaul
         return rbac_model.is_allowed(rules, rbac_model.Attributes("", {}, payloads))
 
     rule = Rule("*", permissions=(Permission("allow", jwt=require("admin")), Permission("deny")), jwt=require("staff"))
-    rules = rbac_rules(Authorization("web", "own.consul", (rule,), default, plain=True), http=True)
+    rules = access_rules(Authorization("web", "own.consul", (rule,), default, plain=True), http=True)
     assert passes(corp=["staff", "admin"], partner=["staff"])
     assert not passes(corp=["staff"], partner=["admin"])

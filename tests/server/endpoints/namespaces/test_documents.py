@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from gossip.core import Member, Status
-from mesh.intentions import decide
+from mesh.intentions import find_intention
+from mesh.policies.summaries import summarize
 from model.parsers.config_entry_input import parse_entry
 from model.structs.catalog import ServiceRef
 from model.structs.namespace import Namespace
@@ -56,10 +57,10 @@ def create(server: AclServer, token: str = ROOT) -> Any:
 def verdict(server: AclServer, namespace: str = "prod") -> str:
     """The actions for calls from `shop` to `web`: one for connections, or one for each permission."""
     ordered, _ = intentions_to(server.store, WEB, None)
-    allowed, by = decide(ordered, ServiceRef("shop", namespace), WEB, server.acl.settings.allows_connections)
+    by = find_intention(ordered, ServiceRef("shop", namespace), WEB)
     if by is not None and by.permissions:
         return " ".join(permission.action for permission in by.permissions)
-    return "allow" if allowed else "deny"
+    return "allow" if summarize(by, server.acl.settings.allows_connections) else "deny"
 
 
 @pytest.mark.parametrize(

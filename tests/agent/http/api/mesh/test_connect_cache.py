@@ -68,3 +68,13 @@ def test_roots_and_leaf_certificates_are_cached(agent: Agent, path: str) -> None
     first, answer = ask(agent, "GET", path)
     assert first in ("MISS", "HIT")
     assert ask(agent, "GET", path) == ("HIT", answer)
+
+
+def test_an_intention_that_requires_a_token_authorizes_no_connection(agent: Agent) -> None:
+    agent.json(
+        "PUT", "/v1/config", {"Kind": "jwt-provider", "Name": "id", "JSONWebKeySet": {"Local": {"Filename": "/k"}}}
+    )
+    fields = {"JWT": {"Providers": [{"Name": "id"}]}, "Sources": [{"Name": "web", "Action": "allow"}]}
+    agent.json("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "mail", **fields})
+    question = {"Target": "mail", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/web"}
+    assert not ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]["Authorized"]
