@@ -1,8 +1,15 @@
-"""Traffic statistics in Prometheus' text format. The names and labels are part of the API."""
+"""Traffic statistics in Prometheus' text format. The names and labels are part of the API.
+
+prometheus-client writes the headers, and the labels of each series once. Its thirty lines share those, because writing
+each line with the library takes seven times as long.
+"""
 
 import bisect
 import itertools
 from collections.abc import Iterator
+from typing import NamedTuple
+
+from prometheus_client import Metric, generate_latest
 
 from mesh.traffic import counts as at
 from mesh.traffic.latency import BOUNDS, MIDDLES
@@ -26,10 +33,27 @@ _BUCKETS = [
 """The positions and bounds of the buckets that are shown: three for each power of ten."""
 
 
-def format_labels(**labels: str) -> str:
-    """Return labels without their braces."""
-    escaped = (value.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n") for value in labels.values())
-    return ",".join(f'{name}="{value}"' for name, value in zip(labels, escaped, strict=True) if value)
+class _Family(NamedTuple):
+    """A collector of one metric."""
+
+    metric: Metric
+
+    def collect(self) -> Iterator[Metric]:
+        yield self.metric
+
+
+def _format_header(name: str, kind: str, text: str) -> str:
+    return generate_latest(_Family(Metric(name.removesuffix("_total"), text, kind))).decode()
+
+
+def _format_labels(**labels: str) -> str:
+    """Return the labels that are not empty, without their braces."""
+    metric = Metric("series", "", "gauge")
+    metric.add_sample(
+        "series", {name: item.encode(errors="replace").decode() for name, item in labels.items() if item}, 0
+    )
+    text = generate_latest(_Family(metric)).decode()
+    return text[text.index("{") + 1 : text.rindex("}")]
 
 
 class Exposition:
@@ -38,7 +62,7 @@ class Exposition:
     def __init__(self, server: str) -> None:
         self._server = server
         self._lines: dict[str, list[str]] = {
-            name: [f"# HELP {name} {text}\n# TYPE {name} {kind}\n"]
+            name: [_format_header(name, kind, text)]
             for name, kind, text in (
                 *((name, "counter", text) for name, (_, text) in COUNTERS.items()),
                 (LATENCY, "histogram", "Time until the first byte of the response."),
@@ -58,7 +82,7 @@ class Exposition:
             )
         }
         reporter = "destination" if detail.is_inbound else "source"
-        labels = format_labels(
+        labels = _format_labels(
             server=self._server,
             reporter=reporter,
             **ends,
@@ -75,12 +99,12 @@ class Exposition:
 
     def add_missing(self, service: str, namespace: str, missing: int) -> None:
         """Add the number of a service's missing proxies."""
-        labels = format_labels(server=self._server, service=service, namespace=spelled(namespace))
+        labels = _format_labels(server=self._server, service=service, namespace=spelled(namespace))
         self._lines[MISSING].append(f"{MISSING}{{{labels}}} {missing}\n")
 
     def encode(self) -> bytes:
         """Return the text."""
-        return "".join(itertools.chain.from_iterable(self._lines.values())).encode(errors="replace")
+        return "".join(itertools.chain.from_iterable(self._lines.values())).encode()
 
 
 def _histogram(labels: str, buckets: list[int]) -> Iterator[str]:

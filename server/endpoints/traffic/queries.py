@@ -3,15 +3,16 @@
 A pair is shown only to tokens that may read both of its services. The totals of a service include all its callers.
 """
 
+import asyncio
 import contextlib
 import functools
+import importlib
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 from mesh.intentions import PLAIN_CALLERS
 from mesh.services.sleep import is_stand_in
 from mesh.traffic.counts import Counts, total
-from mesh.traffic.prometheus import Exposition
 from mesh.traffic.reports import SLOT, Detail, Party, ProxyName
 from mesh.traffic.store import DAY, PRESENCE
 from mesh.traffic.summaries import Steps, figures, find_start
@@ -200,6 +201,8 @@ class _Query:
 
     def metrics(self) -> Iterator[None]:
         """Compute the totals for Prometheus."""
+        from mesh.traffic.prometheus import Exposition  # Only a server that is scraped loads the library.
+
         exposition = Exposition(self._context.node_name)
         for pair, timelines in list(self._store.series.items()):
             counted = [(detail, item) for detail, item in timelines.items() if detail != PRESENCE and item.last]
@@ -238,6 +241,8 @@ def _endpoint(method: str, compute: Callable[[_Query], Iterator[None]]) -> Calla
             with contextlib.suppress(OSError):
                 reply: TrafficReply = await context.forward(method, args, donor)
                 return reply
+        if compute is _Query.metrics:  # Importing its library would hold the event loop.
+            await asyncio.to_thread(importlib.import_module, "mesh.traffic.prometheus")
         await query.keeper.sync_namespaces()
         async with query.keeper.lock:
             await run_in_slices(compute(query))
