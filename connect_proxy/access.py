@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from mesh.naming import ServiceIdentity
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import SOURCE_IP
 from model.namespaces import qualified, stored
 from model.structs.catalog import ServiceRef
@@ -26,10 +26,10 @@ class CallerIdentity(NamedTuple):
         return f"{name} (peer {self.peer})" if self.peer else name
 
     @property
-    def call(self) -> Call:
+    def call(self) -> CallFacts:
         """What policies may know about its connection."""
         source = ServiceRef(self.identity.service, stored(self.identity.namespace))
-        return Call(source, self.account, self.peer, self.identity.trust_domain, {SOURCE_IP: self.address})
+        return CallFacts(source, self.account, self.peer, self.identity.trust_domain, {SOURCE_IP: self.address})
 
 
 @functools.lru_cache(1024)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side, find_intention, for_destination, for_source
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.index import PolicyIndex
 from mesh.policies.summaries import summarize
 from model.namespaces import ANY_NAMESPACE
@@ -59,7 +59,7 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
         instances = mesh.instances.get(destination) or [
             NodeService(service=destination.name, namespace=destination.namespace)
         ]
-        calls = [Call(source, account) for account in mesh.accounts.get(source) or ("",)]
+        calls = [CallFacts(source, account) for account in mesh.accounts.get(source) or ("",)]
         outcomes = {
             mesh.policies.decide(call, item, intention, mesh.default_allow).is_allowed
             for call in calls

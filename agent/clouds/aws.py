@@ -11,7 +11,7 @@ from agent.clouds.api_requests import check_endpoint, send_request
 from agent.clouds.aws_account import FORM, fetch_instance_metadata, find_credentials, find_region, validate_credentials
 from agent.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
-from model.aws.signature import Credentials, Scope, sign_request
+from model.aws.signature import Credentials, CredentialScope, sign_request
 
 ADDRESSES = {
     "private_v4": "privateIpAddress",
@@ -31,7 +31,7 @@ class _AwsClient:
             raise CloudError(f"invalid AWS region {region!r}")
         domain = region_domain(region)
         self._url = check_endpoint("AWS", settings.get("endpoint") or f"{service}.{region}.{domain}") + "/"
-        self._scope = Scope(service, region)
+        self._scope = CredentialScope(service, region)
         self._credentials: Credentials = (
             validate_credentials(
                 settings["access_key_id"], settings.get("secret_access_key"), settings.get("session_token")

@@ -15,7 +15,7 @@ from agent.clouds.api_requests import is_local_url, send_request
 from agent.clouds.errors import CloudError
 from eventloop.open_files import limit_restorer
 from model.aws.regions import is_region
-from model.aws.signature import Credentials, Scope, sign_request
+from model.aws.signature import Credentials, CredentialScope, sign_request
 from model.go.errors import go_text
 
 FORM = "application/x-www-form-urlencoded"
@@ -140,7 +140,7 @@ def assume_role(caller: Credentials, settings: Mapping[str, str], url: str, regi
         **({"ExternalId": settings["external_id"]} if settings.get("external_id") else {}),
     }
     body, timestamp = urlencode(fields).encode(), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    scope = Scope("sts", sts_region(url, region))
+    scope = CredentialScope("sts", sts_region(url, region))
     headers = sign_request(caller, scope, "POST", url, {"Content-Type": FORM}, body, timestamp)
     return _parse_sts_response(send_request(url, headers, body))
 

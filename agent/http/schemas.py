@@ -28,12 +28,12 @@ _PLAIN: dict[Any, Schema] = {
     Any: {},
 }
 _PLAIN_NAMES = {
-    "Condition": "SnapshotCondition",
+    "AttributeMatch": "SnapshotCondition",
     "ServiceName": "SnapshotServiceName",
     "HashPolicy": "SnapshotHashPolicy",
     "Upstream": "SnapshotUpstream",
 }
-"""Alternative names for the snapshot structs whose names clash with structs of Consul's API."""
+"""The published names of some snapshot structs; most would otherwise clash with structs of Consul's API."""
 _OWN_NAMESPACE = "Its namespace, once namespaces are enabled. In a request, it takes precedence over `ns`."
 _OTHER_NAMESPACE = "The namespace that it refers to; by default, that of the entry or proxy that it is part of."
 

@@ -20,7 +20,7 @@ from agent.clouds.errors import CloudError
 from agent.snapshot_agent.buckets import MAX_PAGES, parse_xml, read_parts, send_to_store
 from http_client.response import Head
 from model.aws.regions import is_region, region_domain
-from model.aws.signature import Credentials, Scope, sign_request
+from model.aws.signature import Credentials, CredentialScope, sign_request
 
 MAX_SINGLE_UPLOAD = 5_000_000_000
 """S3's size limit for one request. Multipart uploads need more permissions, so only larger files use them."""
@@ -132,7 +132,7 @@ class S3Bucket:
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         signed = sign_request(
             self._find_credentials(),
-            Scope("s3", self._region),
+            CredentialScope("s3", self._region),
             method,
             url,
             headers,

@@ -17,7 +17,7 @@ from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.workloads import RunningGateway, Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.chains import L7_PROTOCOLS
-from mesh.documents.names import INGRESS_NAMESPACES, Callers, Names, Place, Port, Selection, catalog_service
+from mesh.documents.names import INGRESS_NAMESPACES, Callers, Names, Place, Port, SelectedWorkloads, catalog_service
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.selectors import LabelSelector
@@ -210,7 +210,7 @@ class ClusterNames(Names):
 
     def selection(
         self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
-    ) -> Selection:
+    ) -> SelectedWorkloads:
         """Return the services and gateways whose Pods have `labels`, in a namespace or `everywhere`."""
         services = {
             service
@@ -228,7 +228,7 @@ class ClusterNames(Names):
             for gateway in self._workloads.gateways
             if not expressions and is_inside(gateway) and labels.items() <= set(gateway.labels)
         ]
-        return Selection(sorted(services), sorted(gateways))
+        return SelectedWorkloads(sorted(services), sorted(gateways))
 
     def _list_namespaces(self, namespace: str, everywhere: bool) -> set[str]:
         """Return a namespace, or all that are in the mesh: a mirrored one without Pods there may have no mirror."""
@@ -236,13 +236,15 @@ class ClusterNames(Names):
             return {namespace}
         return {*(item for item in self._selectable if not self.namespace(item)), *self._workloads.by_namespace}
 
-    def targeted(self, namespace: str, name: str) -> Selection:
+    def targeted(self, namespace: str, name: str) -> SelectedWorkloads:
         """Return the namespace's own services that the Pods behind a Kubernetes Service belong to."""
         service = self._services.get((namespace, name))
         workloads = self._workloads.by_namespace.get(namespace, ())
         if service is not None and service.spec.selector and all(item.service != name for item in workloads):
-            return Selection(sorted({*self.selected(namespace, service.spec.selector), *self._own(namespace, name)}))
-        return Selection(self._own(namespace, name))
+            return SelectedWorkloads(
+                sorted({*self.selected(namespace, service.spec.selector), *self._own(namespace, name)})
+            )
+        return SelectedWorkloads(self._own(namespace, name))
 
     def _own(self, namespace: str, name: str) -> list[str]:
         """Return the service of a Kubernetes Service, unless it belongs to another namespace."""

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from mesh.documents.document import Document
 from mesh.documents.linkerd.server_routes import Match
-from mesh.documents.policies.scope import Scope
+from mesh.documents.policies.scope import PolicyTargets
 from mesh.documents.selectors import LabelSelector
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayPolicy
 from model.structs.intentions import IntentionJWTRequirement
@@ -67,7 +67,7 @@ class LinkerdServer:
     """
 
     document: Document
-    scope: Scope
+    scope: PolicyTargets
     labels: Mapping[str, str] = field(default_factory=dict)
     expressions: Sequence[LabelRequirement] = ()
     port: str = ""

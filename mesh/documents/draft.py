@@ -13,7 +13,7 @@ from mesh.documents.access import WILDCARD, AccessRule, Baseline
 from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.policies import scope as policies
-from mesh.documents.routing import Backend, Route, Scope, compose_entries, compose_router, fixed_response, sort_key
+from mesh.documents.routing import Backend, Route, RoutedPort, compose_entries, compose_router, fixed_response, sort_key
 from mesh.documents.tokens import Issuer, Token
 from mesh.entries.plan import key_of
 from mesh.entries.workload_policies import normalize_policy
@@ -67,7 +67,7 @@ class PortRoutes(NamedTuple):
     port: names.Port | None
     is_fallback: bool = False
 
-    def applies_to(self, scope: Scope) -> bool:
+    def applies_to(self, scope: RoutedPort) -> bool:
         """Return whether they are for the calls of a scope."""
         return not scope.port if self.port is None else scope == (self.port.name, self.port.dialed)
 
@@ -92,7 +92,7 @@ class Authentication(NamedTuple):
 
     issuers: tuple[Issuer, ...]
     namespace: str
-    scope: policies.Scope
+    scope: policies.PolicyTargets
 
 
 @dataclass(frozen=True)
@@ -239,15 +239,15 @@ class Draft:
         self._routes.setdefault(service, []).extend(PortRoutes(route, document, port, is_fallback) for route in routes)
 
     def add_sole_routes(
-        self, document: Document, service: str, scopes: Mapping[Scope, Sequence[Route]], may_split: bool = True
+        self, document: Document, service: str, scopes: Mapping[RoutedPort, Sequence[Route]], may_split: bool = True
     ) -> None:
         """Add all routes of a service, in their order. Raises DocumentRefused if another document has done so.
 
         Unless it `may_split`, the service gets no splitter of its own, which would apply at all ports and at gateways.
         """
         self._require_unrouted(document, [service])
-        if list(scopes) == [Scope()] and may_split:
-            entries = compose_entries(service, scopes[Scope()], self.protocol(service))
+        if list(scopes) == [RoutedPort()] and may_split:
+            entries = compose_entries(service, scopes[RoutedPort()], self.protocol(service))
         else:
             entries = compose_router(service, scopes, {item.port: self.protocol(service, item.port) for item in scopes})
         self.add(document, *entries)
@@ -291,8 +291,8 @@ class Draft:
         if all(item.port is None for item in service_routes):
             return compose_entries(service, _sort_routes(service_routes), self.protocol(service))
         ports = [item.port for item in service_routes if item.port is not None]
-        scopes = {Scope(), *(Scope(port.name, port.dialed) for port in ports)}
-        scopes |= {Scope("", alias) for port in ports for alias in port.aliases}
+        scopes = {RoutedPort(), *(RoutedPort(port.name, port.dialed) for port in ports)}
+        scopes |= {RoutedPort("", alias) for port in ports for alias in port.aliases}
         routes = {scope: _sort_routes([item for item in service_routes if item.applies_to(scope)]) for scope in scopes}
         unrouted = [Route((), (Backend(service),))]  # Otherwise an alias gets the default port's routes.
         by_scope = {scope: routes[scope] or (unrouted if scope.dialed else []) for scope in sorted(scopes)}
@@ -428,7 +428,7 @@ class Draft:
     def add_policy(
         self,
         document: Document,
-        scope: policies.Scope,
+        scope: policies.PolicyTargets,
         content: WorkloadPolicyConfigEntry,
         is_spare: bool = False,
         related: Sequence[Document] = (),

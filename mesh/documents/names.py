@@ -50,7 +50,7 @@ class Part(NamedTuple):
     labels: Mapping[str, str]
 
 
-class Selection(NamedTuple):
+class SelectedWorkloads(NamedTuple):
     """The services and gateways of which something selects at least some Pods."""
 
     services: Sequence[str]
@@ -226,17 +226,17 @@ class Names:
 
     def selection(
         self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
-    ) -> Selection | None:
+    ) -> SelectedWorkloads | None:
         """Return the services and gateways with Pods that have `labels`, in a namespace or `everywhere`.
 
         Returns None when that is unknown.
         """
         services = self.selected(namespace, labels) if labels and not expressions else None
-        return None if services is None else Selection(services)
+        return None if services is None else SelectedWorkloads(services)
 
-    def targeted(self, namespace: str, name: str) -> Selection:
+    def targeted(self, namespace: str, name: str) -> SelectedWorkloads:
         """Return the services that the Pods behind a Kubernetes Service belong to."""
-        return Selection([self.service(namespace, name)])
+        return SelectedWorkloads([self.service(namespace, name)])
 
     def served_ports(
         self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement], port: str

@@ -11,7 +11,17 @@ from typing import Any
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS, declared_protocol, find_protocol_defaults, protocol_of
-from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
+from mesh.documents.names import (
+    ACCOUNT_PATTERN,
+    NOT_FOUND,
+    Callers,
+    Names,
+    Part,
+    Place,
+    Port,
+    SelectedWorkloads,
+    Unresolved,
+)
 from mesh.lookup import Lookup
 from mesh.naming import split_label
 from model.kinds import EntryKind
@@ -25,8 +35,8 @@ _RESULT_TYPES: dict[str, Any] = {
     "port": Port,
     "is_applied": bool,
     "is_root": bool,
-    "selection": Selection,
-    "targeted": Selection,
+    "selection": SelectedWorkloads,
+    "targeted": SelectedWorkloads,
     "callers": Callers,
     "port_numbers": list[int],
     "default_port_aliases": list[str],
@@ -151,14 +161,14 @@ class _QueriedNames(Names):
 
     def selection(
         self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
-    ) -> Selection | None:
+    ) -> SelectedWorkloads | None:
         earlier = super().selection(namespace, labels, everywhere, expressions)
-        selection: Selection | None = self._query("selection", namespace, labels, everywhere, expressions)
+        selection: SelectedWorkloads | None = self._query("selection", namespace, labels, everywhere, expressions)
         return selection or earlier
 
-    def targeted(self, namespace: str, name: str) -> Selection:
+    def targeted(self, namespace: str, name: str) -> SelectedWorkloads:
         earlier = super().targeted(namespace, name)
-        selection: Selection | None = self._query("targeted", namespace, name)
+        selection: SelectedWorkloads | None = self._query("targeted", namespace, name)
         return selection or earlier
 
     def callers(self, patterns: Sequence[str]) -> Callers | None:
@@ -199,7 +209,7 @@ class RecordingNames(_QueriedNames):
             self.results[key] = {"Code": error.code, "Text": str(error)}
             raise
         self.results[key] = (
-            result._asdict() if isinstance(result, Part | Place | Port | Selection | Callers) else result
+            result._asdict() if isinstance(result, Part | Place | Port | SelectedWorkloads | Callers) else result
         )
         return result
 

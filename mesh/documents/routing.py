@@ -49,7 +49,7 @@ class Backend(NamedTuple):
     as_http: bool = False
 
 
-class Scope(NamedTuple):
+class RoutedPort(NamedTuple):
     """The calls that a set of routes applies to: those to a named port, those to a dialed number, or all others."""
 
     port: str = ""
@@ -114,11 +114,11 @@ def compose_entries(service: str, routes: Sequence[Route], protocol: str = "http
             # Safe here: no other route needs the service without its splitter, and no backend names a port, to which a
             # splitter would send all ports.
             yield compose_splitter(service, routes.pop().backends)
-    yield from compose_router(service, {Scope(): routes}, {"": protocol})
+    yield from compose_router(service, {RoutedPort(): routes}, {"": protocol})
 
 
 def compose_router(
-    service: str, scopes: Mapping[Scope, Sequence[Route]], protocols: Mapping[str, str]
+    service: str, scopes: Mapping[RoutedPort, Sequence[Route]], protocols: Mapping[str, str]
 ) -> Iterator[Any]:
     """Yield a service's router for the routes of each scope, and their splitters; `protocols` are by port."""
     service_routes: list[ServiceRoute] = []
@@ -145,8 +145,10 @@ def compose_router(
         yield ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service, routes=service_routes)
 
 
-def _within(scope: Scope, callers: CallerSelector | None, match: ServiceRouteMatch | None) -> ServiceRouteMatch | None:
-    if scope == Scope() and callers is None:
+def _within(
+    scope: RoutedPort, callers: CallerSelector | None, match: ServiceRouteMatch | None
+) -> ServiceRouteMatch | None:
+    if scope == RoutedPort() and callers is None:
         return match
     http = match.http if match is not None else None
     return ServiceRouteMatch(callers=callers, dialed_port=scope.dialed, http=http, port=scope.port)

@@ -11,9 +11,9 @@ from mesh.computed_headers import Computed, Port, compose_header
 from mesh.documents.access import WILDCARD, AccessRule, compose_permission
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.names import Selection
+from mesh.documents.names import SelectedWorkloads
 from mesh.documents.policies.callers import extend_rule
-from mesh.documents.policies.scope import Scope, select_services, spell_services
+from mesh.documents.policies.scope import PolicyTargets, select_services, spell_services
 from mesh.documents.routing import Backend, Route, compose_entries
 from mesh.entries.permissions import check_permissions
 from mesh.policies import conditions as keys
@@ -161,18 +161,18 @@ def _translate_traffic_target(document: Document, draft: Draft) -> None:
         draft.add_policy(document, scope, WorkloadPolicyConfigEntry(PolicyAuthorization("allow")))
 
 
-def _select_account(document: Document, destination: Fields) -> Scope:
+def _select_account(document: Document, destination: Fields) -> PolicyTargets:
     """Return the scope of the Pods with an account. Raises DocumentRefused."""
     names, (namespace, name) = document.names, _read_account(document, destination)
     if not document.is_applied:
         return select_services(document, [names.account(namespace, name)])
     if namespace != document.reference.namespace and not names.owns(document.reference.namespace, WILDCARD):
         raise destination.refuse("namespace", "must be the TrafficTarget's own")
-    services = (names.selection(namespace, {ACCOUNT: name}, False) or Selection(())).services
+    services = (names.selection(namespace, {ACCOUNT: name}, False) or SelectedWorkloads(())).services
     service = names.account(namespace, name)  # It may run on hosts.
     hosts = spell_services(dict.fromkeys((*services, service)))
     selector = WorkloadSelector(hosts=hosts, kubernetes_namespace=namespace, labels={ACCOUNT: name})
-    return Scope([(names.namespace(namespace), selector)], services)
+    return PolicyTargets([(names.namespace(namespace), selector)], services)
 
 
 def _compose_rules(document: Document, draft: Draft, target: _Target) -> Iterator[PolicyRule]:

@@ -32,7 +32,7 @@ class Access(NamedTuple):
     cluster: Cluster
     authorization: Authorization
     is_http: bool
-    known: calls.Call
+    known: calls.CallFacts
     intention: Intention | None = None
 
     def evaluate(self, atom: Atom) -> Formula:

@@ -12,7 +12,7 @@ from mesh.explain.findings import Findings
 from mesh.naming import split_label
 from mesh.policies.selection import select, workload_of
 from mesh.snapshot.egress.hosts import Hosts, home_of, index_hosts, is_binding
-from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.egress.scope import EgressFilter
 from model.kinds import CONNECT_PROXY, EntryKind
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
 from model.structs.config_entries import ExternalHost, MeshConfigEntry
@@ -114,7 +114,7 @@ def _list_proxies(call: Call, cluster: Cluster) -> Iterator[NodeService]:
             yield msgspec.structs.replace(service, namespace=source.namespace)
 
 
-def _read_scopes(cluster: Cluster) -> Callable[[NodeService], Scope]:
+def _read_scopes(cluster: Cluster) -> Callable[[NodeService], EgressFilter]:
     entry, policies = cluster.entry(EntryKind.MESH, "mesh"), _list_entries(cluster, EntryKind.WORKLOAD_POLICY)
     mesh = entry if isinstance(entry, MeshConfigEntry) else MeshConfigEntry()
-    return lambda proxy: Scope(proxy, select(policies, workload_of(proxy)), mesh)
+    return lambda proxy: EgressFilter(proxy, select(policies, workload_of(proxy)), mesh)

@@ -43,7 +43,7 @@ def check_access(
         if isinstance(intentions, Unknown)
         else _find_intention(call, deciding, intentions, entries, cluster)
     )
-    caller = _find_caller(call, cluster) if entries else calls.Call(call.source, peer=call.source_peer)
+    caller = _find_caller(call, cluster) if entries else calls.CallFacts(call.source, peer=call.source_peer)
     chain, cases = cluster.chain(service, CallPath(port=port)), {}
     for instance in instances or [NodeService(service=service.name, namespace=service.namespace)]:
         selected, proxy = (
@@ -81,7 +81,7 @@ def check_gateway(call: Call, port: int, is_http: bool, cluster: Cluster, findin
     workload = Workload(call.source.name, call.source.namespace, (gateway and gateway.meta) or {}, True)
     rules = with_policies(Authorization(workload.name, "", port=port), select(entries, workload), {})
     access, result = (
-        Access(call, cluster, rules, is_http, _describe_call(call, calls.Call(), rules, cluster)),
+        Access(call, cluster, rules, is_http, _describe_call(call, calls.CallFacts(), rules, cluster)),
         Findings(),
     )
     _report_policies(access, call.source, result, has_intentions=False)
@@ -100,16 +100,16 @@ def _find_intention(
     return intention, cluster.default_allow((call.source, service) if is_undecided else None)
 
 
-def _find_caller(call: Call, cluster: Cluster) -> calls.Call:
+def _find_caller(call: Call, cluster: Cluster) -> calls.CallFacts:
     if call.source_peer or call.source.name == PLAIN_CALLERS:
-        return calls.Call(call.source, "", call.source_peer)
+        return calls.CallFacts(call.source, "", call.source_peer)
     rows = cluster.instances(InstanceQuery(call.source))
     instances = [row.service for row in rows if row.service is not None] if not isinstance(rows, Unknown) else []
     accounts = {calls.call_from(call.source, instance).account for instance in instances}
-    return calls.Call(call.source, accounts.pop() if len(accounts) == 1 else None)
+    return calls.CallFacts(call.source, accounts.pop() if len(accounts) == 1 else None)
 
 
-def _describe_call(call: Call, caller: calls.Call, rules: Authorization, cluster: Cluster) -> calls.Call:
+def _describe_call(call: Call, caller: calls.CallFacts, rules: Authorization, cluster: Cluster) -> calls.CallFacts:
     if (request := call.request) is None:
         return caller
     attributes = {METHOD: request.method, PATH: normalize_path(request.path.partition("?")[0])}

@@ -16,7 +16,7 @@ from mesh.intentions import (
 )
 from mesh.lookup import Lookup
 from mesh.policies.authorization import Authorization, Policy, PolicyMatch
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.formulas import Formula
 from mesh.policies.rules import rules_of
 from mesh.policies.selection import Policies, may_select
@@ -52,7 +52,7 @@ def check_audited(entry: Entry, lookup: Lookup, policies: Policies, default_allo
     def effect(intention: Intention | None, default: bool) -> list[Formula]:
         rules = rules_of([intention]) if intention else ()
         cases = (Authorization("", "", rules, default, policies=item) for item in restrictions)
-        call = Call(source_side(intention), peer=intention.source_peer) if intention else Call()
+        call = CallFacts(source_side(intention), peer=intention.source_peer) if intention else CallFacts()
         return [call.decide(case, is_http).is_denied for case in cases for is_http in (False, True)]
 
     callers = [key for index in (before, *shared) for key in index]

@@ -24,7 +24,7 @@ from model.structs.catalog import NodeService, ServiceRef
 _ALL_REQUESTS = (RequestMatch(), RequestMatch(path_prefix="/"))
 
 
-class Call(NamedTuple):
+class CallFacts(NamedTuple):
     """What is known about a call; None means unknown.
 
     `account` is `NAMESPACE/NAME`, or "" if the certificate has none. `peer_domain` is the trust domain of the source's
@@ -102,10 +102,10 @@ class Call(NamedTuple):
         return is_match(*self.account.split("/", 1))
 
 
-def call_from(source: ServiceRef, instance: NodeService) -> Call:
+def call_from(source: ServiceRef, instance: NodeService) -> CallFacts:
     """Return a call from an instance or its proxy. That of a Pod has the Pod's account."""
     namespace, account = ((instance.meta or {}).get(key) for key in (KUBERNETES_NAMESPACE, ACCOUNT))
-    return Call(source, f"{namespace}/{account}" if namespace and account else "")
+    return CallFacts(source, f"{namespace}/{account}" if namespace and account else "")
 
 
 def _matches_text(attribute: str, value: str, actual: str) -> bool | None:

@@ -12,7 +12,7 @@ import msgspec
 
 from mesh.intentions import IntentionLike
 from mesh.policies.authorization import Policy
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import PORT
 from mesh.policies.decision import Evaluator, is_identity
 from mesh.policies.formulas import Term, find_necessary
@@ -58,7 +58,7 @@ def invited_namespaces(entry: Entry) -> set[str]:
     return keys
 
 
-def caller_keys(call: Call) -> set[str]:
+def caller_keys(call: CallFacts) -> set[str]:
     """Return the keys of a caller's namespaces; see `invited_namespaces`."""
     assert call.source is not None
     namespaces = spelled(call.source.namespace), (call.account or "").partition("/")[0]
@@ -151,7 +151,7 @@ class PolicyIndex:
         self._verdicts: dict[object, Verdict] = {}
 
     def decide(
-        self, call: Call, instance: NodeService, intention: IntentionLike | None, default_allow: bool
+        self, call: CallFacts, instance: NodeService, intention: IntentionLike | None, default_allow: bool
     ) -> Verdict:
         """Decide about a caller's calls to any port of an instance, given the intention that matches, if any."""
         if (workload := workload_of(instance)) is None:
@@ -215,13 +215,13 @@ class PolicyIndex:
             self._policies[key] = compile_policies([entry], names)
         return self._policies[key]
 
-    def _simplify(self, call: Call, entry: Entry, port: int, names: dict[str, int]) -> tuple[Policy, ...]:
+    def _simplify(self, call: CallFacts, entry: Entry, port: int, names: dict[str, int]) -> tuple[Policy, ...]:
         key = call[:3], id(entry), port, _numbers_of(entry, names)
         if key not in self._results:
             self._results[key] = tuple(simplify_policies(self._compile(entry, names), call, port))
         return self._results[key]
 
-    def _simplify_common(self, call: Call, group: _Group, port: int) -> tuple[Policy, ...]:
+    def _simplify_common(self, call: CallFacts, group: _Group, port: int) -> tuple[Policy, ...]:
         """Few simplified policies differ, so the result has a constant size. It lacks the fallbacks."""
         key = call[:3], id(group), port
         if key not in self._results:

@@ -16,7 +16,7 @@ from mesh.computed_headers import parse_pattern
 from mesh.intentions import WILDCARD, covers, source_side
 from mesh.policies import conditions as keys
 from mesh.policies.authorization import Authorization, JwtProvider, Rule
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.decision import Atom, HasValue, IsApproved, IsFrom, IsRequest, decide
 from mesh.policies.formulas import UNKNOWN, Formula, Junction, Not, Term, all_of, any_of, negate, push_negations
 from mesh.requests import JwtRequirement
@@ -97,12 +97,12 @@ class _Rules:
         if caller.peer and caller.peer not in self._peers:
             return False
         source = ServiceRef(caller.name, stored(caller.namespace))
-        call = Call(source, peer=caller.peer, peer_domain=self._peers.get(caller.peer))
+        call = CallFacts(source, peer=caller.peer, peer_domain=self._peers.get(caller.peer))
         if is_known and (caller.peer or caller.name != WILDCARD):
             return self._compose(rule, call, call)
         traits = rule and (rule.action, rule.permissions, rule.jwt, rule.source_name == WILDCARD, rule.destination_name)
         if (key := (traits, rule and covers(source_side(rule), source))) not in self._formulas:
-            self._formulas[key] = self._compose(rule, call, Call())
+            self._formulas[key] = self._compose(rule, call, CallFacts())
         return self._formulas[key]
 
     def _find_rule(self, caller: _Caller) -> Rule | None:
@@ -116,7 +116,7 @@ class _Rules:
         positions = [self._positions[side] for side in sides if side in self._positions]
         return authorization.rules[min(positions)] if positions else None
 
-    def _compose(self, rule: Rule | None, for_intentions: Call, for_policies: Call) -> Formula:
+    def _compose(self, rule: Rule | None, for_intentions: CallFacts, for_policies: CallFacts) -> Formula:
         def evaluate(atom: Atom) -> Formula:
             match atom:
                 case IsFrom():
@@ -149,7 +149,7 @@ class _Rules:
         is_addressed = not audiences or any_of(Term((issuer, "aud", audience)) for audience in audiences)
         return all_of((Term((issuer,)), is_addressed, *(Term((issuer, claim)) for claim in claims)))
 
-    def _has_value(self, call: Call, atom: HasValue, value: str) -> Formula:
+    def _has_value(self, call: CallFacts, atom: HasValue, value: str) -> Formula:
         attribute = atom.attribute
         if attribute in keys.IDENTITY_KEYS:
             return call.evaluate(HasValue(attribute, (), (value,)))

@@ -11,7 +11,7 @@ import msgspec
 
 from mesh.intentions import WILDCARD, IntentionLike
 from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import SOURCE_IP
 from mesh.policies.decision import Atom, Evaluator, IsFrom, decide
 from mesh.policies.formulas import Formula, Term
@@ -50,7 +50,7 @@ def _know_only_caller(atom: Atom) -> Formula:
     return isinstance(atom, IsFrom) or Term(atom)
 
 
-def simplify_policies(policies: Sequence[Policy], call: Call, port: int) -> Iterator[Policy]:
+def simplify_policies(policies: Sequence[Policy], call: CallFacts, port: int) -> Iterator[Policy]:
     """Yield for each enforced policy a nameless one that matches all, some or none of a caller's calls to a port."""
     evaluator = Evaluator(msgspec.structs.replace(ANY_PROVIDER, port=port), True, call.evaluate)
     for policy in policies:

@@ -47,7 +47,7 @@ from model.structs.catalog import ServiceRef
 from model.structs.config_entries import IngressServiceConfig
 from model.structs.routing import HTTPRedirect
 
-Condition = TypeVar("Condition", requests.HeaderMatch, requests.QueryMatch)
+_Match = TypeVar("_Match", requests.HeaderMatch, requests.QueryMatch)
 Rank = tuple[int, ...]
 """A rule's priority: the matching rule with the lowest rank applies; among equals, the first."""
 _PORTS = {"http": 80, "https": 443}
@@ -251,7 +251,7 @@ def resolve_claims(match: requests.RequestMatch, providers: Iterable[str]) -> It
         yield from (msgspec.structs.replace(match, headers=headers) for headers in itertools.product(*forms))
 
 
-def _with_condition(part: Condition, config: HTTPHeaderMatch | HTTPQueryMatch) -> Condition:
+def _with_condition(part: _Match, config: HTTPHeaderMatch | HTTPQueryMatch) -> _Match:
     """Return the part with the condition that an entry names."""
     return msgspec.structs.replace(part, **{config.match: config.match == "present" or config.value})
 

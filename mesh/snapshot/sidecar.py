@@ -30,7 +30,7 @@ from mesh.snapshot.dependencies import (
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.chains import EgressChains, passthrough_chain
 from mesh.snapshot.egress.registry import list_open_addresses
-from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import add_exposed_paths, add_public_listener
 from mesh.snapshot.name_servers import list_name_servers
@@ -102,7 +102,7 @@ class _TransparentListener:
         self._draft = draft
         self._trust_domain = trust_domain
         self._upstreams = Upstreams(draft, trust_domain)
-        self._scope = Scope(draft.service, draft.policies, draft.mesh)
+        self._scope = EgressFilter(draft.service, draft.policies, draft.mesh)
         if self._scope.is_overruled:
             draft.add_problem("the outbound policy allow-any has no effect, as the mesh has MeshDestinationsOnly")
         self._defaults = next((item for item in draft.upstreams if item.destination_name == "*"), Upstream())

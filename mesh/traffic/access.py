@@ -12,7 +12,7 @@ import msgspec
 from mesh import intentions as logic
 from mesh.extensions.rules import PLAIN_CALLERS_EXTENSION
 from mesh.lookup import bind_lookup
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
 from mesh.policies.formulas import Formula, Term, any_of
 from mesh.policies.index import PolicyIndex
@@ -65,7 +65,7 @@ def group_instances(instances: Iterable[NodeService]) -> Instances:
 class Case(NamedTuple):
     """Some of a pair's calls: those with one account to one port (0 if unknown) of an instance."""
 
-    call: Call
+    call: CallFacts
     instance: NodeService
     port: int
 
@@ -78,7 +78,7 @@ def list_cases(pair: TrafficPair, instances: Instances) -> Iterator[Case]:
     stand_in = NodeService(service=destination.name, namespace=destination.namespace)
     for instance in (not pair.destination_datacenter and instances.get(destination)) or (stand_in,):
         for port in port_numbers(instance):
-            yield from (Case(Call(source, account, pair.source_peer), instance, port) for account in accounts)
+            yield from (Case(CallFacts(source, account, pair.source_peer), instance, port) for account in accounts)
 
 
 class Outcome(NamedTuple):

@@ -21,7 +21,7 @@ class Credentials(NamedTuple):
     session: str = ""
 
 
-class Scope(NamedTuple):
+class CredentialScope(NamedTuple):
     """The scope of a signature: the service's short name, and a region."""
 
     service: str
@@ -30,7 +30,7 @@ class Scope(NamedTuple):
 
 def sign_request(
     credentials: Credentials,
-    scope: Scope,
+    scope: CredentialScope,
     method: str,
     url: str,
     headers: Mapping[str, str],

@@ -6,7 +6,7 @@ from typing import TypeVar
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.names import ISTIO_ROOT
-from mesh.documents.policies.scope import Scope
+from mesh.documents.policies.scope import PolicyTargets
 from mesh.proxy_code import mark_entry
 from model.structs.catalog import EnvoyExtension
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def add_extensions(
-    document: Document, draft: Draft, scope: Scope, extensions: Sequence[EnvoyExtension], is_code: bool = False
+    document: Document, draft: Draft, scope: PolicyTargets, extensions: Sequence[EnvoyExtension], is_code: bool = False
 ) -> None:
     """Add the policy with a document's extensions. Raises DocumentRefused.
 

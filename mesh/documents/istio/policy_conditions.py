@@ -27,7 +27,7 @@ _WHEN = {*_SOURCE.values(), *keys.TOKEN_KEYS, keys.DESTINATION_IP, keys.PORT, ke
 _EMPTY = "must not be empty"
 
 
-class Condition(NamedTuple):
+class RuleCondition(NamedTuple):
     """The condition that the attribute `key` matches one of `values`, or none of them if `holds` is false.
 
     The key is "" for a `field` that cannot be evaluated, for the given `reason`.
@@ -58,9 +58,9 @@ class Rule(NamedTuple):
     """A call matches if it meets all conditions of one of the sources, of one of the operations, and of `common`."""
 
     field: str
-    sources: Sequence[Sequence[Condition]]
-    operations: Sequence[Sequence[Condition]]
-    common: Sequence[Condition]
+    sources: Sequence[Sequence[RuleCondition]]
+    operations: Sequence[Sequence[RuleCondition]]
+    common: Sequence[RuleCondition]
 
 
 def read_rule(rule: Fields, domains: Collection[str]) -> Rule:
@@ -71,7 +71,7 @@ def read_rule(rule: Fields, domains: Collection[str]) -> Rule:
     common = [condition for item in rule.objects("when") for condition in _read_when(item)]
     common += [*empty, *_read_unknown(rule)]
 
-    def check(conditions: Sequence[Condition]) -> list[Condition]:
+    def check(conditions: Sequence[RuleCondition]) -> list[RuleCondition]:
         return [_check(item, rule.document.reference.namespace, domains) for item in conditions]
 
     return Rule(rule.path, list(map(check, sources)), list(map(check, operations)), check(common))
@@ -80,7 +80,7 @@ def read_rule(rule: Fields, domains: Collection[str]) -> Rule:
 def compose_rule(document: Document, draft: Draft, rule: Rule, allows: bool) -> PolicyRule | None:
     """Return a rule as that of a workload policy; None if it matches nothing. Raises DocumentRefused."""
 
-    def compose(parts: Sequence[Sequence[Condition]]) -> list[PolicyAlternative]:
+    def compose(parts: Sequence[Sequence[RuleCondition]]) -> list[PolicyAlternative]:
         for condition in (item for conditions in parts for item in conditions if not item.key):
             condition.report(document, allows)
         return [
@@ -96,7 +96,7 @@ def compose_rule(document: Document, draft: Draft, rule: Rule, allows: bool) -> 
     return extend_rule(document, draft, rule.field, composed, allows)
 
 
-def _check(condition: Condition, namespace: str, domains: Collection[str]) -> Condition:
+def _check(condition: RuleCondition, namespace: str, domains: Collection[str]) -> RuleCondition:
     """Return a condition with its values in the form of workload policies; without a key if they are invalid."""
     values = condition.values
     if condition.key == keys.PRINCIPAL:
@@ -109,21 +109,23 @@ def _check(condition: Condition, namespace: str, domains: Collection[str]) -> Co
     for value in values if condition.key == keys.PRINCIPAL else ():
         kind, text = parse_pattern(value)
         if "*" in text:
-            return Condition(
+            return RuleCondition(
                 condition.field, reason=f"has no counterpart for {value!r}: * is a pattern only at one end"
             )
         if kind == "prefix" and not identity_pattern(condition.key, value) and not domains:
-            return Condition(condition.field, reason=f"has no counterpart for {value!r}, which is a whole trust domain")
+            return RuleCondition(
+                condition.field, reason=f"has no counterpart for {value!r}, which is a whole trust domain"
+            )
     problem = condition_problem(condition.to_policy()) if condition.key else ""
-    return Condition(condition.field, reason=f"is not valid: {problem}") if problem else condition
+    return RuleCondition(condition.field, reason=f"is not valid: {problem}") if problem else condition
 
 
-def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[Condition]:
+def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[RuleCondition]:
     fields = item.object(name)
     if fields is None:
         raise item.refuse(name, "is required")
     conditions = [
-        Condition(fields.path_of(field), attribute, tuple(values), holds)
+        RuleCondition(fields.path_of(field), attribute, tuple(values), holds)
         for positive, attribute in attributes.items()
         for field, holds in ((positive, True), (f"not{positive[0].upper()}{positive[1:]}", False))
         if (values := fields.strings(field))
@@ -132,7 +134,7 @@ def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[Cond
     return [*(conditions or _reject(item, name, _EMPTY)), *_read_unknown(item)]
 
 
-def _read_when(fields: Fields) -> Iterator[Condition]:
+def _read_when(fields: Fields) -> Iterator[RuleCondition]:
     text, values, others = fields.required("key"), fields.strings("values"), fields.strings("notValues")
     if not values and not others:
         raise fields.refuse("values", "is required")
@@ -141,22 +143,22 @@ def _read_when(fields: Fields) -> Iterator[Condition]:
     is_known = key is not None and key.attribute in _WHEN
     for listed, holds in ((values, True), (others, False)):
         if listed:
-            yield Condition(fields.path_of("key"), text if is_known else "", tuple(listed), holds)
+            yield RuleCondition(fields.path_of("key"), text if is_known else "", tuple(listed), holds)
     yield from _read_unknown(fields)
 
 
-def _read_unknown(fields: Fields) -> list[Condition]:
+def _read_unknown(fields: Fields) -> list[RuleCondition]:
     conditions = []
     for name in fields.names():
         _reject(fields, name, UNKNOWN)
         if fields.raw(name) != []:
-            conditions.append(Condition(fields.path_of(name), reason=UNKNOWN))
+            conditions.append(RuleCondition(fields.path_of(name), reason=UNKNOWN))
     return conditions
 
 
-def _reject(fields: Fields, name: str, reason: str) -> list[Condition]:
+def _reject(fields: Fields, name: str, reason: str) -> list[RuleCondition]:
     """Reject an invalid field. In an applied policy it becomes a condition instead, so the other rules apply."""
     if fields.document.is_applied:
-        return [Condition(fields.path_of(name), reason=reason)]
+        return [RuleCondition(fields.path_of(name), reason=reason)]
     fields.document.reject(fields.path_of(name), reason)
     return []

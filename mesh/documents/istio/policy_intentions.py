@@ -14,7 +14,7 @@ from mesh.computed_headers import Claim, Computed, Port, compose_header, parse_p
 from mesh.documents.access import ALLOW_NOTHING, WILDCARD, AccessRule, compose_permission
 from mesh.documents.document import DENIES_MORE, Document
 from mesh.documents.draft import Draft
-from mesh.documents.istio.policy_conditions import Condition, Rule
+from mesh.documents.istio.policy_conditions import Rule, RuleCondition
 from mesh.documents.policies.callers import (
     ACCOUNT_KEYS,
     ANY_IDENTITY,
@@ -87,11 +87,11 @@ def translate_rules(
     return result
 
 
-def _attribute(condition: Condition) -> str:
+def _attribute(condition: RuleCondition) -> str:
     return condition.key.partition("[")[0]
 
 
-def _names(condition: Condition) -> tuple[str, ...]:
+def _names(condition: RuleCondition) -> tuple[str, ...]:
     """Return the name of a condition's header, or the path of its claim."""
     key = keys.parse_key(condition.key)
     return _CLAIMS.get(condition.key) or (key.names if key is not None else ())
@@ -99,7 +99,12 @@ def _names(condition: Condition) -> tuple[str, ...]:
 
 class _RuleBuilder:
     def __init__(
-        self, document: Document, draft: Draft, conditions: Sequence[Condition], allows: bool, destination: Destination
+        self,
+        document: Document,
+        draft: Draft,
+        conditions: Sequence[RuleCondition],
+        allows: bool,
+        destination: Destination,
     ) -> None:
         self._document = document
         self._draft = draft
@@ -149,7 +154,7 @@ class _RuleBuilder:
             raise NeedsPolicy from None
         return permission
 
-    def _add(self, condition: Condition) -> None:
+    def _add(self, condition: RuleCondition) -> None:
         if condition.key in ACCOUNT_KEYS:
             self._restrict_callers(condition)
             return
@@ -168,11 +173,11 @@ class _RuleBuilder:
             if not (first.provider and second.provider and first.provider != second.provider)
         ]
 
-    def _may_overmatch(self, condition: Condition) -> bool:
+    def _may_overmatch(self, condition: RuleCondition) -> bool:
         """Return whether it is safe for a condition's values to match too much, rather than too little."""
         return condition.holds != self._allows
 
-    def _translate(self, condition: Condition) -> list[_Match]:
+    def _translate(self, condition: RuleCondition) -> list[_Match]:
         """Return the matches, one of which a request must meet."""
         if _attribute(condition) in keys.TOKEN_KEYS:
             return self._translate_tokens(condition)
@@ -195,7 +200,7 @@ class _RuleBuilder:
         headers = tuple(_header_matches(name, condition, self._may_overmatch(condition)))
         return [_Match(headers=(header,)) for header in headers] if condition.holds else [_Match(headers=headers)]
 
-    def _with_normalized_paths(self, condition: Condition) -> Condition:
+    def _with_normalized_paths(self, condition: RuleCondition) -> RuleCondition:
         """Return a condition that also has the normalized forms of its paths, where that denies more."""
         is_wide, values = self._may_overmatch(condition), list(condition.values)
         for value in condition.values:
@@ -207,7 +212,7 @@ class _RuleBuilder:
 
     # Callers
 
-    def _restrict_callers(self, condition: Condition) -> None:
+    def _restrict_callers(self, condition: RuleCondition) -> None:
         callers = self._find_callers(condition)
         if condition.holds:  # It needs an identity.
             self._excepted.append(PLAIN_CALLERS)
@@ -219,7 +224,7 @@ class _RuleBuilder:
         else:
             self._excepted += callers
 
-    def _find_callers(self, condition: Condition) -> list[str]:
+    def _find_callers(self, condition: RuleCondition) -> list[str]:
         patterns = [item for value in condition.values if (item := identity_pattern(condition.key, value))]
         if not ANY_IDENTITY.isdisjoint(patterns):
             return [WILDCARD]
@@ -238,12 +243,12 @@ class _RuleBuilder:
     def _computed(self, condition: Claim | Port, holds: bool) -> IntentionHTTPHeaderPermission:
         return compose_header(Computed(condition, holds), assumed=not self._allows)
 
-    def _translate_ports(self, condition: Condition) -> list[_Match]:
+    def _translate_ports(self, condition: RuleCondition) -> list[_Match]:
         if not (self._is_for_requests or self._destination.has_requests):
             raise NeedsPolicy
         return [_Match(headers=(self._computed(Port(tuple(map(int, condition.values))), condition.holds),))]
 
-    def _translate_tokens(self, condition: Condition) -> list[_Match]:
+    def _translate_tokens(self, condition: RuleCondition) -> list[_Match]:
         if self._destination.issuers is None:
             raise NeedsPolicy
         claims = [claim for issuer in self._destination.issuers if (claim := _claim_of(issuer, condition)).values]
@@ -275,7 +280,7 @@ class _RuleBuilder:
             yield _Match(headers=(header,), provider=claim.provider)
 
 
-def _claim_of(issuer: Issuer, condition: Condition) -> Claim:
+def _claim_of(issuer: Issuer, condition: RuleCondition) -> Claim:
     """Return a condition on the tokens of one issuer; it has no values if none of them can match."""
     if path := _names(condition):
         return Claim(issuer.provider, path, condition.values, ".".join(path) in issuer.split_claims)
@@ -317,7 +322,7 @@ def _path_expression(value: str, anything: str = ".") -> str:
     return "".join(operators.get(part) or re.escape(part) for part in parts)
 
 
-def _translate_paths(condition: Condition) -> list[_Match]:
+def _translate_paths(condition: RuleCondition) -> list[_Match]:
     if not condition.holds:
         # The header includes the query string.
         paths = "|".join(_path_expression(value, "[^?]") for value in condition.values)
@@ -336,7 +341,7 @@ def _translate_paths(condition: Condition) -> list[_Match]:
     return matches
 
 
-def _header_matches(name: str, condition: Condition, is_wide: bool) -> Iterator[IntentionHTTPHeaderPermission]:
+def _header_matches(name: str, condition: RuleCondition, is_wide: bool) -> Iterator[IntentionHTTPHeaderPermission]:
     """Yield the matches for a header's values. Prefixes and suffixes avoid regexes, which need valid UTF-8."""
     patterns = list(map(parse_pattern, dict.fromkeys(condition.values)))
     exact = [pattern.text for pattern in patterns if pattern.kind == "exact"]

@@ -3,15 +3,15 @@
 from mesh.documents.access import WILDCARD
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Selection
+from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, SelectedWorkloads
 from mesh.documents.policies.callers import list_ingress_gateways
-from mesh.documents.policies.scope import Scope, select_labels, select_services
+from mesh.documents.policies.scope import PolicyTargets, select_labels, select_services
 
 _GATEWAY_LABELS = {"Gateway": GATEWAY_LABEL, "GatewayClass": GATEWAY_CLASS_LABEL}
 _WAYPOINT_CLASS = "istio-waypoint"
 
 
-def read_scope(document: Document, draft: Draft, spec: Fields, reaches_others: bool = True) -> Scope:
+def read_scope(document: Document, draft: Draft, spec: Fields, reaches_others: bool = True) -> PolicyTargets:
     """Read a document's selector or targets. Raises DocumentRefused.
 
     With `reaches_others`, a selector in Istio's root namespace matches the Pods of all namespaces.
@@ -31,7 +31,7 @@ def read_scope(document: Document, draft: Draft, spec: Fields, reaches_others: b
     if selector is not None and selector.names():
         raise selector.refuse(selector.names()[0], "has no counterpart")
     if labels and labels.items() <= INGRESS_LABELS and not draft.names.in_kubernetes:
-        return Scope(gateways=list_ingress_gateways(draft))
+        return PolicyTargets(gateways=list_ingress_gateways(draft))
     is_root = document.reference.namespace == ISTIO_ROOT
     scope = select_labels(document, labels, everywhere=is_root and (reaches_others or not labels))
     defined = draft.definitions.gateway_selectors.items() if labels and not draft.names.in_kubernetes else ()
@@ -42,7 +42,7 @@ def read_scope(document: Document, draft: Draft, spec: Fields, reaches_others: b
     return scope
 
 
-def _read_target(document: Document, draft: Draft, target: Fields) -> Selection:
+def _read_target(document: Document, draft: Draft, target: Fields) -> SelectedWorkloads:
     namespace, kind, name = document.reference.namespace, target.string("kind"), target.required("name")
     target.ignore("group")
     if target.string("namespace", namespace) != namespace:
@@ -54,15 +54,17 @@ def _read_target(document: Document, draft: Draft, target: Fields) -> Selection:
     if kind == "ServiceEntry":
         if draft.names.is_applied():
             document.note(target.path, "applies only at terminating gateways: sidecars call such hosts themselves")
-        return Selection(draft.external_services.get((namespace, name), ()))
+        return SelectedWorkloads(draft.external_services.get((namespace, name), ()))
     if kind not in _GATEWAY_LABELS:
         raise target.refuse("kind", "must be Service, ServiceEntry, Gateway or GatewayClass")
     if draft.names.is_applied():
         is_everywhere = kind == "GatewayClass" and namespace == ISTIO_ROOT
-        selection = draft.names.selection(namespace, {_GATEWAY_LABELS[kind]: name}, is_everywhere) or Selection(())
+        selection = draft.names.selection(namespace, {_GATEWAY_LABELS[kind]: name}, is_everywhere) or SelectedWorkloads(
+            ()
+        )
         waypoint = name if kind == "Gateway" else WILDCARD if name == _WAYPOINT_CLASS else ""
         users = draft.names.waypoint_users(namespace, waypoint, is_everywhere) if waypoint else ()
-        return Selection(users, selection.gateways)
+        return SelectedWorkloads(users, selection.gateways)
     if kind == "GatewayClass":
         raise target.refuse("kind", "GatewayClass has an effect in Kubernetes only")
-    return Selection((), [draft.names.entry(kind, namespace, name)])
+    return SelectedWorkloads((), [draft.names.entry(kind, namespace, name)])

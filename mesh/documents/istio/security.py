@@ -16,12 +16,12 @@ from mesh.documents.document import DENIES_MORE, UNKNOWN, Document, DocumentRefu
 from mesh.documents.draft import Authentication, Draft, TlsMode
 from mesh.documents.istio.ext_authz import read_extension
 from mesh.documents.istio.jwt_rules import read_provider
-from mesh.documents.istio.policy_conditions import Condition, Rule, compose_rule, read_rule
+from mesh.documents.istio.policy_conditions import Rule, RuleCondition, compose_rule, read_rule
 from mesh.documents.istio.policy_intentions import Destination, NeedsPolicy, translate_rules
 from mesh.documents.istio.policy_scope import read_scope
 from mesh.documents.istio.topology import PROXY_CONFIG
 from mesh.documents.names import ISTIO_ROOT
-from mesh.documents.policies.scope import Scope, select_namespace
+from mesh.documents.policies.scope import PolicyTargets, select_namespace
 from mesh.documents.tokens import Issuer, Token
 from mesh.extensions.rules import JWT
 from mesh.policies import conditions as keys
@@ -47,7 +47,7 @@ def _read_spec(document: Document) -> Fields:
     return document.fields.object("spec") or Fields({}, "spec", document)
 
 
-def _limit_gateways(document: Document, scope: Scope) -> Scope:
+def _limit_gateways(document: Document, scope: PolicyTargets) -> PolicyTargets:
     """Leave out the gateways of a whole namespace unless lictor replaces Istio: earlier releases left them alone."""
     if scope.selects or not scope.gateways or document.names.replaces("istio"):
         return scope
@@ -55,11 +55,11 @@ def _limit_gateways(document: Document, scope: Scope) -> Scope:
     return scope._replace(gateways=())
 
 
-def _own_namespace(document: Document) -> Scope:
+def _own_namespace(document: Document) -> PolicyTargets:
     return select_namespace(document, document.reference.namespace == ISTIO_ROOT)
 
 
-def _close(document: Document, draft: Draft, scope: Scope | None, allows: bool = False) -> None:
+def _close(document: Document, draft: Draft, scope: PolicyTargets | None, allows: bool = False) -> None:
     """Allow nothing, or deny everything, wherever a policy applies; without a scope, in its whole namespace."""
     authorization = PolicyAuthorization("allow") if allows else PolicyAuthorization("deny", rules=[PolicyRule()])
     draft.add_policy(document, scope or _own_namespace(document), WorkloadPolicyConfigEntry(authorization))
@@ -123,7 +123,7 @@ def _find_extension(document: Document, draft: Draft, reference: object) -> Envo
 def _add_authorization(
     document: Document,
     draft: Draft,
-    scope: Scope,
+    scope: PolicyTargets,
     authorization: PolicyAuthorization,
     rules: Sequence[Rule],
     is_spare: bool,
@@ -143,11 +143,13 @@ def _add_authorization(
     if is_spare:  # Its intentions have the same problems.
         document.problems = problems
     if ingress:
-        draft.add_policy(document, Scope(gateways=ingress), compose([_with_ingress_ports(rule) for rule in rules]))
+        draft.add_policy(
+            document, PolicyTargets(gateways=ingress), compose([_with_ingress_ports(rule) for rule in rules])
+        )
 
 
 def _with_ingress_ports(rule: Rule) -> Rule:
-    def extend(conditions: Sequence[Condition]) -> list[Condition]:
+    def extend(conditions: Sequence[RuleCondition]) -> list[RuleCondition]:
         return [
             item._replace(values=(*item.values, *filter(None, map(_INGRESS_PORTS.get, item.values))))
             if item.key == keys.PORT
@@ -158,7 +160,9 @@ def _with_ingress_ports(rule: Rule) -> Rule:
     return rule._replace(operations=list(map(extend, rule.operations)), common=extend(rule.common))
 
 
-def _add_intentions(document: Document, draft: Draft, scope: Scope, allows: bool, rules: Sequence[Rule]) -> bool:
+def _add_intentions(
+    document: Document, draft: Draft, scope: PolicyTargets, allows: bool, rules: Sequence[Rule]
+) -> bool:
     """Add a policy as access rules if they say the same, and return whether they do. Raises DocumentRefused."""
     destinations = {service: _describe(document, draft, service) for service in scope.services}
     problems = list(document.problems)
@@ -278,7 +282,9 @@ def _translate_request_authentication(document: Document, draft: Draft) -> None:
     draft.add_policy(document, scope, content, scope.is_exact)
 
 
-def _add_tokens(document: Document, draft: Draft, scope: Scope, providers: Sequence[JWTProviderConfigEntry]) -> None:
+def _add_tokens(
+    document: Document, draft: Draft, scope: PolicyTargets, providers: Sequence[JWTProviderConfigEntry]
+) -> None:
     """Make the intentions and defaults of a scope's services reject invalid tokens."""
     for provider in providers:
         headers = [item.header for item in provider.locations or () if item.header is not None]

@@ -9,7 +9,7 @@ from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import Host, describe_host, require_http
 from mesh.documents.linkerd.annotations import NO_TIMEOUT, request_ports
-from mesh.documents.routing import Backend, Route, Scope, compose_tcp_route
+from mesh.documents.routing import Backend, Route, RoutedPort, compose_tcp_route
 from model.kinds import EntryKind
 from model.structs.catalog import EnvoyExtension
 from model.structs.routing import (
@@ -52,7 +52,7 @@ def translate_service_profile(document: Document, draft: Draft) -> None:
     protocol = "grpc" if routes and all(map(_is_grpc, routes)) else ""
     rest = Route((), (), ServiceRouteDestination(request_timeout=NO_TIMEOUT))
     http_ports = request_ports(draft, host) if host.ports else [0]
-    by_scope: dict[Scope, list[Route]] = {}
+    by_scope: dict[RoutedPort, list[Route]] = {}
     tcp_routes = []
     for number in host.ports or [0]:
         port = host.port_for(number)
@@ -64,7 +64,7 @@ def translate_service_profile(document: Document, draft: Draft) -> None:
         if number in http_ports:
             for target, backend in ((host, Backend(host.service, port=port)), *targets):
                 require_http(document, draft, target, backend.port, protocol)
-            by_scope.setdefault(Scope(port), [route._replace(backends=backends) for route in (*routes, rest)])
+            by_scope.setdefault(RoutedPort(port), [route._replace(backends=backends) for route in (*routes, rest)])
         elif overrides:
             tcp_routes.append(compose_tcp_route(backends, TCPRoute(ports=[port])))
     service = host.service if is_own else draft.consumer_router(document, host.service)

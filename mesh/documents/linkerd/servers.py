@@ -9,7 +9,7 @@ from mesh.documents.draft import Draft
 from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES, default_clients, has_plain_clients
 from mesh.documents.linkerd.server_routes import describe_requests
 from mesh.documents.policies.callers import extend_rule
-from mesh.documents.policies.scope import Scope, select_namespace
+from mesh.documents.policies.scope import PolicyTargets, select_namespace
 from mesh.policies.selection import PERMISSIVE
 from mesh.services.labels import DEFAULT_INBOUND_POLICY, DEFAULTS, REQUIRES_IDENTITY
 from model.structs.workload_policy import (
@@ -142,11 +142,13 @@ def translate_pod(document: Document, draft: Draft) -> None:
         _add_default(document, draft, _select_pods(LabelRequirement(DEFAULTS, "Exists")), str(common), is_last=True)
 
 
-def _select_pods(*expressions: LabelRequirement) -> Scope:
-    return Scope([("", WorkloadSelector(all_namespaces=True, expressions=[*expressions], kubernetes_namespace="*"))])
+def _select_pods(*expressions: LabelRequirement) -> PolicyTargets:
+    return PolicyTargets(
+        [("", WorkloadSelector(all_namespaces=True, expressions=[*expressions], kubernetes_namespace="*"))]
+    )
 
 
-def _add_default(document: Document, draft: Draft, scope: Scope, name: str, is_last: bool = False) -> None:
+def _add_default(document: Document, draft: Draft, scope: PolicyTargets, name: str, is_last: bool = False) -> None:
     clients = default_clients(name, draft.definitions.linkerd)
     rules = [PolicyRule()] if clients == ANYONE else _compose_rules(document, draft, clients)
     authorization = PolicyAuthorization("allow", is_fallback=True, rules=rules or None)

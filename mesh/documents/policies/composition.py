@@ -16,7 +16,7 @@ from mesh.documents.access import WILDCARD, Caller, denies_all, origin_of
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
 from mesh.documents.draft import Draft, Part, SharedState
 from mesh.documents.names import ISTIO_ROOT
-from mesh.documents.policies.scope import Policy, Scope, select_services, spell_services
+from mesh.documents.policies.scope import Policy, PolicyTargets, select_services, spell_services
 from mesh.intentions import without_audited
 from mesh.naming import service_label
 from mesh.policies import conditions as keys
@@ -116,7 +116,7 @@ def _activate_spare(spare: Sequence[Policy], active: Sequence[Policy], state: Sh
         others = [*allowing, *verifying] if policy.content.jwt_providers else allowing
         if policy.content.mutual_tls is not None:  # Otherwise a wider or younger policy would override its defaults.
             has_rival = has_common_mode or any(item.may_cover(name) for item in modes for name in policy.scope.services)
-            scope = policy.scope if has_rival and policy.scope.selects else Scope()
+            scope = policy.scope if has_rival and policy.scope.selects else PolicyTargets()
         elif WILDCARD in policy.scope.services:
             scope = select_services(policy.document, replaced)
             wider = [

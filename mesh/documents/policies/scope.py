@@ -11,7 +11,7 @@ from model.namespaces import spelled
 from model.structs.workload_policy import LabelRequirement, WorkloadPolicyConfigEntry, WorkloadSelector
 
 
-class Scope(NamedTuple):
+class PolicyTargets(NamedTuple):
     """What a document applies to: sidecars, by `selectors` with the namespaces of their entries, and `gateways`.
 
     `services` are known to have such sidecars; `*` stands for all of `default`. If it `is_exact`, they have no others,
@@ -39,20 +39,20 @@ class Policy(NamedTuple):
     """
 
     document: Document
-    scope: Scope
+    scope: PolicyTargets
     content: WorkloadPolicyConfigEntry
     is_spare: bool = False
     related: Sequence[Document] = ()
 
 
-def select_namespace(document: Document, everywhere: bool = False) -> Scope:
+def select_namespace(document: Document, everywhere: bool = False) -> PolicyTargets:
     """Return the scope of a document's whole namespace, or of the whole mesh."""
     names, namespace = document.names, document.reference.namespace
     selection = names.selection(namespace, {}, everywhere)
     services, gateways = (selection.services, selection.gateways) if selection is not None else ((), ())
     if everywhere:
         selector = WorkloadSelector(all_namespaces=True)
-        return Scope(
+        return PolicyTargets(
             [("", selector)],
             [WILDCARD, *(services if names.is_applied() else ())],
             gateways,
@@ -61,14 +61,14 @@ def select_namespace(document: Document, everywhere: bool = False) -> Scope:
         )
     known = names.inside(namespace)
     if known is not None and not names.is_applied():
-        return Scope([("", WorkloadSelector())], known, selects=False, is_exact=True)
+        return PolicyTargets([("", WorkloadSelector())], known, selects=False, is_exact=True)
     if not names.is_applied():  # The services that the namespace's other documents name are added later.
         selector = WorkloadSelector(all_namespaces=True, hosts=[f"{namespace}/*"], kubernetes_namespace=namespace)
-        return Scope([("", selector)], selects=False)
+        return PolicyTargets([("", selector)], selects=False)
     target = names.namespace(namespace)
     hosts = [f"{target}/*"] if target and names.is_mirrored(namespace) else spell_services(services)
     selector = WorkloadSelector(hosts=hosts or None, kubernetes_namespace=namespace)
-    return Scope([(target, selector)], services, gateways, selects=False)
+    return PolicyTargets([(target, selector)], services, gateways, selects=False)
 
 
 def select_labels(
@@ -76,7 +76,7 @@ def select_labels(
     labels: Mapping[str, str],
     expressions: Sequence[LabelRequirement] = (),
     everywhere: bool = False,
-) -> Scope:
+) -> PolicyTargets:
     """Return the scope of the Pods with some labels, in a document's namespace or `everywhere`."""
     if not labels and not expressions:
         return select_namespace(document, everywhere)
@@ -88,7 +88,7 @@ def select_labels(
             return select_services(document, selection.services)
         services = [labels[label] for label in APP_LABELS if label in labels][:1]
         selector = WorkloadSelector(all_namespaces=everywhere, **conditions)  # type: ignore[arg-type]
-        return Scope([("", selector)], services, is_open_ended=not services)
+        return PolicyTargets([("", selector)], services, is_open_ended=not services)
     services, gateways = (list(selection.services), selection.gateways) if selection is not None else ([], ())
     selector = WorkloadSelector(
         all_namespaces=everywhere,
@@ -96,16 +96,16 @@ def select_labels(
         kubernetes_namespace=WILDCARD if everywhere else namespace,
         **conditions,  # type: ignore[arg-type]
     )
-    return Scope([("" if everywhere else names.namespace(namespace), selector)], services, gateways)
+    return PolicyTargets([("" if everywhere else names.namespace(namespace), selector)], services, gateways)
 
 
-def select_services(document: Document, services: Sequence[str]) -> Scope:
+def select_services(document: Document, services: Sequence[str]) -> PolicyTargets:
     """Return the scope of all instances of some services."""
     by_namespace: dict[str, list[str]] = {}
     for service in services:
         by_namespace.setdefault(split_label(service)[1], []).append(service)
     selectors = [(namespace, WorkloadSelector(services=listed)) for namespace, listed in by_namespace.items()]
-    return Scope(selectors, services, is_exact=not document.names.is_applied())
+    return PolicyTargets(selectors, services, is_exact=not document.names.is_applied())
 
 
 def spell_services(services: Iterable[str]) -> list[str]:

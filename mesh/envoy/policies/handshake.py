@@ -14,7 +14,7 @@ from mesh import naming
 from mesh.envoy.policies.atoms import identity_expressions
 from mesh.intentions import WILDCARD
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import PORT
 from mesh.policies.decision import NO_ALLOWANCE, Atom, HasValue, IsApproved, decide, is_identity
 from mesh.policies.formulas import UNKNOWN, Formula, Term, find_necessary
@@ -60,7 +60,7 @@ def _admitted_by_intentions(authorization: Authorization) -> tuple[str, ...]:
         for namespace, pattern in namespaces.items():
             # The wildcards stand for the services and namespaces that no rule names.
             is_allowed = {
-                name: Call(ServiceRef(name, stored(namespace)), peer=peer).decide(authorization).is_allowed
+                name: CallFacts(ServiceRef(name, stored(namespace)), peer=peer).decide(authorization).is_allowed
                 for name in sorted({WILDCARD, *names.get(namespace, ())})
             }
             is_limited = is_limited or not all(is_allowed.values())

@@ -18,7 +18,7 @@ from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.dependencies import Defaults, Endpoints, IntentionDestinations
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.hosts import home_of, is_binding, require_hosts
-from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, RouteTable, TcpProxy
 from mesh.snapshot.route_filters import with_filters
@@ -90,7 +90,7 @@ class _Port:
 class EgressChains:
     """Composes the chains. Those of the catalog's services take precedence over all of them."""
 
-    def __init__(self, draft: Draft, trust_domain: str, scope: Scope, mesh_addresses: Set[str]) -> None:
+    def __init__(self, draft: Draft, trust_domain: str, scope: EgressFilter, mesh_addresses: Set[str]) -> None:
         """`mesh_addresses` are those of the catalog's services."""
         self._mesh_addresses = mesh_addresses
         self._draft = draft

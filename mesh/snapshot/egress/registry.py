@@ -8,7 +8,7 @@ from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.egress.scope import Scope
+from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_ip_address
 from model.structs.base import Query
 from model.structs.catalog_rpc import IndexedCheckServiceNodes, ServiceSpecificRequest
@@ -41,7 +41,7 @@ class Registry(Dependency[tuple[Listed, ...]], frozen=True):
         return tuple(sorted(listed))
 
 
-def list_open_addresses(draft: Draft, scope: Scope, taken: Set[str]) -> tuple[str, ...]:
+def list_open_addresses(draft: Draft, scope: EgressFilter, taken: Set[str]) -> tuple[str, ...]:
     """Return the addresses to which a Pod's calls pass although others are refused, without those that are `taken`."""
     if not scope.is_registry_only or KUBERNETES_NAMESPACE not in (draft.service.meta or ()):
         return ()

@@ -29,7 +29,7 @@ class _Patterns:
         return any(self._names.get((excludes, item), set()) & patterns for item in (namespace, "*"))
 
 
-class Scope:
+class EgressFilter:
     """The `Egress` of a proxy's workload-policy, or the mesh's setting."""
 
     def __init__(self, proxy: NodeService, policies: selection.Policies, mesh: MeshConfigEntry) -> None:

@@ -3,7 +3,7 @@
 import msgspec
 
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.selection import EDGE_KINDS
 from mesh.snapshot.authorization import compose_policies, policies_for_port
 from mesh.snapshot.draft import Draft
@@ -22,7 +22,7 @@ def add_gateway_policies(draft: Draft, trust_domain: str) -> None:
             default = listener.default and _enforce(draft, listener.default, at_port)
             draft.listeners[number] = msgspec.structs.replace(listener, chains=chains, default=default)
     for udp in list(draft.udp_listeners):
-        if reason := Call().decide(msgspec.structs.replace(authorization, plain=True, port=udp.port)).refusal:
+        if reason := CallFacts().decide(msgspec.structs.replace(authorization, plain=True, port=udp.port)).refusal:
             draft.add_problem(f"the UDP port {udp.port} is closed, as Envoy cannot check datagrams: {reason}")
             draft.udp_listeners.remove(udp)
 

@@ -4,7 +4,7 @@ import msgspec
 
 from mesh import naming
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.requests import VirtualHost
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import HttpProxy, TcpProxy
@@ -20,14 +20,16 @@ def checking_plain_proxy(
         hosts = tuple(map(_without_default_timeouts, table.hosts)) if draft.policies else table.hosts
         draft.routes[name] = msgspec.structs.replace(table, name=name, hosts=hosts, authorization=authorization)
         return msgspec.structs.replace(secure, routes=name, client_certificate="drop", trust_domains=())
-    allowed = Call().decide(authorization).is_allowed
+    allowed = CallFacts().decide(authorization).is_allowed
     # Envoy decides only at the caller's first byte, so a refusal that is known here leads to no cluster at all.
     needs_filters = bool(authorization.policies) or authorization.audit_rules is not None
     if allowed is not False and needs_filters and draft.registration.reads_http:
         return msgspec.structs.replace(secure, authorization=authorization)
     if not allowed:
         return TcpProxy(max_connections=secure.max_connections)
-    return msgspec.structs.replace(secure, authorization=None, audit_denial=Call().find_audit_denial(authorization))
+    return msgspec.structs.replace(
+        secure, authorization=None, audit_denial=CallFacts().find_audit_denial(authorization)
+    )
 
 
 def _without_default_timeouts(host: VirtualHost) -> VirtualHost:

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from mesh.intentions import WILDCARD, precedence
-from mesh.policies.calls import Call, call_from
+from mesh.policies.calls import CallFacts, call_from
 from mesh.policies.rules import named_ports
 from mesh.policies.selection import may_select, select, workload_of
 from mesh.policies.summaries import restricts_calls
@@ -37,7 +37,7 @@ def _stand_in(service: ServiceRef) -> NodeService:
     return NodeService(service=service.name, namespace=service.namespace)
 
 
-def calls_from(store: Store, source: ServiceRef, watch: Watch | None) -> list[Call]:
+def calls_from(store: Store, source: ServiceRef, watch: Watch | None) -> list[CallFacts]:
     """Return one call for each account that the instances of a service have."""
     calls = (call_from(source, instance) for instance in instances_of(store, source, watch)[0])
     return list({call.account: call for call in calls}.values())

@@ -8,7 +8,7 @@ from mesh.chains import L7_PROTOCOLS, protocol_of
 from mesh.entries.references import chained_services
 from mesh.intentions import WILDCARD, find_intention
 from mesh.lookup import Lookup, referred_namespace
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.index import PolicyIndex, caller_keys
 from mesh.policies.selection import ANY_POD
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, metadata_key
@@ -31,7 +31,7 @@ class _Reach(NamedTuple):
     """A transparent proxy's graph without services, the namespaces to find those in, and the index of the entries."""
 
     mesh: topology.CallGraph
-    call: Call
+    call: CallFacts
     namespaces: list[str]
     changed: int
 
@@ -40,7 +40,7 @@ def _find_reach(context: Context, caller: ServiceRef, authz: Authorizer, watch: 
     store, default_allow = context.fsm.store, context.acl.settings.allows_connections
     entries = store.config_entries
     intentions, index = intentions_from(store, caller, watch)
-    call = Call(caller, authz.account)  # The certificates that this token gets have its account.
+    call = CallFacts(caller, authz.account)  # The certificates that this token gets have its account.
     inviting, changed = entries.policies_inviting(caller_keys(call), watch)
     namespaces = {
         *topology.callable_namespaces(caller, intentions, default_allow),
@@ -143,7 +143,7 @@ def _service_of(proxy: NodeService) -> ServiceRef:
 
 def _unreachable_addresses(
     mesh: topology.CallGraph,
-    call: Call,
+    call: CallFacts,
     instances: Sequence[NodeService],
     reachable: Collection[ServiceRef],
     authz: Authorizer,

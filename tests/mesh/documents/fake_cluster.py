@@ -15,7 +15,7 @@ from mesh.entries.validation import normalize_entry
 from mesh.intentions import for_destination, intentions_of
 from mesh.naming import split_label
 from mesh.policies.authorization import Authorization, Rule
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.rules import named_ports, with_policies
 from mesh.policies.selection import Workload, select
 from model.names import EntryKey
@@ -124,7 +124,7 @@ class Written:
             rules = msgspec.structs.replace(rules, rules=(rule,))
         method, _, path = request.partition(" ")
         attributes = {"request.method": method, "request.path": path, "source.ip": address}
-        call = Call(caller, account, attributes=attributes, headers={}, has_token=False)
+        call = CallFacts(caller, account, attributes=attributes, headers={}, has_token=False)
         decision = call.decide(rules, bool(request)).is_allowed
         assert decision is not None
         return decision

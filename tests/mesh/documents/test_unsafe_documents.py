@@ -3,7 +3,7 @@
 import pytest
 
 from mesh.computed_headers import Computed, Port, parse_header
-from mesh.documents.names import Names, Selection
+from mesh.documents.names import Names, SelectedWorkloads
 from mesh.documents.state import FILES, Rejected
 from mesh.policies.paths import normalized_forms
 from mesh.policies.selection import Workload, mutual_tls_mode, select
@@ -173,8 +173,8 @@ def test_only_at_istios_gateways_the_port_8080_also_means_80() -> None:
         def istio_gateway(self, namespace: str, name: str) -> str:
             return "gateway.istio.istio.old"
 
-        def selection(self, *arguments: object) -> Selection:
-            return Selection((), ["gateway.istio.istio.old", "gateway.istio.new"])
+        def selection(self, *arguments: object) -> SelectedWorkloads:
+            return SelectedWorkloads((), ["gateway.istio.istio.old", "gateway.istio.new"])
 
     gateway = document("Gateway", "servers: []", "old", "istio").replace("security", "networking")
     found = translated(gateway + paths("ALLOW", "ports", "8080"), ClusterNames())

@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from mesh.envoy.policies.handshake import admitted_identities, exclude_names
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from tests.mesh.policies.entries import allows
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
@@ -75,7 +75,7 @@ def test_without_namespaces_a_wildcard_denies_but_never_allows_those_of_a_peer(
     authorization = Authorization("web", "x.consul", rules, default_allow, (("west", "w.consul"),))
     identity = ServiceIdentity("w.consul", "prod", "dc1", "shop")
     assert denies(authorization, identity.uri)
-    assert Call(ServiceRef("shop", "prod"), peer="west").decide(authorization).refusal
+    assert CallFacts(ServiceRef("shop", "prod"), peer="west").decide(authorization).refusal
 
 
 @pytest.mark.parametrize("has_namespaces", [False, True])

@@ -151,7 +151,7 @@ def as_envoy_sees(request: Request) -> rbac_model.Attributes:
 
 
 def decide_without_envoy(authorization: Authorization, request: Request) -> bool | None:
-    call = calls.Call(attributes=request.values, headers=headers_of(request), has_token=bool(request.tokens))
+    call = calls.CallFacts(attributes=request.values, headers=headers_of(request), has_token=bool(request.tokens))
     if (caller := request.caller) is not None:
         source = ServiceRef(caller.service, stored(caller.namespace))
         call = call._replace(source=source, account=caller.account, peer=caller.peer, peer_domain="east.consul")

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.index import PolicyIndex
 from mesh.policies.rules import instance_authorization, port_numbers
 from mesh.policies.selection import (
@@ -115,7 +115,7 @@ def test_the_index_decides_as_the_selected_policies_do() -> None:
     for seed in range(60):
         random = Random(seed)
         entries = [decoded(random_entry(random, f"p{number}")) for number in range(3)]
-        index, call = PolicyIndex(entries), Call(ServiceRef("cart"), random.choice(("", "a/cart")))
+        index, call = PolicyIndex(entries), CallFacts(ServiceRef("cart"), random.choice(("", "a/cart")))
         for instance in instances:
             selected = select(entries, workload_of(instance))
             rules = (instance_authorization(instance, port, None, selected, True) for port in port_numbers(instance))
@@ -136,7 +136,7 @@ def test_the_index_does_not_compare_every_policy_with_every_service() -> None:
     ]
 
     def count_allowed() -> int:
-        index, call = PolicyIndex(entries), Call(ServiceRef("cart"), "")
+        index, call = PolicyIndex(entries), CallFacts(ServiceRef("cart"), "")
         return sum(
             bool(index.decide(call, NodeService(service=f"s{number}"), None, False).is_allowed)
             for number in range(size)

@@ -16,7 +16,7 @@ from mesh.intentions import destination_side, find_intention, precedence, source
 from mesh.naming import OTHER_PORTS_CLUSTER
 from mesh.pod_proxies import Network
 from mesh.policies.authorization import Authorization, Permission, Rule
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.summaries import summarize
 from mesh.services.labels import ACCOUNT
 from mesh.snapshot.draft import PodServices
@@ -46,7 +46,7 @@ def chains(snapshot: Snapshot) -> tuple[FilterChain, ...]:
 def allows(snapshot: Snapshot, caller: str, service: str) -> bool:
     proxy = next(chain.proxy for chain in chains(snapshot) if chain.tls and chain.tls.certificate == service)
     assert isinstance(proxy, TcpProxy) and proxy.authorization is not None
-    return not Call(ServiceRef(caller)).decide(proxy.authorization).refusal
+    return not CallFacts(ServiceRef(caller)).decide(proxy.authorization).refusal
 
 
 async def test_a_services_chain_stays_the_same_while_others_come_and_go() -> None:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from mesh.intentions import find_intention
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.requests import HeaderChanges, RetryPolicy
 from mesh.services.labels import POD_UID
 from mesh.snapshot.dependencies import Endpoints, Intentions
@@ -213,7 +213,7 @@ async def test_http_intentions_apply_to_requests(world: World) -> None:
     assert allowed is not None and not allowed.default_allow
     first, second = allowed.rules
     assert (first.source_name, first.permissions[0].match.path_prefix, second.action) == ("client", "/admin", "deny")
-    assert Call(ServiceRef("client")).decide(allowed).refusal, "permissions are not about connections"
+    assert CallFacts(ServiceRef("client")).decide(allowed).refusal, "permissions are not about connections"
     assert find_intention(allowed.rules, ServiceRef("other")) is second
     assert Intentions("web", "dc1") in world.answers
     handler = listener(found, "public_listener").chains[0].proxy

@@ -2,7 +2,7 @@
 
 import pytest
 
-from model.aws.signature import Credentials, Scope, sign_request
+from model.aws.signature import Credentials, CredentialScope, sign_request
 
 EXAMPLE = Credentials("AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY")
 URL = "https://iam.amazonaws.com/?Action=ListUsers&Version=2010-05-08"
@@ -11,7 +11,7 @@ WHEN = "20150830T123600Z"
 
 
 def test_signature_matches_the_documented_example() -> None:
-    signed = sign_request(EXAMPLE, Scope("iam", "us-east-1"), "GET", URL, HEADERS, b"", WHEN)
+    signed = sign_request(EXAMPLE, CredentialScope("iam", "us-east-1"), "GET", URL, HEADERS, b"", WHEN)
     assert signed["Authorization"] == (
         "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20150830/us-east-1/iam/aws4_request, "
         "SignedHeaders=content-type;host;x-amz-date, "
@@ -25,8 +25,8 @@ def test_signature_matches_the_documented_example() -> None:
     [
         {"credentials": Credentials("AKIDEXAMPLE", "other")},
         {"credentials": Credentials(*EXAMPLE[:2], session="s")},
-        {"scope": Scope("sts", "us-east-1")},
-        {"scope": Scope("iam", "eu-west-1")},
+        {"scope": CredentialScope("sts", "us-east-1")},
+        {"scope": CredentialScope("iam", "eu-west-1")},
         {"method": "POST"},
         {"url": URL + "&a=b"},
         {"url": "https://other.amazonaws.com/?Action=ListUsers&Version=2010-05-08"},
@@ -37,7 +37,8 @@ def test_signature_matches_the_documented_example() -> None:
 )
 def test_everything_is_signed(changed: dict[str, object]) -> None:
     usual = {
-        "credentials": EXAMPLE, "scope": Scope("iam", "us-east-1"), "method": "GET", "url": URL, "headers": HEADERS,
+        "credentials": EXAMPLE, "scope": CredentialScope("iam", "us-east-1"),
+        "method": "GET", "url": URL, "headers": HEADERS,
         "body": b"", "when": WHEN,
     }  # fmt: skip
     plain = sign_request(**usual)["Authorization"]  # type: ignore[arg-type]
@@ -46,9 +47,9 @@ def test_everything_is_signed(changed: dict[str, object]) -> None:
 
 
 def test_order_and_whitespace_do_not_matter() -> None:
-    one = sign_request(EXAMPLE, Scope("iam", "us-east-1"), "GET", URL, {"A": "1", "B": "x   y "}, b"", WHEN)
+    one = sign_request(EXAMPLE, CredentialScope("iam", "us-east-1"), "GET", URL, {"A": "1", "B": "x   y "}, b"", WHEN)
     two = sign_request(
-        EXAMPLE, Scope("iam", "us-east-1"), "GET", "https://iam.amazonaws.com?Version=2010-05-08&Action=ListUsers",
+        EXAMPLE, CredentialScope("iam", "us-east-1"), "GET", "https://iam.amazonaws.com?Version=2010-05-08&Action=ListUsers",
         {"b": "x y", "a": " 1"}, b"", WHEN,
     )  # fmt: skip
     assert one["Authorization"] == two["Authorization"]

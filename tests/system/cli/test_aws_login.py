@@ -14,7 +14,7 @@ from agent.cli.commands import COMMANDS
 from agent.cli.commands.acl.aws_login import select_credentials
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, parse
-from model.aws.signature import Credentials, Scope, sign_request
+from model.aws.signature import Credentials, CredentialScope, sign_request
 from tests.support.process import Agent
 
 ROOT = "10000000-0000-4000-8000-000000000001"
@@ -38,7 +38,13 @@ class Aws(BaseHTTPRequestHandler):
         host, when, session = signed.pop("host"), signed.pop("x-amz-date"), signed.pop("x-amz-security-token", "")
         secret, arn, user = KEYS.get(key, ("", "", ""))
         expected = sign_request(
-            Credentials(key, secret, session), Scope(service, region), "POST", f"https://{host}/", signed, body, when
+            Credentials(key, secret, session),
+            CredentialScope(service, region),
+            "POST",
+            f"https://{host}/",
+            signed,
+            body,
+            when,
         )
         if expected["Authorization"] != self.headers["Authorization"]:
             return self.say(403, "<Error>SignatureDoesNotMatch</Error>")

@@ -15,7 +15,7 @@ from agent.clouds.api_requests import send_request
 from agent.clouds.aws_account import FORM, PRINTABLE
 from agent.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
-from model.aws.signature import Credentials, Scope, sign_request
+from model.aws.signature import Credentials, CredentialScope, sign_request
 
 FLAGS = (
     "aws-access-key-id",
@@ -48,7 +48,7 @@ def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = No
         if not PRINTABLE.fullmatch(server_id):
             raise CommandError("Invalid -aws-server-id-header-value: it must contain only printable ASCII")
         headers[_SERVER_ID] = server_id
-    scope = Scope("sts", region)
+    scope = CredentialScope("sts", region)
     if flags["aws-include-entity"]:
         signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _CALLER.encode(), timestamp)
         headers |= _entity_headers(aws_credentials, region, server_id, _fetch_identity(url, signed_headers), timestamp)
@@ -96,7 +96,7 @@ def _entity_headers(
         url, signing_region = "https://iam.us-gov.amazonaws.com/", "us-gov-west-1"
     headers = {"Content-Type": FORM, **({_SERVER_ID: server_id} if server_id else {})}
     signed_headers = sign_request(
-        aws_credentials, Scope("iam", signing_region), "POST", url, headers, body.encode(), timestamp
+        aws_credentials, CredentialScope("iam", signing_region), "POST", url, headers, body.encode(), timestamp
     )
     values = {"Method": "POST", "Url": url, "Headers": _encode_headers(signed_headers), "Body": body}
     return {f"X-Consul-Iam-Getentity-{name}": value for name, value in values.items()}

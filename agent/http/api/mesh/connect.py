@@ -17,7 +17,7 @@ from mesh.explain.facts import ProxyState
 from mesh.intentions import find_intention
 from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.policies.authorization import Authorization
-from mesh.policies.calls import Call
+from mesh.policies.calls import CallFacts
 from mesh.policies.decision import INTENTIONS
 from mesh.policies.rules import named_ports, port_numbers, rules_of, with_policies
 from mesh.policies.selection import Policies, select, workload_of
@@ -165,17 +165,17 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     intention = find_intention(intentions, caller, target, has_namespaces=reply.has_namespaces)
     rules, default_allow = rules_of([intention] if intention else ()), request.agent.access.allows_connections
     authorization = Authorization(body.target, "", rules, default_allow, has_namespaces=reply.has_namespaces)
-    allowed = not Call(caller).decide(authorization).refusal
+    allowed = not CallFacts(caller).decide(authorization).refusal
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     if reply.policies:
-        denial = _find_refusal(Call(caller), authorization, reply.policies, _local_instances(request, target))
+        denial = _find_refusal(CallFacts(caller), authorization, reply.policies, _local_instances(request, target))
         if denial not in ("", INTENTIONS) or allowed == bool(denial):
             allowed, reason = not denial, f"Decided by workload policies: {denial or 'allowed'}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
 
 
-def _find_refusal(call: Call, base: Authorization, entries: Policies, instances: list[NodeService]) -> str:
+def _find_refusal(call: CallFacts, base: Authorization, entries: Policies, instances: list[NodeService]) -> str:
     """Return the first reason for which a connection to some port of the instances is refused, or ""."""
     for instance in instances:
         authorization = with_policies(base, select(entries, workload_of(instance)), named_ports(instance))

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from mesh.documents.istio.traffic.matches import Condition, Origin
+from mesh.documents.istio.traffic.matches import Origin, RouteMatch
 from mesh.documents.istio.traffic.routes import ReadRoute
 from model.structs.routing import ServiceRouteDestination, ServiceRouteHTTPMatch
 
@@ -35,9 +35,9 @@ def _inherit(outer: ServiceRouteDestination, inner: ServiceRouteDestination) -> 
     return msgspec.structs.replace(inner, **{name: getattr(outer, name) for name in unset})
 
 
-def _join_conditions(outer: Condition, inner: Condition) -> Condition | None:
+def _join_conditions(outer: RouteMatch, inner: RouteMatch) -> RouteMatch | None:
     match, origin = _join_matches(outer.match, inner.match), _join_origins(outer.origin, inner.origin)
-    return None if match is None or origin is None else Condition(match, origin)
+    return None if match is None or origin is None else RouteMatch(match, origin)
 
 
 def _join_origins(outer: Origin, inner: Origin) -> Origin | None:

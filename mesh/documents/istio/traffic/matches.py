@@ -25,7 +25,7 @@ class Origin(NamedTuple):
     namespace: str = ""
 
 
-class Condition(NamedTuple):
+class RouteMatch(NamedTuple):
     """One match of an HTTP route."""
 
     match: ServiceRouteHTTPMatch = ServiceRouteHTTPMatch()
@@ -38,7 +38,7 @@ def read_origin(fields: Fields) -> Origin:
     return Origin(gateways, port, fields.mapping("sourceLabels"), fields.string("sourceNamespace"))
 
 
-def read_condition(fields: Fields) -> Condition | None:
+def read_condition(fields: Fields) -> RouteMatch | None:
     """Read one match of a route.
 
     Returns None when a condition has no counterpart: the match must not cover more requests than it should.
@@ -59,7 +59,7 @@ def read_condition(fields: Fields) -> Condition | None:
         fields.document.note(fields.path_of(unknown[0]), LEFT_OUT)
         fields.ignore()
         return None
-    return Condition(match, origin)
+    return RouteMatch(match, origin)
 
 
 def _read_path(fields: Fields) -> dict[str, Any]:

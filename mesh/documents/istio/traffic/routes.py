@@ -10,7 +10,7 @@ from mesh.documents import names
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import Host, read_host
-from mesh.documents.istio.traffic.matches import Condition, read_condition
+from mesh.documents.istio.traffic.matches import RouteMatch, read_condition
 from mesh.documents.routing import Backend, report_fixed_headers
 from mesh.extensions.own import Cors, parse_expression
 from model.go.durations import format_duration
@@ -59,7 +59,7 @@ class ReadRoute(NamedTuple):
     """An HTTP route, which applies if one of its conditions holds."""
 
     fields: Fields
-    conditions: tuple[Condition, ...]
+    conditions: tuple[RouteMatch, ...]
     targets: tuple[Target, ...]
     how: ServiceRouteDestination
 
@@ -90,7 +90,7 @@ def read_route(draft: Draft, fields: Fields, has_targets: bool = True) -> ReadRo
         request_timeout=fields.duration("timeout"),
     )
     targets = read_targets(draft, fields) if has_targets and not how.responds_directly else ()
-    return ReadRoute(fields, tuple(conditions) or (Condition(),), targets, how)
+    return ReadRoute(fields, tuple(conditions) or (RouteMatch(),), targets, how)
 
 
 def _read_rewrite(fields: Fields | None) -> dict[str, Any]:
@@ -277,7 +277,7 @@ def place_cors(draft: Draft, routes: Sequence[ReadRoute]) -> Iterator[ReadRoute]
     earlier = set[str]()
     for route in routes:
         cors, services = route.how.cors, dict.fromkeys(target.backend.service for target in route.targets)
-        is_for_all = route.conditions == (Condition(),) and bool(services) and earlier.isdisjoint(services)
+        is_for_all = route.conditions == (RouteMatch(),) and bool(services) and earlier.isdisjoint(services)
         earlier.update(services)
         if cors is None:
             yield route

@@ -19,9 +19,9 @@ from mesh.documents.istio.traffic.hosts import (
     require_http,
     select_callers,
 )
-from mesh.documents.istio.traffic.matches import MESH, Condition, Origin
+from mesh.documents.istio.traffic.matches import MESH, Origin, RouteMatch
 from mesh.documents.istio.traffic.routes import ReadRoute, place_cors, read_route
-from mesh.documents.routing import Backend, Route, Scope, fixed_response
+from mesh.documents.routing import Backend, Route, RoutedPort, fixed_response
 from mesh.naming import split_label
 from model.structs.routing import CallerSelector, ServiceRouteHTTPMatch
 
@@ -133,7 +133,7 @@ def _add_mesh_routes(
         is_exported = exports is None or origin.namespace in ("", *exports)
         return is_exported and (not origin.gateways or MESH in origin.gateways)
 
-    def keeps(route: ReadRoute, condition: Condition) -> bool:
+    def keeps(route: ReadRoute, condition: RouteMatch) -> bool:
         has_claims = any(header.name.startswith(CLAIMS) for header in condition.match.header or ())
         if has_claims and hosts and is_for_mesh(condition.origin):
             document.note(route.fields.path_of("match"), "has claims, which match at gateways only, as in Istio")
@@ -201,14 +201,14 @@ def _add_http_routes(
     document: Document, draft: Draft, host: Host, by_number: dict[int, list[Route]], has_gateways: bool
 ) -> None:
     """Add the routes of a host. For another namespace's service, they apply to the document's own namespace."""
-    by_scope: dict[Scope, list[Route]] = {}
+    by_scope: dict[RoutedPort, list[Route]] = {}
     for number, routes in by_number.items():
         port = host.ports.get(number, names.Port())
-        by_scope.setdefault(Scope(port.name, port.dialed), routes)
+        by_scope.setdefault(RoutedPort(port.name, port.dialed), routes)
         require_http(document, draft, host, port.name)
-    default = by_scope.get(Scope(), [])
+    default = by_scope.get(RoutedPort(), [])
     for port in (item for item in host.ports.values() if item.dialed):  # It would get the default port's routes.
-        scope = Scope("", port.dialed)
+        scope = RoutedPort("", port.dialed)
         if by_scope.get(scope, []) == default:
             by_scope.pop(scope, None)
         else:
