@@ -27,7 +27,7 @@ CONTENT_SECURITY_POLICY = (
 )
 
 
-_IMPORT = re.compile(r'^import .*? from "\./([a-z]+\.js)";$', re.MULTILINE)
+_IMPORT = re.compile(r'^import [^;]*? from "\./([a-z]+\.js)";$', re.MULTILINE)
 
 
 class StaticResponse(NamedTuple):

@@ -6,11 +6,16 @@ import { enc } from "./place.js";
 import { emptyOrHidden } from "./rights.js";
 import { poll } from "./stats.js";
 
-const FIRST = 8, MORE = 50;
+const FIRST = 8,
+  MORE = 50;
 const LABELS = { health: "health", deployment: "deployment", config: "configuration", leader: "leader" };
 
-const pageOf = (change) => (change.Service ? `services/${enc(change.Service)}` : change.Node && `nodes/${enc(change.Node)}`);
-const clock = (date) => (date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString([], { weekday: "short", hour: "numeric", minute: "2-digit" }));
+const pageOf = (change) =>
+  change.Service ? `services/${enc(change.Service)}` : change.Node && `nodes/${enc(change.Node)}`;
+const clock = (date) =>
+  date.toDateString() === new Date().toDateString()
+    ? date.toLocaleTimeString()
+    : date.toLocaleString([], { weekday: "short", hour: "numeric", minute: "2-digit" });
 
 async function readChanges(query, signal) {
   const response = await call("GET", `/v1/traffic/changes?${query}`, { signal });
@@ -19,23 +24,66 @@ async function readChanges(query, signal) {
 }
 
 /** Calls `render` with the seconds for which services and nodes have been down, by their pages. Returns a function that asks again. */
-export const followOutages = (signal, render) => poll(signal, () => readChanges("ongoing", signal),
-  (found) => render(new Map(found?.changes.map((change) => [pageOf(change), (found.end - Date.parse(change.Time)) / 1000]))));
+export const followOutages = (signal, render) =>
+  poll(
+    signal,
+    () => readChanges("ongoing", signal),
+    (found) =>
+      render(new Map(found?.changes.map((change) => [pageOf(change), (found.end - Date.parse(change.Time)) / 1000]))),
+  );
 
 function row(change) {
-  const date = new Date(change.Time), page = pageOf(change);
-  return el("li", {}, el("time", { class: "soft", datetime: change.Time, title: date.toISOString() }, clock(date)),
+  const date = new Date(change.Time),
+    page = pageOf(change);
+  return el(
+    "li",
+    {},
+    el("time", { class: "soft", datetime: change.Time, title: date.toISOString() }, clock(date)),
     el("span", { class: "name" }, page ? link(page, change.Service || change.Node) : "cluster"),
     el("span", { class: "tag" }, change.Status && sign(change.Status), LABELS[change.Kind] || change.Kind),
-    el("p", { class: "reason" }, change.Text, change.Omitted ? ` (and ${count(change.Omitted, "earlier change")})` : null));
+    el(
+      "p",
+      { class: "reason" },
+      change.Text,
+      change.Omitted ? ` (and ${count(change.Omitted, "earlier change")})` : null,
+    ),
+  );
 }
 
 /** Keeps the recent changes in a box. Returns a function that asks again. */
 export function recentChanges(box, signal) {
   let most = FIRST;
-  const draw = ({ changes, start, end }) => redrawn(box, () => box.replaceChildren(
-    changes.length ? el("ul", { class: "rows changes" }, changes.slice(0, most).map(row)) : emptyOrHidden(["service", "node"], "changes", "Nothing has changed."),
-    el("p", { class: "actions" }, changes.length > most && el("button", { type: "button", onclick: () => { most += MORE; draw({ changes, start, end }); } }, "Show earlier changes"),
-      el("span", { class: "soft" }, `Complete since ${clock(start)}.`))));
-  return poll(signal, () => readChanges("since=24h", signal), (found) => (found ? draw(found) : box.replaceChildren(empty("The servers' history of changes is switched off, or not available right now."))));
+  const draw = ({ changes, start, end }) =>
+    redrawn(box, () =>
+      box.replaceChildren(
+        changes.length
+          ? el("ul", { class: "rows changes" }, changes.slice(0, most).map(row))
+          : emptyOrHidden(["service", "node"], "changes", "Nothing has changed."),
+        el(
+          "p",
+          { class: "actions" },
+          changes.length > most &&
+            el(
+              "button",
+              {
+                type: "button",
+                onclick: () => {
+                  most += MORE;
+                  draw({ changes, start, end });
+                },
+              },
+              "Show earlier changes",
+            ),
+          el("span", { class: "soft" }, `Complete since ${clock(start)}.`),
+        ),
+      ),
+    );
+  return poll(
+    signal,
+    () => readChanges("since=24h", signal),
+    (found) =>
+      found
+        ? draw(found)
+        : box.replaceChildren(empty("The servers' history of changes is switched off, or not available right now.")),
+  );
 }

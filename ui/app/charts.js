@@ -6,7 +6,12 @@ import { plain } from "./dom.js";
 export function shape(name, attributes = {}, ...children) {
   const node = document.createElementNS("http://www.w3.org/2000/svg", name);
   for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
-  node.append(...children.flat(Infinity).filter(Boolean).map((child) => (child instanceof Node ? child : plain(child))));
+  node.append(
+    ...children
+      .flat(Infinity)
+      .filter(Boolean)
+      .map((child) => (child instanceof Node ? child : plain(child))),
+  );
   return node;
 }
 
@@ -18,7 +23,10 @@ export function trace(values, x, y) {
     if (!at || values[at - 1] === null) runs.push([]);
     runs.at(-1).push([x(at).toFixed(1), y(value).toFixed(1)]);
   });
-  return { line: runs.map((run) => `M${run.join("L")}h0`).join(""), area: runs.map((run) => `M${run[0][0]},${y(0)}L${run.join("L")}V${y(0)}z`).join("") };
+  return {
+    line: runs.map((run) => `M${run.join("L")}h0`).join(""),
+    area: runs.map((run) => `M${run[0][0]},${y(0)}L${run.join("L")}V${y(0)}z`).join(""),
+  };
 }
 
 /**
@@ -29,8 +37,17 @@ export function sparkline(series) {
   // A short history gets the whole width.
   const points = series.slice(Math.max(0, Math.min(series.findIndex(Boolean), series.length - 5)));
   const rates = (count) => points.map((point) => (point?.Seconds ? count(point) / point.Seconds : null));
-  const calls = rates((point) => point.Requests + point.Connections), errors = rates((point) => point.Errors), top = Math.max(...calls) || 1;
-  const x = (at) => (100 * at) / Math.max(points.length - 1, 1), y = (value) => 23 - (21 * value) / top, all = trace(calls, x, y);
-  return shape("svg", { class: "sparkline", viewBox: "0 0 100 24", preserveAspectRatio: "none", "aria-hidden": "true" },
-    shape("path", { class: "area", d: all.area }), errors.some(Boolean) && shape("path", { class: "failed", d: trace(errors, x, y).area }), shape("path", { class: "curve", d: all.line }));
+  const calls = rates((point) => point.Requests + point.Connections),
+    errors = rates((point) => point.Errors),
+    top = Math.max(...calls) || 1;
+  const x = (at) => (100 * at) / Math.max(points.length - 1, 1),
+    y = (value) => 23 - (21 * value) / top,
+    all = trace(calls, x, y);
+  return shape(
+    "svg",
+    { class: "sparkline", viewBox: "0 0 100 24", preserveAspectRatio: "none", "aria-hidden": "true" },
+    shape("path", { class: "area", d: all.area }),
+    errors.some(Boolean) && shape("path", { class: "failed", d: trace(errors, x, y).area }),
+    shape("path", { class: "curve", d: all.line }),
+  );
 }

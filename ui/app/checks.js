@@ -8,7 +8,8 @@ export const byHealth = (a, b) => (RANK[a.Status] ?? 1) - (RANK[b.Status] ?? 1);
 
 /** What a check says; one that fails without a word says so. */
 export function output(check, most = 400) {
-  if (check.Status !== "passing") return check.Output ? long(check.Output, most) : reason("This check has not reported any output yet.");
+  if (check.Status !== "passing")
+    return check.Output ? long(check.Output, most) : reason("This check has not reported any output yet.");
   return check.Output && el("details", {}, el("summary", {}, "Output"), long(check.Output, most));
 }
 
@@ -25,7 +26,28 @@ export function explainHealth(list) {
  */
 export function checks(list, more = () => null) {
   if (!list?.length) return empty("No checks.");
-  return el("ul", { class: "rows inner" }, [...list].sort(byHealth).map((check) => el("li", {},
-    state(check.Status), el("span", { class: "name" }, check.Name || check.CheckID),
-    el("span", { class: "soft" }, check.Type, Number.parseFloat(check.Interval) ? ` every ${check.Interval}` : null), more(check), check.Notes ? el("p", { class: "advice" }, check.Notes) : null, history(check), output(check))));
+  return el(
+    "ul",
+    { class: "rows inner" },
+    [...list]
+      .sort(byHealth)
+      .map((check) =>
+        el(
+          "li",
+          {},
+          state(check.Status),
+          el("span", { class: "name" }, check.Name || check.CheckID),
+          el(
+            "span",
+            { class: "soft" },
+            check.Type,
+            Number.parseFloat(check.Interval) ? ` every ${check.Interval}` : null,
+          ),
+          more(check),
+          check.Notes ? el("p", { class: "advice" }, check.Notes) : null,
+          history(check),
+          output(check),
+        ),
+      ),
+  );
 }

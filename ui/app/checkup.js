@@ -8,11 +8,31 @@ import { place } from "./place.js";
 const PAUSE_MS = 5 * 60_000;
 const LIMIT = 100;
 
-const told = ({ Subject: [first, ...rest], Text: text, Advice: advice }) => [el("span", { class: "name" }, `${first.toUpperCase()}${rest.join("")}: ${text}`), el("p", { class: "advice" }, withCode(advice))];
+const told = ({ Subject: [first, ...rest], Text: text, Advice: advice }) => [
+  el("span", { class: "name" }, `${first.toUpperCase()}${rest.join("")}: ${text}`),
+  el("p", { class: "advice" }, withCode(advice)),
+];
 
 /** A row for each subject: a hundred sidecars without a proxy are one problem. */
-const problem = ([first, ...more]) => el("li", {}, state(first.Result === "fault" ? "critical" : "warning"), told(first),
-  more.length ? el("details", {}, el("summary", {}, `${more.length} more like this`), el("ul", { class: "rows inner" }, more.slice(0, LIMIT).map((one) => el("li", {}, told(one))))) : null);
+const problem = ([first, ...more]) =>
+  el(
+    "li",
+    {},
+    state(first.Result === "fault" ? "critical" : "warning"),
+    told(first),
+    more.length
+      ? el(
+          "details",
+          {},
+          el("summary", {}, `${more.length} more like this`),
+          el(
+            "ul",
+            { class: "rows inner" },
+            more.slice(0, LIMIT).map((one) => el("li", {}, told(one))),
+          ),
+        )
+      : null,
+  );
 
 /**
  * Shows the findings in a box that `place` puts on the page; it is told whether they are urgent. Who may not see them
@@ -25,15 +45,46 @@ export function checkup(signal, put) {
   let timer = 0;
   const draw = ({ Healthy: healthy, Findings: findings }) => {
     const problems = findings.filter((one) => one.Result !== "ok").sort((a, b) => a.Result.localeCompare(b.Result));
-    const again = el("button", { type: "button", onclick: () => { again.disabled = true; again.textContent = "Checking…"; ask(); } }, "Check again");
-    box.replaceChildren(...(problems.length ? [el("h2", {}, "This agent and its cluster"), el("ul", { class: "rows" }, [...Map.groupBy(problems, (one) => one.Subject).values()].map(problem)), el("p", { class: "actions" }, again)]
-      : [el("p", { class: "line" }, state("passing", "healthy"), el("span", { class: "soft" }, `This agent, its host and the cluster have no problems. ${findings[0].Text}.`))]));
+    const again = el(
+      "button",
+      {
+        type: "button",
+        onclick: () => {
+          again.disabled = true;
+          again.textContent = "Checking…";
+          ask();
+        },
+      },
+      "Check again",
+    );
+    box.replaceChildren(
+      ...(problems.length
+        ? [
+            el("h2", {}, "This agent and its cluster"),
+            el("ul", { class: "rows" }, [...Map.groupBy(problems, (one) => one.Subject).values()].map(problem)),
+            el("p", { class: "actions" }, again),
+          ]
+        : [
+            el(
+              "p",
+              { class: "line" },
+              state("passing", "healthy"),
+              el(
+                "span",
+                { class: "soft" },
+                `This agent, its host and the cluster have no problems. ${findings[0].Text}.`,
+              ),
+            ),
+          ]),
+    );
     put(box, !healthy);
   };
   const ask = async () => {
     clearTimeout(timer);
     if (document.hidden) return document.addEventListener("visibilitychange", ask, { once: true, signal });
-    try { draw(await json("GET", "/v1/internal/ui/check", { signal })); } catch (error) {
+    try {
+      draw(await json("GET", "/v1/internal/ui/check", { signal }));
+    } catch (error) {
       box.replaceChildren();
       if (signal.aborted || error.status === 403) return undefined;
     }

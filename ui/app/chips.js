@@ -9,11 +9,36 @@ let lists = 0;
  * @param {string} label @param {string[]} values @param {{suggestions?: Promise<string[]> | string[], placeholder?: string}} [more]
  */
 export function chips(label, values, { suggestions = [], placeholder = "Add…" } = {}) {
-  const held = new Set(values), id = `names-${lists += 1}`, names = el("datalist", { id }), row = el("ul", { class: "chips" });
+  const held = new Set(values),
+    id = `names-${(lists += 1)}`,
+    names = el("datalist", { id }),
+    row = el("ul", { class: "chips" });
   const input = el("input", { "aria-label": `Add to ${label}`, placeholder, list: id });
   const changed = () => box.dispatchEvent(new Event("input", { bubbles: true }));
-  const draw = () => row.replaceChildren(...[...held].map((name) => el("li", { class: "tag" }, name,
-    el("button", { type: "button", class: "quiet", "aria-label": `Remove ${name} from ${label}`, onclick: () => { held.delete(name); draw(); changed(); } }, "✕"))));
+  const draw = () =>
+    row.replaceChildren(
+      ...[...held].map((name) =>
+        el(
+          "li",
+          { class: "tag" },
+          name,
+          el(
+            "button",
+            {
+              type: "button",
+              class: "quiet",
+              "aria-label": `Remove ${name} from ${label}`,
+              onclick: () => {
+                held.delete(name);
+                draw();
+                changed();
+              },
+            },
+            "✕",
+          ),
+        ),
+      ),
+    );
   const take = () => {
     const name = input.value.trim();
     if (!name) return;
@@ -21,14 +46,29 @@ export function chips(label, values, { suggestions = [], placeholder = "Add…" 
     input.value = "";
     draw();
   };
-  input.addEventListener("keydown", (event) => { if (event.key === "Enter") { event.preventDefault(); take(); } });
+  input.addEventListener("keydown", (event) => {
+    if (event.key === "Enter") {
+      event.preventDefault();
+      take();
+    }
+  });
   // A name that is chosen from the list comes whole, one that is typed letter by letter.
   input.addEventListener("input", (event) => {
-    if (!(event.inputType || "").startsWith("insertText") && [...names.children].some((one) => one.value === input.value)) take();
+    if (
+      !(event.inputType || "").startsWith("insertText") &&
+      [...names.children].some((one) => one.value === input.value)
+    )
+      take();
   });
-  Promise.resolve(suggestions).then((found) => names.replaceChildren(...found.slice(0, 2000).map((name) => el("option", { value: name }))), () => {});
+  Promise.resolve(suggestions).then(
+    (found) => names.replaceChildren(...found.slice(0, 2000).map((name) => el("option", { value: name }))),
+    () => {},
+  );
   draw();
   const box = el("fieldset", {}, el("legend", { class: "soft" }, label), row, input, names);
-  box.read = () => { take(); return [...held]; };
+  box.read = () => {
+    take();
+    return [...held];
+  };
   return box;
 }

@@ -1,6 +1,7 @@
 // The token that this browser uses, and what a request brings along.
 
-const TOKEN = "lictor-token", LOGOUT = "lictor-logout";
+const TOKEN = "lictor-token",
+  LOGOUT = "lictor-logout";
 
 export const token = () => localStorage.getItem(TOKEN) || "";
 
@@ -9,12 +10,19 @@ export const logoutUrl = () => localStorage.getItem(LOGOUT) || "";
 
 /** Takes another token for this browser; open pages hear of it. */
 export function setToken(value, logout = "") {
-  if (logout.startsWith("https://")) localStorage.setItem(LOGOUT, logout); else localStorage.removeItem(LOGOUT);
-  if (value) localStorage.setItem(TOKEN, value); else localStorage.removeItem(TOKEN);
+  if (logout.startsWith("https://")) localStorage.setItem(LOGOUT, logout);
+  else localStorage.removeItem(LOGOUT);
+  if (value) localStorage.setItem(TOKEN, value);
+  else localStorage.removeItem(TOKEN);
   dispatchEvent(new Event("lictor-token"));
 }
 
-addEventListener("storage", (event) => { if (event.key === TOKEN) dispatchEvent(new Event("lictor-token")); });
+addEventListener("storage", (event) => {
+  if (event.key === TOKEN) dispatchEvent(new Event("lictor-token"));
+});
 
 /** The headers of a request. The first proves to the agent that no page of another site asks: those cannot send it. */
-export const headers = (secret = token()) => ({ "X-Requested-With": "lictor", ...(secret ? { "X-Consul-Token": secret } : {}) });
+export const headers = (secret = token()) => ({
+  "X-Requested-With": "lictor",
+  ...(secret ? { "X-Consul-Token": secret } : {}),
+});

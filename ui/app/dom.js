@@ -5,7 +5,8 @@ import { address, enc, unqualified } from "./place.js";
 // Marks that turn the direction of what follows them: shown by number, so that a name cannot pose as another.
 const TURNS = /[\u202a-\u202e\u2066-\u2069]/g;
 /** Text of others, as it may stand beside ours. */
-export const plain = (text) => String(text).replace(TURNS, (mark) => `⟨U+${mark.charCodeAt(0).toString(16).toUpperCase()}⟩`);
+export const plain = (text) =>
+  String(text).replace(TURNS, (mark) => `⟨U+${mark.charCodeAt(0).toString(16).toUpperCase()}⟩`);
 const short = (text, most) => (text.length > most ? `${text.slice(0, most)}…` : text);
 
 /**
@@ -50,15 +51,27 @@ export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? el
 export function loading(box, what) {
   const hint = el("p", { class: "loading" }, `Loading ${what}…`);
   box.append(hint);
-  return (reason = undefined) => { if (reason) hint.textContent = reason; else hint.remove(); };
+  return (reason = undefined) => {
+    if (reason) hint.textContent = reason;
+    else hint.remove();
+  };
 }
-export const worst = (checks) => ["critical", "warning"].find((s) => (checks || []).some((c) => c.Status === s)) || "passing";
+export const worst = (checks) =>
+  ["critical", "warning"].find((s) => (checks || []).some((c) => c.Status === s)) || "passing";
 /** The status of an instance: one that is stopped until its next call passes its checks. */
-export const instanceStatus = (checks) => (worst(checks) === "passing" && checks?.some((c) => c.Type === "sleeping") ? "sleeping" : worst(checks));
+export const instanceStatus = (checks) =>
+  worst(checks) === "passing" && checks?.some((c) => c.Type === "sleeping") ? "sleeping" : worst(checks);
 export const count = (number, one, many = `${one}s`) => `${number.toLocaleString()} ${number === 1 ? one : many}`;
-export const tags = (list) => (list || []).map((tag) => el("span", { class: "tag", title: plain(tag) }, short(tag, 80)));
-export const pairs = (object) => el("dl", {}, Object.entries(object).filter(([, value]) => value !== undefined && value !== "")
-  .map(([key, value]) => [el("dt", {}, key), el("dd", {}, value)]));
+export const tags = (list) =>
+  (list || []).map((tag) => el("span", { class: "tag", title: plain(tag) }, short(tag, 80)));
+export const pairs = (object) =>
+  el(
+    "dl",
+    {},
+    Object.entries(object)
+      .filter(([, value]) => value !== undefined && value !== "")
+      .map(([key, value]) => [el("dt", {}, key), el("dd", {}, value)]),
+  );
 
 /** The named ports of a service in one line. @param {{Name: string, Port: number}[]} [named] */
 export const ports = (named) => (named || []).map((one) => `${one.Name} ${one.Port}`).join(", ");
@@ -66,17 +79,21 @@ export const ports = (named) => (named || []).map((one) => `${one.Name} ${one.Po
 /** A place for what came of an act, and the function that says it there; `kind` is "good", "bad", "warn" or "". */
 export function notice() {
   const box = el("div", { role: "status" });
-  const say = (text, kind = "", ...more) => box.replaceChildren(text ? el("p", { class: `note ${kind}` }, text, more) : "");
+  const say = (text, kind = "", ...more) =>
+    box.replaceChildren(text ? el("p", { class: `note ${kind}` }, text, more) : "");
   return [box, say];
 }
 
-const marked = (element) => element.dataset.key || element.getAttribute("href") || element.getAttribute("aria-label") || element.textContent;
+const marked = (element) =>
+  element.dataset.key || element.getAttribute("href") || element.getAttribute("aria-label") || element.textContent;
 
 /** Draws a part of the page anew, and gives the keyboard back its place in it: what has the same key, address or words. */
 export function redrawn(box, draw) {
-  const held = /** @type {HTMLElement} */ (document.activeElement), key = box.contains(held) ? marked(held) : "";
+  const held = /** @type {HTMLElement} */ (document.activeElement),
+    key = box.contains(held) ? marked(held) : "";
   draw();
-  if (key && !box.contains(document.activeElement)) [...box.querySelectorAll(held.tagName)].find((one) => marked(one) === key)?.focus({ preventScroll: true });
+  if (key && !box.contains(document.activeElement))
+    [...box.querySelectorAll(held.tagName)].find((one) => marked(one) === key)?.focus({ preventScroll: true });
 }
 
 /** Scrolls a row of links, where it is too long for the screen, to the one of the current page. */
@@ -95,17 +112,33 @@ export const when = (moment) => {
 export function long(text, most = 2000) {
   const box = el("pre", { tabIndex: text.length > 400 ? 0 : undefined }, short(text, most));
   if (text.length <= most) return box;
-  const more = el("button", { type: "button", onclick: () => { box.textContent = plain(text); more.remove(); } },
-    `Show all ${text.length.toLocaleString()} characters`);
+  const more = el(
+    "button",
+    {
+      type: "button",
+      onclick: () => {
+        box.textContent = plain(text);
+        more.remove();
+      },
+    },
+    `Show all ${text.length.toLocaleString()} characters`,
+  );
   return [box, more];
 }
 
 /** A command to type instead, with a button that copies it. */
 export function command(text) {
-  const copy = el("button", { type: "button", onclick: async () => {
-    await navigator.clipboard?.writeText(text);
-    copy.textContent = navigator.clipboard ? "Copied" : "Select it to copy";
-  } }, "Copy");
+  const copy = el(
+    "button",
+    {
+      type: "button",
+      onclick: async () => {
+        await navigator.clipboard?.writeText(text);
+        copy.textContent = navigator.clipboard ? "Copied" : "Select it to copy";
+      },
+    },
+    "Copy",
+  );
   return el("p", { class: "command" }, el("code", {}, text), copy);
 }
 
@@ -119,14 +152,18 @@ const FIRST = 100;
  * keep their elements, so that focus and selection live through updates.
  */
 export function fill(list, rows, make) {
-  const end = (list.end ??= new IntersectionObserver((seen) => {
-    if (!seen.some((one) => one.isIntersecting)) return;
-    list.most += FIRST;
-    list.redraw();
-  }, { rootMargin: "600px" }));
+  const end = (list.end ??= new IntersectionObserver(
+    (seen) => {
+      if (!seen.some((one) => one.isIntersecting)) return;
+      list.most += FIRST;
+      list.redraw();
+    },
+    { rootMargin: "600px" },
+  ));
   list.most ??= FIRST;
   list.redraw = () => {
-    const known = list.known || new Map(), drawn = new Map();
+    const known = list.known || new Map(),
+      drawn = new Map();
     const wanted = rows.slice(0, list.most).map((row, at) => {
       let key = JSON.stringify(row);
       if (drawn.has(key)) key += at;

@@ -11,5 +11,8 @@ export const daysLeft = (until) => Math.floor((new Date(until).getTime() - Date.
 export function lasting(until) {
   const days = daysLeft(until);
   if (days < 0) return state("critical", "expired");
-  return state(days < SOON_DAYS ? "warning" : "passing", days > 800 ? `${Math.floor(days / 365)} years left` : `${days} days left`);
+  return state(
+    days < SOON_DAYS ? "warning" : "passing",
+    days > 800 ? `${Math.floor(days / 365)} years left` : `${days} days left`,
+  );
 }

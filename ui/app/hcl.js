@@ -18,7 +18,10 @@ function shown(value, indent) {
   return lines.length ? `{\n${lines.join("\n")}\n${indent}}` : "{}";
 }
 
-const members = (object, indent) => Object.entries(object).filter(([, value]) => value !== null && value !== undefined).map(([key, value]) => `${indent}${name(key)} = ${shown(value, indent)}`);
+const members = (object, indent) =>
+  Object.entries(object)
+    .filter(([, value]) => value !== null && value !== undefined)
+    .map(([key, value]) => `${indent}${name(key)} = ${shown(value, indent)}`);
 
 /** An object as the body of a file. */
 export const hcl = (object) => `${members(object, "").join("\n")}\n`;

@@ -11,7 +11,12 @@ import { headers } from "./credentials.js";
 
 /** Reads in one answer: the agent takes no more. */
 const LIMIT = 100;
-const STREAMS = 3, FIRST_PAUSE_MS = 500, LAST_PAUSE_MS = 8000, SILENCE_MS = 60_000, FORGOTTEN_MS = 180_000, GATHER_MS = 5;
+const STREAMS = 3,
+  FIRST_PAUSE_MS = 500,
+  LAST_PAUSE_MS = 8000,
+  SILENCE_MS = 60_000,
+  FORGOTTEN_MS = 180_000,
+  GATHER_MS = 5;
 const LINE = /^(\d+) (\d+) (\d+) /;
 
 /** @type {Map<MessagePort, {token: string, reads: Map<number, string>, streams: number[], seated: Set<number>, heard: number}>} */
@@ -19,7 +24,10 @@ const tabs = new Map();
 /** @type {Map<string, Line>} by token: who has another one sees something else */
 const lines = new Map();
 
-const sleep = (ms) => new Promise((done) => { setTimeout(done, ms); });
+const sleep = (ms) =>
+  new Promise((done) => {
+    setTimeout(done, ms);
+  });
 
 /** Everything that is followed with one token. */
 class Line {
@@ -32,7 +40,9 @@ class Line {
   }
 
   /** Breaks off the present answers, which are then asked for again. */
-  cut() { for (const answer of this.answers) answer.abort(); }
+  cut() {
+    for (const answer of this.answers) answer.abort();
+  }
 
   /** Follows these paths, and nothing else, from now on. */
   want(paths) {
@@ -45,12 +55,20 @@ class Line {
   }
 
   async run(reads, signal) {
-    const asked = () => reads.map(([path, { index }]) => `read=${encodeURIComponent(`${path}${path.includes("?") ? "&" : "?"}index=${index}`)}`).join("&");
+    const asked = () =>
+      reads
+        .map(
+          ([path, { index }]) => `read=${encodeURIComponent(`${path}${path.includes("?") ? "&" : "?"}index=${index}`)}`,
+        )
+        .join("&");
     for (let pause = FIRST_PAUSE_MS; !signal.aborted; pause = Math.min(pause * 2, LAST_PAUSE_MS)) {
       const broken = new AbortController();
       this.answers.add(broken);
       try {
-        const response = await fetch(`/v1/internal/ui/follow?${asked()}`, { headers: headers(this.token), signal: AbortSignal.any([signal, broken.signal]) });
+        const response = await fetch(`/v1/internal/ui/follow?${asked()}`, {
+          headers: headers(this.token),
+          signal: AbortSignal.any([signal, broken.signal]),
+        });
         const denies = response.headers.get("X-Consul-Default-ACL-Policy") === "deny";
         if (!response.ok) {
           const text = await response.text();
@@ -70,16 +88,22 @@ class Line {
       } catch {
         if (signal.aborted) return;
         for (const [port, tab] of tabs) if (tab.token === this.token) port.postMessage({ lost: true });
-      } finally { this.answers.delete(broken); }
+      } finally {
+        this.answers.delete(broken);
+      }
       // Whoever answers next may count anew.
-      for (const [, held] of reads) { held.index = "0"; held.answer = null; }
+      for (const [, held] of reads) {
+        held.index = "0";
+        held.answer = null;
+      }
       await sleep(pause);
     }
   }
 
   tell(path, answer) {
     for (const [port, tab] of tabs) {
-      const ids = tab.token === this.token ? [...tab.reads].filter(([, wanted]) => wanted === path).map(([id]) => id) : [];
+      const ids =
+        tab.token === this.token ? [...tab.reads].filter(([, wanted]) => wanted === path).map(([id]) => id) : [];
       if (ids.length) port.postMessage({ ids, ...answer });
     }
   }
@@ -87,9 +111,11 @@ class Line {
 
 /** The lines of a streamed answer; `silent` is called when nothing comes for too long: the agent sends empty ones. */
 async function* linesOf(response, silent) {
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader(), pieces = [];
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader(),
+    pieces = [];
   for (;;) {
-    const timer = setTimeout(silent, SILENCE_MS), { done, value } = await reader.read().finally(() => clearTimeout(timer));
+    const timer = setTimeout(silent, SILENCE_MS),
+      { done, value } = await reader.read().finally(() => clearTimeout(timer));
     if (done) return;
     const [first, ...more] = value.split("\n");
     pieces.push(first);
@@ -107,7 +133,10 @@ function plan() {
   const wanted = new Map([...lines.keys()].map((token) => [token, new Set()]));
   let free = STREAMS;
   for (const [port, tab] of tabs) {
-    if (Date.now() - tab.heard > FORGOTTEN_MS) { tabs.delete(port); continue; }
+    if (Date.now() - tab.heard > FORGOTTEN_MS) {
+      tabs.delete(port);
+      continue;
+    }
     if (!wanted.has(tab.token)) wanted.set(tab.token, new Set());
     for (const path of tab.reads.values()) wanted.get(tab.token).add(path);
     free -= tab.seated.size;
@@ -121,7 +150,10 @@ function plan() {
   for (const [port, tab] of tabs) {
     for (const id of tab.streams) {
       if (tab.seated.has(id)) continue;
-      if (free > 0) { tab.seated.add(id); free -= 1; }
+      if (free > 0) {
+        tab.seated.add(id);
+        free -= 1;
+      }
       port.postMessage({ ids: [id], seat: tab.seated.has(id) });
     }
   }
@@ -130,19 +162,32 @@ function plan() {
 /** Takes a tab in, which speaks through `port`. @param {MessagePort} port */
 export function join(port) {
   port.onmessage = ({ data: { token, reads, streams } }) => {
-    const before = tabs.get(port), same = before?.token === token;
+    const before = tabs.get(port),
+      same = before?.token === token;
     port.postMessage({ alive: true });
-    if (reads.length || streams.length) tabs.set(port, { token, reads: new Map(reads), streams, seated: new Set(streams.filter((id) => before?.seated.has(id))), heard: Date.now() });
+    if (reads.length || streams.length)
+      tabs.set(port, {
+        token,
+        reads: new Map(reads),
+        streams,
+        seated: new Set(streams.filter((id) => before?.seated.has(id))),
+        heard: Date.now(),
+      });
     else tabs.delete(port);
     // What another tab follows already is known.
     for (const [id, path] of reads) {
       const answer = same && before.reads.has(id) ? null : lines.get(token)?.known.get(path)?.answer;
       if (answer) port.postMessage({ ids: [id], ...answer });
     }
-    if (!planned) { planned = true; setTimeout(plan, GATHER_MS); }
+    if (!planned) {
+      planned = true;
+      setTimeout(plan, GATHER_MS);
+    }
   };
 }
 
 // A connection that is cut says nothing; this tells of it in time.
-addEventListener("offline", () => { for (const line of lines.values()) line.cut(); });
+addEventListener("offline", () => {
+  for (const line of lines.values()) line.cut();
+});
 addEventListener("connect", (event) => join(/** @type {MessageEvent} */ (event).ports[0]));

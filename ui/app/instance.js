@@ -9,32 +9,119 @@ import { emptyOrHidden } from "./rights.js";
 
 /** @param {HTMLElement} main @param {string} name @param {string[]} parts @param {AbortSignal} signal */
 export function instance(main, name, [node, id], signal) {
-  const [note, say] = notice(), body = el("div"), proxy = el("div");
-  main.append(el("p", { class: "trail" }, link("services", "Services"), " / ", link(`services/${enc(name)}`, name), " /"), el("h1", {}, id), note, body, proxy);
-  follow(`/v1/health/service/${enc(name)}`, signal, (found) => {
-    const one = (found || []).find((row) => row.Node.Node === node && row.Service.ID === id);
-    if (!one) return body.replaceChildren(emptyOrHidden(["service", "node"], "instances", "This instance is no longer registered."));
-    const weights = one.Service.Weights || {};
-    body.replaceChildren(el("p", { class: "line" }, state(instanceStatus(one.Checks)), el("span", { class: "soft" }, "on ", link(`nodes/${enc(node)}`, node)), tags(one.Service.Tags),
-      maintenance({ node, address: one.Node.Address, service: id, name }, one.Checks, say)),
-      el("h2", {}, "Checks"), checks(one.Checks), el("h2", {}, "Registration"),
-      pairs({ Address: `${one.Service.Address || one.Node.Address}:${one.Service.Port || 0}`,
-        Ports: ports(one.Service.Ports),
-        Weights: `${weights.Passing} passing, ${weights.Warning} warning`,
-        ...Object.fromEntries(Object.entries(one.Service.TaggedAddresses || {}).map(([kind, at]) => [`Address ${kind}`, `${at.Address}:${at.Port}`])),
-        ...one.Service.Meta }));
-  }, { into: body, what: "this instance" });
-  follow(`/v1/health/connect/${enc(name)}`, signal, (found) => {
-    const one = (found || []).find((row) => row.Node.Node === node && row.Service.Proxy?.DestinationServiceID === id);
-    if (!one) return proxy.replaceChildren(el("h2", {}, "Proxy"), emptyOrHidden(["service"], "proxies", "This instance has no sidecar proxy."));
-    const { Upstreams: upstreams = [], Expose: expose = {}, Mode: mode } = one.Service.Proxy;
-    proxy.replaceChildren(el("div", {}, el("h2", {}, "Proxy"), pairs({ ID: one.Service.ID, Port: one.Service.Port, Mode: mode }), checks(one.Checks),
-      el("h2", {}, "Upstreams"), upstreams?.length ? el("ul", { class: "rows" }, upstreams.map((up) => el("li", {},
-        el("span", { class: "name" }, up.DestinationType === "prepared_query" ? up.DestinationName : serviceLink(qualified(up.DestinationName, up.DestinationNamespace))),
-        up.DestinationPort ? el("span", { class: "tag" }, `port ${up.DestinationPort}`) : null,
-        up.Datacenter ? el("span", { class: "tag" }, up.Datacenter) : null,
-        el("span", { class: "soft" }, up.LocalBindSocketPath || `at ${up.LocalBindAddress || "127.0.0.1"}:${up.LocalBindPort}`)))) : empty("No upstreams."),
-      expose?.Paths?.length ? [el("h2", {}, "Exposed paths"), el("ul", { class: "rows" }, expose.Paths.map((path) => el("li", {},
-        el("span", { class: "name" }, path.Path), el("span", { class: "soft" }, `port ${path.ListenerPort} → ${path.LocalPathPort}`))))] : null));
-  }, { into: proxy, what: "its proxy" });
+  const [note, say] = notice(),
+    body = el("div"),
+    proxy = el("div");
+  main.append(
+    el("p", { class: "trail" }, link("services", "Services"), " / ", link(`services/${enc(name)}`, name), " /"),
+    el("h1", {}, id),
+    note,
+    body,
+    proxy,
+  );
+  follow(
+    `/v1/health/service/${enc(name)}`,
+    signal,
+    (found) => {
+      const one = (found || []).find((row) => row.Node.Node === node && row.Service.ID === id);
+      if (!one)
+        return body.replaceChildren(
+          emptyOrHidden(["service", "node"], "instances", "This instance is no longer registered."),
+        );
+      const weights = one.Service.Weights || {};
+      body.replaceChildren(
+        el(
+          "p",
+          { class: "line" },
+          state(instanceStatus(one.Checks)),
+          el("span", { class: "soft" }, "on ", link(`nodes/${enc(node)}`, node)),
+          tags(one.Service.Tags),
+          maintenance({ node, address: one.Node.Address, service: id, name }, one.Checks, say),
+        ),
+        el("h2", {}, "Checks"),
+        checks(one.Checks),
+        el("h2", {}, "Registration"),
+        pairs({
+          Address: `${one.Service.Address || one.Node.Address}:${one.Service.Port || 0}`,
+          Ports: ports(one.Service.Ports),
+          Weights: `${weights.Passing} passing, ${weights.Warning} warning`,
+          ...Object.fromEntries(
+            Object.entries(one.Service.TaggedAddresses || {}).map(([kind, at]) => [
+              `Address ${kind}`,
+              `${at.Address}:${at.Port}`,
+            ]),
+          ),
+          ...one.Service.Meta,
+        }),
+      );
+    },
+    { into: body, what: "this instance" },
+  );
+  follow(
+    `/v1/health/connect/${enc(name)}`,
+    signal,
+    (found) => {
+      const one = (found || []).find((row) => row.Node.Node === node && row.Service.Proxy?.DestinationServiceID === id);
+      if (!one)
+        return proxy.replaceChildren(
+          el("h2", {}, "Proxy"),
+          emptyOrHidden(["service"], "proxies", "This instance has no sidecar proxy."),
+        );
+      const { Upstreams: upstreams = [], Expose: expose = {}, Mode: mode } = one.Service.Proxy;
+      proxy.replaceChildren(
+        el(
+          "div",
+          {},
+          el("h2", {}, "Proxy"),
+          pairs({ ID: one.Service.ID, Port: one.Service.Port, Mode: mode }),
+          checks(one.Checks),
+          el("h2", {}, "Upstreams"),
+          upstreams?.length
+            ? el(
+                "ul",
+                { class: "rows" },
+                upstreams.map((up) =>
+                  el(
+                    "li",
+                    {},
+                    el(
+                      "span",
+                      { class: "name" },
+                      up.DestinationType === "prepared_query"
+                        ? up.DestinationName
+                        : serviceLink(qualified(up.DestinationName, up.DestinationNamespace)),
+                    ),
+                    up.DestinationPort ? el("span", { class: "tag" }, `port ${up.DestinationPort}`) : null,
+                    up.Datacenter ? el("span", { class: "tag" }, up.Datacenter) : null,
+                    el(
+                      "span",
+                      { class: "soft" },
+                      up.LocalBindSocketPath || `at ${up.LocalBindAddress || "127.0.0.1"}:${up.LocalBindPort}`,
+                    ),
+                  ),
+                ),
+              )
+            : empty("No upstreams."),
+          expose?.Paths?.length
+            ? [
+                el("h2", {}, "Exposed paths"),
+                el(
+                  "ul",
+                  { class: "rows" },
+                  expose.Paths.map((path) =>
+                    el(
+                      "li",
+                      {},
+                      el("span", { class: "name" }, path.Path),
+                      el("span", { class: "soft" }, `port ${path.ListenerPort} → ${path.LocalPathPort}`),
+                    ),
+                  ),
+                ),
+              ]
+            : null,
+        ),
+      );
+    },
+    { into: proxy, what: "its proxy" },
+  );
 }

@@ -3,15 +3,27 @@
 import { shape, trace } from "./charts.js";
 import { el, plain } from "./dom.js";
 
-const HEIGHT = 170, TOP = 14, BOTTOM = 22, RIGHT = 8;
-const TICKS = [10, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200].map((seconds) => 1000 * seconds);
+const HEIGHT = 170,
+  TOP = 14,
+  BOTTOM = 22,
+  RIGHT = 8;
+const TICKS = [10, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200].map(
+  (seconds) => 1000 * seconds,
+);
 export const MARKS = { deployment: "▲", config: "◆" };
 
-export const clock = (ms, hasSeconds) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: hasSeconds ? "2-digit" : undefined, hourCycle: "h23" });
+export const clock = (ms, hasSeconds) =>
+  new Date(ms).toLocaleTimeString([], {
+    hour: "2-digit",
+    minute: "2-digit",
+    second: hasSeconds ? "2-digit" : undefined,
+    hourCycle: "h23",
+  });
 
 /** The values of the grid's lines: round, and reaching `top`. */
 function grid(top) {
-  const unit = 10 ** Math.floor(Math.log10(top / 4)), step = unit * [1, 2, 5, 10].find((factor) => 4 * factor * unit >= top);
+  const unit = 10 ** Math.floor(Math.log10(top / 4)),
+    step = unit * [1, 2, 5, 10].find((factor) => 4 * factor * unit >= top);
   return Array.from({ length: Math.ceil(top / step - 1e-9) + 1 }, (_, at) => at * step);
 }
 
@@ -20,52 +32,129 @@ function grid(top) {
  * `show({ start, step, curves: [{ name, kind, values }], marks: [{ time, kind, text }] })`, with times in milliseconds.
  */
 export function plot(title, format, least) {
-  const canvas = el("div", { class: "canvas", tabIndex: 0, role: "group", "aria-label": `${title}; the arrow keys read the values` });
-  const keys = el("ul", { class: "keys" }), moment = el("span", { class: "soft" }), tip = el("div", { class: "tip", hidden: true }), cursor = shape("path", { class: "cursor" });
-  const figure = el("figure", { class: "plot card" }, el("figcaption", {}, el("strong", {}, title), moment), canvas, keys);
-  let data = null, at = -1, left = 0, width = 0, length = 0;
-  const xOf = (index) => left + (width * (index + 0.5)) / length, indexOf = (time) => (time - data.start) / data.step - 0.5;
+  const canvas = el("div", {
+    class: "canvas",
+    tabIndex: 0,
+    role: "group",
+    "aria-label": `${title}; the arrow keys read the values`,
+  });
+  const keys = el("ul", { class: "keys" }),
+    moment = el("span", { class: "soft" }),
+    tip = el("div", { class: "tip", hidden: true }),
+    cursor = shape("path", { class: "cursor" });
+  const figure = el(
+    "figure",
+    { class: "plot card" },
+    el("figcaption", {}, el("strong", {}, title), moment),
+    canvas,
+    keys,
+  );
+  let data = null,
+    at = -1,
+    left = 0,
+    width = 0,
+    length = 0;
+  const xOf = (index) => left + (width * (index + 0.5)) / length,
+    indexOf = (time) => (time - data.start) / data.step - 0.5;
 
   const point = (index) => {
     at = index;
-    const shown = at < 0 ? Math.max(...data.curves.map((curve) => curve.values.findLastIndex((value) => value !== null))) : at;
+    const shown =
+      at < 0 ? Math.max(...data.curves.map((curve) => curve.values.findLastIndex((value) => value !== null))) : at;
     moment.textContent = shown < 0 ? "" : clock(data.start + (shown + 1) * data.step, data.step < 60_000);
     cursor.setAttribute("d", at < 0 ? "" : `M${xOf(at)},${TOP}V${HEIGHT - BOTTOM}`);
-    keys.replaceChildren(...data.curves.map(({ name, kind, values }) => el("li", { title: plain(name) }, el("i", { class: kind }), el("span", {}, name), el("b", {}, Number.isFinite(values[shown]) ? format(values[shown]) : "no data"))));
-    const near = at < 0 ? [] : data.marks.filter((mark) => Math.abs(indexOf(mark.time) - at) <= Math.max(0.5, (8 * length) / width));
+    keys.replaceChildren(
+      ...data.curves.map(({ name, kind, values }) =>
+        el(
+          "li",
+          { title: plain(name) },
+          el("i", { class: kind }),
+          el("span", {}, name),
+          el("b", {}, Number.isFinite(values[shown]) ? format(values[shown]) : "no data"),
+        ),
+      ),
+    );
+    const near =
+      at < 0
+        ? []
+        : data.marks.filter((mark) => Math.abs(indexOf(mark.time) - at) <= Math.max(0.5, (8 * length) / width));
     tip.hidden = !near.length;
     tip.replaceChildren(...near.slice(0, 3).map((mark) => el("div", {}, `${MARKS[mark.kind]} ${mark.text}`)));
   };
   const draw = () => {
     if (!data || !canvas.clientWidth) return;
-    const levels = grid(Math.max(least, ...data.curves.flatMap((curve) => curve.values))), y = (value) => HEIGHT - BOTTOM - ((HEIGHT - TOP - BOTTOM) * value) / levels.at(-1);
+    const levels = grid(Math.max(least, ...data.curves.flatMap((curve) => curve.values))),
+      y = (value) => HEIGHT - BOTTOM - ((HEIGHT - TOP - BOTTOM) * value) / levels.at(-1);
     left = 12 + 7 * Math.max(5, ...levels.map((level) => format(level).length));
     width = canvas.clientWidth - left - RIGHT;
     length = Math.max(1, ...data.curves.map((curve) => curve.values.length));
-    const span = length * data.step, every = TICKS.find((ms) => (width * ms) / span >= 52) || TICKS.at(-1), times = [];
-    for (let time = Math.ceil(data.start / every) * every; xOf(indexOf(time)) < left + width - 20; time += every) times.push(time);
+    const span = length * data.step,
+      every = TICKS.find((ms) => (width * ms) / span >= 52) || TICKS.at(-1),
+      times = [];
+    for (let time = Math.ceil(data.start / every) * every; xOf(indexOf(time)) < left + width - 20; time += every)
+      times.push(time);
     // Marks that would overlap are drawn as one; the cursor names them.
     const marks = [];
-    for (const mark of data.marks) if (mark.time >= data.start && marks.every((other) => (width * Math.abs(mark.time - other.time)) / span >= 11)) marks.push(mark);
+    for (const mark of data.marks)
+      if (mark.time >= data.start && marks.every((other) => (width * Math.abs(mark.time - other.time)) / span >= 11))
+        marks.push(mark);
     const traces = data.curves.map((curve) => ({ kind: curve.kind, ...trace(curve.values, xOf, y) }));
-    canvas.replaceChildren(shape("svg", { width: "100%", height: HEIGHT, "aria-hidden": "true" },
-      levels.map((level) => [shape("path", { class: "rule", d: `M${left},${y(level)}h${width}` }), shape("text", { class: "level", x: left - 8, y: y(level) + 4 }, level ? format(level) : "0")]),
-      times.map((time) => shape("text", { x: xOf(indexOf(time)), y: HEIGHT - 4 }, clock(time, every < 60_000))),
-      traces.toReversed().map(({ kind, line, area }) => shape("g", { class: kind }, traces.length < 3 && shape("path", { class: "area", d: area }), shape("path", { class: "curve", d: line }))),
-      marks.map((mark) => shape("g", { class: "mark", transform: `translate(${Math.min(xOf(indexOf(mark.time)), left + width)})` },
-        shape("path", { d: `M0,${TOP}V${HEIGHT - BOTTOM}` }), shape("text", { y: TOP - 3 }, MARKS[mark.kind]))), cursor), tip);
+    canvas.replaceChildren(
+      shape(
+        "svg",
+        { width: "100%", height: HEIGHT, "aria-hidden": "true" },
+        levels.map((level) => [
+          shape("path", { class: "rule", d: `M${left},${y(level)}h${width}` }),
+          shape("text", { class: "level", x: left - 8, y: y(level) + 4 }, level ? format(level) : "0"),
+        ]),
+        times.map((time) => shape("text", { x: xOf(indexOf(time)), y: HEIGHT - 4 }, clock(time, every < 60_000))),
+        traces
+          .toReversed()
+          .map(({ kind, line, area }) =>
+            shape(
+              "g",
+              { class: kind },
+              traces.length < 3 && shape("path", { class: "area", d: area }),
+              shape("path", { class: "curve", d: line }),
+            ),
+          ),
+        marks.map((mark) =>
+          shape(
+            "g",
+            { class: "mark", transform: `translate(${Math.min(xOf(indexOf(mark.time)), left + width)})` },
+            shape("path", { d: `M0,${TOP}V${HEIGHT - BOTTOM}` }),
+            shape("text", { y: TOP - 3 }, MARKS[mark.kind]),
+          ),
+        ),
+        cursor,
+      ),
+      tip,
+    );
     point(Math.min(at, length - 1));
   };
   const move = (index) => point(Math.max(0, Math.min(length - 1, index)));
-  for (const name of ["pointermove", "pointerdown"]) canvas.addEventListener(name, (event) => move(Math.floor(((event.clientX - canvas.getBoundingClientRect().left - left) * length) / width)));
-  canvas.addEventListener("pointerleave", (event) => { if (event.pointerType === "mouse") point(-1); });
+  for (const name of ["pointermove", "pointerdown"])
+    canvas.addEventListener(name, (event) =>
+      move(Math.floor(((event.clientX - canvas.getBoundingClientRect().left - left) * length) / width)),
+    );
+  canvas.addEventListener("pointerleave", (event) => {
+    if (event.pointerType === "mouse") point(-1);
+  });
   canvas.addEventListener("blur", () => point(-1));
   canvas.addEventListener("keydown", (event) => {
-    const now = at < 0 ? length : at, next = { ArrowLeft: now - 1, ArrowRight: now + 1, Home: 0, End: length }[event.key];
+    const now = at < 0 ? length : at,
+      next = { ArrowLeft: now - 1, ArrowRight: now + 1, Home: 0, End: length }[event.key];
     if (next === undefined || event.altKey) return;
     event.preventDefault();
     move(next);
   });
   new ResizeObserver(() => requestAnimationFrame(draw)).observe(canvas);
-  return { figure, show(found) { data = found; figure.hidden = !found.curves.length; draw(); } };
+  return {
+    figure,
+    show(found) {
+      data = found;
+      figure.hidden = !found.curves.length;
+      draw();
+    },
+  };
 }

@@ -6,14 +6,21 @@ import { el, empty } from "./dom.js";
 import { place } from "./place.js";
 
 const LIMIT = 60;
-let known = new Map(), waiting = [];
-addEventListener("lictor-token", () => { known = new Map(); });
+let known = new Map(),
+  waiting = [];
+addEventListener("lictor-token", () => {
+  known = new Map();
+});
 
 async function askAll() {
   const now = waiting.splice(0, LIMIT);
   if (waiting.length) setTimeout(askAll);
   try {
-    const answers = await put("/v1/internal/acl/authorize", now.map(({ Resource, Access, Segment, Namespace }) => ({ Resource, Access, Segment, Namespace })), "POST");
+    const answers = await put(
+      "/v1/internal/acl/authorize",
+      now.map(({ Resource, Access, Segment, Namespace }) => ({ Resource, Access, Segment, Namespace })),
+      "POST",
+    );
     now.forEach((one, at) => one.done(answers[at].Allow));
   } catch (error) {
     // 401: access control is off. Whatever else is wrong, the agent judges the act itself, too.
@@ -25,38 +32,54 @@ async function askAll() {
 export function may(resource, access, segment = "") {
   const key = JSON.stringify([token(), place.ns, resource, access, segment]);
   if (!known.has(key)) {
-    known.set(key, new Promise((done) => {
-      if (!waiting.length) setTimeout(askAll);
-      waiting.push({ Resource: resource, Access: access, Segment: segment, Namespace: place.ns || undefined, done });
-    }));
+    known.set(
+      key,
+      new Promise((done) => {
+        if (!waiting.length) setTimeout(askAll);
+        waiting.push({ Resource: resource, Access: access, Segment: segment, Namespace: place.ns || undefined, done });
+      }),
+    );
   }
   return known.get(key);
 }
 
-const rule = (resource, access, segment) => (segment ? `${resource} "${segment}" { policy = "${access}" }` : `${resource} = "${access}"`);
+const rule = (resource, access, segment) =>
+  segment ? `${resource} "${segment}" { policy = "${access}" }` : `${resource} = "${access}"`;
 
 /** The rules that the token lacks to see every row of a list. Each of `reads` is a resource, or that and a name or prefix. */
 async function lacking(reads) {
   if (!token() && !deniesByDefault()) return [];
   const wanted = reads.map((one) => (Array.isArray(one) ? one : [one, ""]));
   const allowed = await Promise.all(wanted.map(([resource, segment]) => may(resource, "read", segment)));
-  return wanted.filter((_, at) => !allowed[at]).map(([resource, segment]) => (resource === "intention" ? `service${segment ? "" : "_prefix"} "${segment}" { intentions = "read" }`
-    : `${resource}${segment && resource !== "key" ? "" : "_prefix"} "${segment}" { policy = "read" }`));
+  return wanted
+    .filter((_, at) => !allowed[at])
+    .map(([resource, segment]) =>
+      resource === "intention"
+        ? `service${segment ? "" : "_prefix"} "${segment}" { intentions = "read" }`
+        : `${resource}${segment && resource !== "key" ? "" : "_prefix"} "${segment}" { policy = "read" }`,
+    );
 }
 
-const cure = (rules) => (token() ? ["To see all, your token needs ", ...rules.flatMap((one, at) => [at ? " and " : "", el("code", {}, one)]), "."] : ["Log in to see them."]);
+const cure = (rules) =>
+  token()
+    ? ["To see all, your token needs ", ...rules.flatMap((one, at) => [at ? " and " : "", el("code", {}, one)]), "."]
+    : ["Log in to see them."];
 
 /** What stands in place of an empty list: `text` only if the token would see its rows, because ACLs filter silently. */
 export function emptyOrHidden(reads, nouns, ...text) {
   const box = empty();
-  lacking(reads).then((rules) => box.append(...(rules.length ? [`ACLs may hide ${nouns}. `, ...cure(rules)] : text.flat())));
+  lacking(reads).then((rules) =>
+    box.append(...(rules.length ? [`ACLs may hide ${nouns}. `, ...cure(rules)] : text.flat())),
+  );
   return box;
 }
 
 /** A note beside a list, which stays empty if the token sees all of its rows. */
 export function partlyHidden(reads, nouns) {
   const note = el("span");
-  lacking(reads).then((rules) => { if (rules.length) note.append(` · ACLs may hide other ${nouns}.`); });
+  lacking(reads).then((rules) => {
+    if (rules.length) note.append(` · ACLs may hide other ${nouns}.`);
+  });
   return note;
 }
 

@@ -4,7 +4,11 @@
 import { RANK, edgeKey, merged, strokeOf } from "./pairs.js";
 import { rateOf } from "./stats.js";
 
-const MAX_BOXES = 40, MAX_LINES = 60, CROWDED = 24, MAX_UNGROUPED = 30, GROUP = "\n";
+const MAX_BOXES = 40,
+  MAX_LINES = 60,
+  CROWDED = 24,
+  MAX_UNGROUPED = 30,
+  GROUP = "\n";
 const URGENCY = { critical: 0, warning: 1, denied: 2, passing: 3, idle: 4 };
 
 const byNamespace = (service) => (service.ns ? `${service.ns}/` : "");
@@ -17,11 +21,17 @@ function groupsOf(services, opened, sought) {
     if (!keyOf) return;
     const groups = Map.groupBy(members, keyOf);
     for (const [key, some] of groups) {
-      if (key && groups.size > 1 && some.length > 2 && opened !== key && !(key.endsWith("/") && opened.startsWith(key))) for (const one of some) boxOf.set(one.id, GROUP + key);
+      if (key && groups.size > 1 && some.length > 2 && opened !== key && !(key.endsWith("/") && opened.startsWith(key)))
+        for (const one of some) boxOf.set(one.id, GROUP + key);
       else if (some.length > MAX_UNGROUPED / 2) group(some, ...finer);
     }
   };
-  if (services.length > MAX_UNGROUPED) group(services.filter((one) => !sought.has(one.id)), byNamespace, byStem);
+  if (services.length > MAX_UNGROUPED)
+    group(
+      services.filter((one) => !sought.has(one.id)),
+      byNamespace,
+      byStem,
+    );
   return boxOf;
 }
 
@@ -36,26 +46,50 @@ export const isIn = (service, key) => byNamespace(service) === key || byStem(ser
 export function sceneOf(services, calls, { opened, matches, before }) {
   const sought = matches.size <= MAX_UNGROUPED ? matches : new Set();
   const shown = [...new Set(calls.flatMap((call) => [call.from, call.to]))].map((id) => services.get(id));
-  const groups = groupsOf(shown, opened, sought), boxOf = (id) => groups.get(id) || id;
-  const lines = [...Map.groupBy(calls.filter((call) => boxOf(call.from) !== boxOf(call.to)), (call) => edgeKey(boxOf(call.from), boxOf(call.to)))].map(([id, some]) => {
-    const figures = merged(some.map((call) => call.figures).filter(Boolean)), verdict = some.every((call) => call.verdict === some[0].verdict) ? some[0].verdict : "";
+  const groups = groupsOf(shown, opened, sought),
+    boxOf = (id) => groups.get(id) || id;
+  const lines = [
+    ...Map.groupBy(
+      calls.filter((call) => boxOf(call.from) !== boxOf(call.to)),
+      (call) => edgeKey(boxOf(call.from), boxOf(call.to)),
+    ),
+  ].map(([id, some]) => {
+    const figures = merged(some.map((call) => call.figures).filter(Boolean)),
+      verdict = some.every((call) => call.verdict === some[0].verdict) ? some[0].verdict : "";
     return { id, from: boxOf(some[0].from), to: boxOf(some[0].to), figures, verdict, ...strokeOf(figures, verdict) };
   });
-  const weight = new Map(), known = new Set([...(before?.boxes || []), ...(before?.lines || [])].map((one) => one.id));
-  for (const line of lines) for (const id of [line.from, line.to]) weight.set(id, (weight.get(id) || 0) + 1 + rateOf(line.figures));
+  const weight = new Map(),
+    known = new Set([...(before?.boxes || []), ...(before?.lines || [])].map((one) => one.id));
+  for (const line of lines)
+    for (const id of [line.from, line.to]) weight.set(id, (weight.get(id) || 0) + 1 + rateOf(line.figures));
   const boxes = [...Map.groupBy(shown, (one) => boxOf(one.id))].map(([id, members]) => {
     members.sort((a, b) => RANK[a.level] - RANK[b.level]);
     return { id, members, level: members[0].level, group: groups.has(members[0].id) ? id.slice(1) : "" };
   });
-  const first = (test) => (a, b) => Number(test(b)) - Number(test(a)), isKnown = first((one) => known.has(one.id)), byId = (a, b) => (a.id < b.id ? -1 : 1);
+  const first = (test) => (a, b) => Number(test(b)) - Number(test(a)),
+    isKnown = first((one) => known.has(one.id)),
+    byId = (a, b) => (a.id < b.id ? -1 : 1);
   const isChosen = first((box) => sought.has(box.id) || (Boolean(opened) && isIn(box.members[0], opened)));
-  boxes.sort((a, b) => isChosen(a, b) || RANK[a.level] - RANK[b.level] || isKnown(a, b) || (weight.get(b.id) || 0) - (weight.get(a.id) || 0));
-  const kept = new Set(boxes.slice(0, MAX_BOXES).map((box) => box.id)), joined = new Set();
-  const possible = lines.filter((line) => kept.has(line.from) && kept.has(line.to))
+  boxes.sort(
+    (a, b) =>
+      isChosen(a, b) ||
+      RANK[a.level] - RANK[b.level] ||
+      isKnown(a, b) ||
+      (weight.get(b.id) || 0) - (weight.get(a.id) || 0),
+  );
+  const kept = new Set(boxes.slice(0, MAX_BOXES).map((box) => box.id)),
+    joined = new Set();
+  const possible = lines
+    .filter((line) => kept.has(line.from) && kept.has(line.to))
     .sort((a, b) => URGENCY[a.kind] - URGENCY[b.kind] || isKnown(a, b) || rateOf(b.figures) - rateOf(a.figures));
   // Every box keeps its most important line.
   const needed = new Set(possible.filter((line) => joined.size < joined.add(line.from).add(line.to).size));
   const drawn = [...new Set([...needed, ...possible])].slice(0, MAX_LINES);
   if (drawn.length > CROWDED) for (const line of drawn) line.width = 1.25 + (line.width - 1.25) / 2;
-  return { boxes: boxes.slice(0, MAX_BOXES).sort(byId), lines: drawn.sort(byId), allBoxes: boxes.length, allLines: lines.length };
+  return {
+    boxes: boxes.slice(0, MAX_BOXES).sort(byId),
+    lines: drawn.sort(byId),
+    allBoxes: boxes.length,
+    allLines: lines.length,
+  };
 }

@@ -16,7 +16,8 @@ const lost = () => null;
  * @param {string} path @param {AbortSignal} signal @param {(lines: string[]) => void} take @param {(why: string) => void} say
  */
 export async function readLines(path, signal, take, say) {
-  const ended = new AbortController(), own = AbortSignal.any([signal, ended.signal]);
+  const ended = new AbortController(),
+    own = AbortSignal.any([signal, ended.signal]);
   try {
     await seat(own, () => say("Three other tabs already show logs or requests. Close one of them to continue here."));
     while (!own.aborted) {
@@ -26,7 +27,11 @@ export async function readLines(path, signal, take, say) {
         say("");
         const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
         let rest = "";
-        for (let piece = await reader.read().catch(lost); piece && !piece.done; piece = await reader.read().catch(lost)) {
+        for (
+          let piece = await reader.read().catch(lost);
+          piece && !piece.done;
+          piece = await reader.read().catch(lost)
+        ) {
           const lines = (rest + piece.value).split("\n");
           rest = lines.pop();
           take(lines.filter(Boolean));
@@ -36,17 +41,33 @@ export async function readLines(path, signal, take, say) {
       say("The agent is not responding. Retrying…");
       await new Promise((done) => setTimeout(done, PAUSE_MS));
     }
-  } finally { ended.abort(); }
+  } finally {
+    ended.abort();
+  }
 }
 
 /** A button that holds lines back until it is pressed again, and the function that takes them; of those held, the last `most` are kept. */
 export function pausable(most, show) {
   let held = [];
   const isPaused = () => button.getAttribute("aria-pressed") === "true";
-  const button = el("button", { type: "button", "aria-pressed": "false", onclick: () => {
-    button.setAttribute("aria-pressed", String(!isPaused()));
-    button.textContent = isPaused() ? "Continue" : "Pause";
-    if (!isPaused()) show(held.splice(0));
-  } }, "Pause");
-  return [button, (lines) => { if (isPaused()) held = [...held, ...lines].slice(-most); else show(lines); }];
+  const button = el(
+    "button",
+    {
+      type: "button",
+      "aria-pressed": "false",
+      onclick: () => {
+        button.setAttribute("aria-pressed", String(!isPaused()));
+        button.textContent = isPaused() ? "Continue" : "Pause";
+        if (!isPaused()) show(held.splice(0));
+      },
+    },
+    "Pause",
+  );
+  return [
+    button,
+    (lines) => {
+      if (isPaused()) held = [...held, ...lines].slice(-most);
+      else show(lines);
+    },
+  ];
 }

@@ -2,14 +2,32 @@
 
 import { el } from "./dom.js";
 
-const MARGIN = 20, STEP = 60, SMALLEST = 0.15, LARGEST = 3, DRAG = 4;
+const MARGIN = 20,
+  STEP = 60,
+  SMALLEST = 0.15,
+  LARGEST = 3,
+  DRAG = 4;
 
 /** `world` holds the picture. It is fitted into `frame` until the reader moves it, and again after `fit()`. */
 export function viewport(label, signal) {
-  const world = el("div", { class: "world" }), pointers = new Map();
-  let x = 0, y = 0, scale = 1, width = 1, height = 1, isMoved = false, dragged = 0;
-  const apply = () => { world.style.transform = `translate(${x}px, ${y}px) scale(${scale})`; };
-  const pan = (right, down) => { x += right; y += down; isMoved = true; apply(); };
+  const world = el("div", { class: "world" }),
+    pointers = new Map();
+  let x = 0,
+    y = 0,
+    scale = 1,
+    width = 1,
+    height = 1,
+    isMoved = false,
+    dragged = 0;
+  const apply = () => {
+    world.style.transform = `translate(${x}px, ${y}px) scale(${scale})`;
+  };
+  const pan = (right, down) => {
+    x += right;
+    y += down;
+    isMoved = true;
+    apply();
+  };
   const zoom = (factor, atX = frame.clientWidth / 2, atY = frame.clientHeight / 2) => {
     const change = Math.min(LARGEST, Math.max(SMALLEST, scale * factor)) / scale;
     scale *= change;
@@ -17,49 +35,96 @@ export function viewport(label, signal) {
   };
   const fit = () => {
     const largest = parseFloat(getComputedStyle(document.documentElement).fontSize) / 12;
-    scale = Math.max(SMALLEST, Math.min(largest, (frame.clientWidth - 2 * MARGIN) / width, (frame.clientHeight - 2 * MARGIN) / height));
+    scale = Math.max(
+      SMALLEST,
+      Math.min(largest, (frame.clientWidth - 2 * MARGIN) / width, (frame.clientHeight - 2 * MARGIN) / height),
+    );
     [x, y, isMoved] = [(frame.clientWidth - width * scale) / 2, (frame.clientHeight - height * scale) / 2, false];
     apply();
   };
-  const button = (text, name, onclick) => el("button", { type: "button", "aria-label": name, title: name, onclick }, text);
-  const frame = el("div", { class: "viewport", tabIndex: 0, role: "region", "aria-label": label }, world,
-    el("div", { class: "zoom" }, button("+", "Zoom in", () => zoom(1.3)), button("−", "Zoom out", () => zoom(1 / 1.3)), button("Fit", "Fit to the window", fit)));
-  const within = (event) => { const rect = frame.getBoundingClientRect(); return [event.clientX - rect.left, event.clientY - rect.top]; };
+  const button = (text, name, onclick) =>
+    el("button", { type: "button", "aria-label": name, title: name, onclick }, text);
+  const frame = el(
+    "div",
+    { class: "viewport", tabIndex: 0, role: "region", "aria-label": label },
+    world,
+    el(
+      "div",
+      { class: "zoom" },
+      button("+", "Zoom in", () => zoom(1.3)),
+      button("−", "Zoom out", () => zoom(1 / 1.3)),
+      button("Fit", "Fit to the window", fit),
+    ),
+  );
+  const within = (event) => {
+    const rect = frame.getBoundingClientRect();
+    return [event.clientX - rect.left, event.clientY - rect.top];
+  };
 
-  frame.addEventListener("wheel", (event) => {
-    event.preventDefault();
-    zoom(Math.exp(-event.deltaY * (event.deltaMode ? 0.05 : event.ctrlKey ? 0.01 : 0.002)), ...within(event));
-  }, { passive: false });
-  frame.addEventListener("pointerdown", (event) => { if (!event.button) pointers.set(event.pointerId, within(event)); dragged = 0; });
+  frame.addEventListener(
+    "wheel",
+    (event) => {
+      event.preventDefault();
+      zoom(Math.exp(-event.deltaY * (event.deltaMode ? 0.05 : event.ctrlKey ? 0.01 : 0.002)), ...within(event));
+    },
+    { passive: false },
+  );
+  frame.addEventListener("pointerdown", (event) => {
+    if (!event.button) pointers.set(event.pointerId, within(event));
+    dragged = 0;
+  });
   frame.addEventListener("pointermove", (event) => {
-    const before = pointers.get(event.pointerId), now = within(event);
+    const before = pointers.get(event.pointerId),
+      now = within(event);
     if (!before) return;
-    const other = [...pointers.values()].find((one) => one !== before), distance = (a, b) => Math.hypot(a[0] - b[0], a[1] - b[1]);
+    const other = [...pointers.values()].find((one) => one !== before),
+      distance = (a, b) => Math.hypot(a[0] - b[0], a[1] - b[1]);
     if (dragged < DRAG && distance(before, now) < DRAG) return;
     dragged = DRAG;
     frame.setPointerCapture(event.pointerId);
     pointers.set(event.pointerId, now);
-    if (other) zoom(distance(now, other) / (distance(before, other) || 1), (now[0] + other[0]) / 2, (now[1] + other[1]) / 2);
+    if (other)
+      zoom(distance(now, other) / (distance(before, other) || 1), (now[0] + other[0]) / 2, (now[1] + other[1]) / 2);
     pan((now[0] - before[0]) / pointers.size, (now[1] - before[1]) / pointers.size);
   });
-  for (const name of ["pointerup", "pointercancel"]) addEventListener(name, (/** @type {any} */ event) => pointers.delete(event.pointerId), { signal });
+  for (const name of ["pointerup", "pointercancel"])
+    addEventListener(name, (/** @type {any} */ event) => pointers.delete(event.pointerId), { signal });
   frame.addEventListener("keydown", (event) => {
-    const act = { "+": () => zoom(1.3), "=": () => zoom(1.3), "-": () => zoom(1 / 1.3), 0: fit,
-      ArrowLeft: () => pan(STEP, 0), ArrowRight: () => pan(-STEP, 0), ArrowUp: () => pan(0, STEP), ArrowDown: () => pan(0, -STEP) }[event.key];
+    const act = {
+      "+": () => zoom(1.3),
+      "=": () => zoom(1.3),
+      "-": () => zoom(1 / 1.3),
+      0: fit,
+      ArrowLeft: () => pan(STEP, 0),
+      ArrowRight: () => pan(-STEP, 0),
+      ArrowUp: () => pan(0, STEP),
+      ArrowDown: () => pan(0, -STEP),
+    }[event.key];
     if (!act || event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey) return;
     event.preventDefault();
     act();
   });
-  const observer = new ResizeObserver(() => { if (!isMoved) fit(); });
+  const observer = new ResizeObserver(() => {
+    if (!isMoved) fit();
+  });
   observer.observe(frame);
   signal.addEventListener("abort", () => observer.disconnect());
 
-  return { frame, world, fit,
-    resize(newWidth, newHeight) { [width, height] = [newWidth, newHeight]; if (!isMoved) fit(); },
+  return {
+    frame,
+    world,
+    fit,
+    resize(newWidth, newHeight) {
+      [width, height] = [newWidth, newHeight];
+      if (!isMoved) fit();
+    },
     /** Moves an element of the picture into the window, if it is outside. */
     reveal(element) {
-      const outer = frame.getBoundingClientRect(), inner = element.getBoundingClientRect();
-      const right = Math.max(0, outer.left - inner.left) + Math.min(0, outer.right - inner.right), down = Math.max(0, outer.top - inner.top) + Math.min(0, outer.bottom - inner.bottom);
+      const outer = frame.getBoundingClientRect(),
+        inner = element.getBoundingClientRect();
+      const right = Math.max(0, outer.left - inner.left) + Math.min(0, outer.right - inner.right),
+        down = Math.max(0, outer.top - inner.top) + Math.min(0, outer.bottom - inner.bottom);
       if (right || down) pan(right + MARGIN * Math.sign(right), down + MARGIN * Math.sign(down));
-    } };
+    },
+  };
 }
