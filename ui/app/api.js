@@ -95,8 +95,10 @@ function hear() {
 
 /**
  * Calls `render(value)` now and after every change until `signal` aborts. A 404 renders `null`. What the agent refuses
- * goes to `fail`, and null when it does not any more. Until the first answer the box `into` says that `what` is loading.
- * @param {string} path @param {AbortSignal} signal @param {(value: any) => any} render @param {{fail?: (error: any) => any, into?: HTMLElement, what?: string}} [options]
+ * goes to `fail`, and null when it does not any more. Until the first answer the box `into` says that `what` is
+ * loading.
+ * @param {string} path @param {AbortSignal} signal @param {(value: any) => any} render @param {{fail?: (error: any) =>
+ * any, into?: HTMLElement, what?: string}} [options]
  */
 export function follow(path, signal, render, { fail = complain, into, what = "" } = {}) {
   let failed = false;

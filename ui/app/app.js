@@ -47,7 +47,8 @@ function decoded(part) {
 }
 
 // `services/web` and `dc1/services/web` both lead to a page: without a datacenter the agent's own is meant.
-// `~shop/dc1/services/web` is in a namespace, as in Consul's UI: without one the token's is meant, and put into the address.
+// `~shop/dc1/services/web` is in a namespace, as in Consul's UI: without one the token's is meant, and put into the
+// address.
 function route() {
   const path = location.pathname.slice(base.length),
     parts = path.split("/").map(decoded);

@@ -23,7 +23,10 @@ async function readChanges(query, signal) {
   return { changes: await response.json(), start, end };
 }
 
-/** Calls `render` with the seconds for which services and nodes have been down, by their pages. Returns a function that asks again. */
+/**
+ * Calls `render` with the seconds for which services and nodes have been down, by their pages. Returns a function that
+ * asks again.
+ */
 export const followOutages = (signal, render) =>
   poll(
     signal,

@@ -6,11 +6,13 @@ let lists = 0;
 
 /**
  * The field; `read()` gives the names, what was typed and not yet added among them.
- * @param {string} label @param {string[]} values @param {{suggestions?: Promise<string[]> | string[], placeholder?: string}} [more]
+ * @param {string} label @param {string[]} values @param {{suggestions?: Promise<string[]> | string[], placeholder?:
+ * string}} [more]
  */
 export function chips(label, values, { suggestions = [], placeholder = "Add…" } = {}) {
+  lists += 1;
   const held = new Set(values),
-    id = `names-${(lists += 1)}`,
+    id = `names-${lists}`,
     names = el("datalist", { id }),
     row = el("ul", { class: "chips" });
   const input = el("input", { "aria-label": `Add to ${label}`, placeholder, list: id });

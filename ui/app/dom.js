@@ -10,7 +10,8 @@ export const plain = (text) =>
 const short = (text, most) => (text.length > most ? `${text.slice(0, most)}…` : text);
 
 /**
- * An element. Attributes named `on…` are listeners; children may be nested lists, and nothing (null, false) is left out.
+ * An element. Attributes named `on…` are listeners; children may be nested lists, and nothing (null, false) is left
+ * out.
  * @param {string} name @param {Record<string, any>} [attributes] @param {...any} children @returns {any}
  */
 export function el(name, attributes = {}, ...children) {
@@ -47,7 +48,9 @@ export const reason = (text) => (text ? el("p", { class: "reason", title: plain(
 /** Text with its commands and settings between backticks. */
 export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? el("code", {}, part) : part));
 
-/** Says in a box what is being read for it. Returns a function that takes this back, or says instead why nothing comes. */
+/**
+ * Says in a box what is being read for it. Returns a function that takes this back, or says instead why nothing comes.
+ */
 export function loading(box, what) {
   const hint = el("p", { class: "loading" }, `Loading ${what}…`);
   box.append(hint);
@@ -87,7 +90,9 @@ export function notice() {
 const marked = (element) =>
   element.dataset.key || element.getAttribute("href") || element.getAttribute("aria-label") || element.textContent;
 
-/** Draws a part of the page anew, and gives the keyboard back its place in it: what has the same key, address or words. */
+/**
+ * Draws a part of the page anew, and gives the keyboard back its place in it: what has the same key, address or words.
+ */
 export function redrawn(box, draw) {
   const held = /** @type {HTMLElement} */ (document.activeElement),
     key = box.contains(held) ? marked(held) : "";
@@ -152,14 +157,15 @@ const FIRST = 100;
  * keep their elements, so that focus and selection live through updates.
  */
 export function fill(list, rows, make) {
-  const end = (list.end ??= new IntersectionObserver(
+  list.end ??= new IntersectionObserver(
     (seen) => {
       if (!seen.some((one) => one.isIntersecting)) return;
       list.most += FIRST;
       list.redraw();
     },
     { rootMargin: "600px" },
-  ));
+  );
+  const { end } = list;
   list.most ??= FIRST;
   list.redraw = () => {
     const known = list.known || new Map(),

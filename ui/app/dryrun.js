@@ -60,8 +60,9 @@ function ask(title, content, verb, signal) {
 }
 
 /**
- * Resolves to whether to make a `change`, given as for `/v1/traffic/dry-run`; asks if it would deny observed calls, or if
- * the dry run fails. Without statistics there is nothing to warn of, and an invalid change is refused when it is made.
+ * Resolves to whether to make a `change`, given as for `/v1/traffic/dry-run`; asks if it would deny observed calls, or
+ * if the dry run fails. Without statistics there is nothing to warn of, and an invalid change is refused when it is
+ * made.
  */
 export async function confirmChange(change, verb, signal) {
   const found = await put("/v1/traffic/dry-run?since=1h", change, "POST").catch((error) => error);

@@ -33,7 +33,9 @@ function highlight(text, language) {
   return [...parts, `${text.slice(end)}\n`];
 }
 
-/** Returns a box around a textarea, and a function to call after setting its value. `languageOf(text)` may return "". */
+/**
+ * Returns a box around a textarea, and a function to call after setting its value. `languageOf(text)` may return "".
+ */
 export function editor(area, languageOf) {
   const copy = el("div", { class: "copy", "aria-hidden": "true" }),
     box = el("div", { class: "editor" }, copy, area);

@@ -18,7 +18,7 @@ const asJson = (entry) => JSON.stringify(entry, null, 2);
 const LANGUAGES = { JSON: asJson, HCL: hcl };
 const withoutServers = (entry) => Object.fromEntries(Object.entries(entry).filter(([key]) => !KEPT_BY_SERVER.has(key)));
 /** A field of an entry; files may write its name as they like. */
-const valueOf = (entry, name) => Object.entries(entry || {}).find(([key]) => key.toLowerCase() === name)?.[1];
+const fieldOf = (entry, name) => Object.entries(entry || {}).find(([key]) => key.toLowerCase() === name)?.[1];
 
 /** The entry that a text describes. Raises Error with what is wrong. The agent reads HCL, as it does for files. */
 async function parsed(text, language) {
@@ -99,9 +99,9 @@ export function entry(main, kind, name, signal) {
     saving = area.readOnly = save.disabled = true;
     try {
       const wanted = await parsed(area.value, language);
-      if (valueOf(wanted, "kind") !== kind || (valueOf(wanted, "name") || ONLY_NAMES[kind]) !== name)
+      if (fieldOf(wanted, "kind") !== kind || (fieldOf(wanted, "name") || ONLY_NAMES[kind]) !== name)
         return say(`Kind and Name must stay ${kind} and ${name}.`, "bad");
-      if (place.ns && (valueOf(wanted, "namespace") || place.ns) !== place.ns)
+      if (place.ns && (fieldOf(wanted, "namespace") || place.ns) !== place.ns)
         return say(`Namespace must stay ${place.ns}.`, "bad");
       if (!(await mayChange({ Write: [wanted] }, "Save"))) return say("Not saved.", "warn");
       // A number may have more digits than it would keep here, so JSON goes as it was typed.

@@ -3,9 +3,9 @@
 // questions and changes. Only where tabs show more than an agent tells in one answer, streams give up a connection for
 // the rest. It runs as a SharedWorker, or, where there is none, within each tab for that tab alone.
 //
-// A tab says again and again what it wants now, `{ token, reads: [[id, path]…], streams: [id…] }`, so that nothing has to
-// be taken back one by one, and one that is gone without a word is forgotten. It hears `{ ids, status, text, denies }`
-// for each answer, `{ lost: true }` when the agent is away, `{ ids, seat }` for its streams, and `{ alive: true }`.
+// A tab says again and again what it wants now, `{ token, reads: [[id, path]…], streams: [id…] }`, so that nothing has
+// to be taken back one by one, and one that is gone without a word is forgotten. It hears `{ ids, status, text, denies
+// }` for each answer, `{ lost: true }` when the agent is away, `{ ids, seat }` for its streams, and `{ alive: true }`.
 
 import { headers } from "./credentials.js";
 
@@ -19,7 +19,10 @@ const STREAMS = 3,
   GATHER_MS = 5;
 const LINE = /^(\d+) (\d+) (\d+) /;
 
-/** @type {Map<MessagePort, {token: string, reads: Map<number, string>, streams: number[], seated: Set<number>, heard: number}>} */
+/**
+ * @type {Map<MessagePort, {token: string, reads: Map<number, string>, streams: number[], seated: Set<number>, heard:
+ * number}>}
+ */
 const tabs = new Map();
 /** @type {Map<string, Line>} by token: who has another one sees something else */
 const lines = new Map();

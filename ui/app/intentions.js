@@ -13,7 +13,10 @@ import { why } from "./why.js";
 
 const endsOf = (one) => [qualified(one.SourceName, one.SourceNS), qualified(one.DestinationName, one.DestinationNS)];
 
-/** The path of the intentions to and from the namespace that is looked at; `fromAny`: also those from all namespaces to another. */
+/**
+ * The path of the intentions to and from the namespace that is looked at; `fromAny`: also those from all namespaces to
+ * another.
+ */
 export function intentionsPath(fromAny = false) {
   if (!place.ns) return "/v1/connect/intentions";
   const here = JSON.stringify(place.ns),

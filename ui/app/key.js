@@ -100,7 +100,8 @@ export function key(main, path, trail, signal) {
     }
     held = row;
     if (dirty) return undefined;
-    // A textarea turns \r\n into \n, and JavaScript's numbers cannot hold every flag: such keys would not survive a save.
+    // A textarea turns \r\n into \n, and JavaScript's numbers cannot hold every flag: such keys would not survive a
+    // save.
     const kept = text !== undefined && !text.includes("\r") && Number.isSafeInteger(row?.Flags ?? 0);
     area.disabled = flags.disabled = save.disabled = !kept;
     area.value = text ?? `(${size} bytes of binary data, which cannot be edited here)`;

@@ -1,5 +1,5 @@
-// Several keys at once: written in as few steps as the servers allow, exported to a file and read from one, as `lictor kv
-// export` and `import` do it.
+// Several keys at once: written in as few steps as the servers allow, exported to a file and read from one, as `lictor
+// kv export` and `import` do it.
 
 import { call, json, put } from "./api.js";
 import { el } from "./dom.js";
@@ -31,7 +31,9 @@ export async function present(rows) {
   return found;
 }
 
-/** Writes rows of `{ Key, Value, Flags }`, their values in base64; with `onlyNew` no key that is there again meanwhile. */
+/**
+ * Writes rows of `{ Key, Value, Flags }`, their values in base64; with `onlyNew` no key that is there again meanwhile.
+ */
 export async function writeAll(rows, onlyNew = false) {
   let batch = [],
     bytes = 0;

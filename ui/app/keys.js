@@ -11,9 +11,8 @@ export function keys(main, parts, signal) {
   if (parts.length > 1 && parts.at(-1) === "edit") parts = parts.slice(0, -1);
   const path = parts.join("/");
   const trail = el("p", { class: "trail" }, link("kv", "Key/Value"));
-  parts
-    .slice(0, -1)
-    .forEach((part, n) => trail.append(" / ", link(folderPage(`${parts.slice(0, n + 1).join("/")}/`), part)));
+  for (const [n, part] of parts.slice(0, -1).entries())
+    trail.append(" / ", link(folderPage(`${parts.slice(0, n + 1).join("/")}/`), part));
   trail.append(" /");
   if (!path || path.endsWith("/")) return folder(main, path, path && trail, signal);
   return key(main, path, trail, signal);

@@ -1,4 +1,5 @@
-// Puts a directed graph into columns, callers left of whom they call, with few crossings. Pure: sizes in, coordinates out.
+// Puts a directed graph into columns, callers left of whom they call, with few crossings. Pure: sizes in, coordinates
+// out.
 
 const SWEEPS = 8,
   MAX_COLUMNS = 7,
@@ -87,7 +88,9 @@ function order(columns) {
   }
 }
 
-/** Moves the cells of a column as near to their `wanted` heights as their order and sizes allow (isotonic regression). */
+/**
+ * Moves the cells of a column as near to their `wanted` heights as their order and sizes allow (isotonic regression).
+ */
 function settle(cells) {
   const blocks = [];
   let offset = 0;
@@ -140,10 +143,11 @@ function stack(columns, lanes) {
 }
 
 /**
- * Lays out `boxes` (`{ id, width, height, lane }`) and the `edges` (`{ from, to }`) between different ones, in about the
- * width `room`. Boxes of a lane share a frame. Every line has its own place at both boxes, which grow to make room.
- * @returns {{width: number, height: number, gap: number, cells: Map<string, any>, frames: any[], routes: number[][][]}} `cells` have `x`, the middle `y`,
- * `width`, `height` and `column`; a route is the points of a line from caller to upstream, between which it bends and runs straight in turn
+ * Lays out `boxes` (`{ id, width, height, lane }`) and the `edges` (`{ from, to }`) between different ones, in about
+ * the width `room`. Boxes of a lane share a frame. Every line has its own place at both boxes, which grow to make room.
+ * @returns {{width: number, height: number, gap: number, cells: Map<string, any>, frames: any[], routes: number[][][]}}
+ * `cells` have `x`, the middle `y`, `width`, `height` and `column`; a route is the points of a line from caller to
+ * upstream, between which it bends and runs straight in turn
  */
 export function layers(boxes, edges, room) {
   const level = levels(

@@ -6,11 +6,13 @@ import { emptyOrHidden, partlyHidden } from "./rights.js";
 
 /**
  * Rows of the answer at `path`, drawn by `row` and found by what `told` says of them. `from` makes the rows of the
- * answer; `nothing` stands there when there are none; `noun` counts them, and `more` says something else of those shown.
- * `controls` filter by `keeps` and order by `order`; `wanted` is searched at first; `cards`: each row is one.
+ * answer; `nothing` stands there when there are none; `noun` counts them, and `more` says something else of those
+ * shown. `controls` filter by `keeps` and order by `order`; `wanted` is searched at first; `cards`: each row is one.
  * `reads` are the resources by which ACLs filter the rows.
- * @param {{path: string, signal: AbortSignal, row: Function, told: Function, from?: Function, nothing?: any, noun: string, nouns?: string, placeholder?: string,
- *          wanted?: string, controls?: any[], keeps?: (row: any) => boolean, order?: (a: any, b: any) => number, more?: (shown: any[]) => string, cards?: boolean, reads?: any[], fail?: any}} what
+ * @param {{path: string, signal: AbortSignal, row: Function, told: Function, from?: Function, nothing?: any, noun:
+ * string, nouns?: string, placeholder?: string,
+ *          wanted?: string, controls?: any[], keeps?: (row: any) => boolean, order?: (a: any, b: any) => number, more?:
+ * (shown: any[]) => string, cards?: boolean, reads?: any[], fail?: any}} what
  */
 export function listing({
   path,

@@ -54,7 +54,9 @@ function connect() {
   }
 }
 
-/** Says what this tab wants: nothing but its streams while nobody looks at it, and nothing at all when it is `leaving`. */
+/**
+ * Says what this tab wants: nothing but its streams while nobody looks at it, and nothing at all when it is `leaving`.
+ */
 function announce(leaving = false) {
   due = false;
   const looked = !leaving && !document.hidden;
@@ -96,12 +98,15 @@ function want(kind, one, signal) {
 }
 
 /**
- * Calls `take({ status, text, denies })` with the answer at `path` now and after every change until `signal` aborts, and
- * `take(null)` when the agent is away. @param {string} path @param {AbortSignal} signal @param {(answer: any) => void} take
+ * Calls `take({ status, text, denies })` with the answer at `path` now and after every change until `signal` aborts,
+ * and `take(null)` when the agent is away. @param {string} path @param {AbortSignal} signal @param {(answer: any) =>
+ * void} take
  */
 export const watch = (path, signal, take) => want(reads, { path, take }, signal);
 
-/** Resolves when this tab may keep a connection of its own for a stream; `full` is called when it has to wait for that. */
+/**
+ * Resolves when this tab may keep a connection of its own for a stream; `full` is called when it has to wait for that.
+ */
 export const seat = (signal, full) =>
   /** @type {Promise<void>} */ (
     new Promise((done) => {

@@ -1,4 +1,5 @@
-// Logging in: with a token, at an OpenID provider in a window of its own, or with a JWT. The page behind stays as it is.
+// Logging in: with a token, at an OpenID provider in a window of its own, or with a JWT. The page behind stays as it
+// is.
 
 import { call, json, put } from "./api.js";
 import { headers, logoutUrl, setToken, token } from "./credentials.js";
@@ -57,7 +58,8 @@ export async function returned(main) {
       },
       "POST",
     );
-    history.replaceState(history.state, "", begun.back); // The token has this page drawn: not every window may be closed.
+    // The token has this page drawn: not every window may be closed.
+    history.replaceState(history.state, "", begun.back);
     setToken(made.SecretID, made.IDPLogoutURL);
   } catch (error) {
     return say(error.message, "bad");
@@ -139,7 +141,8 @@ export function openLogin(problem) {
   };
   // A token that came of a login is destroyed; one that was handed out is only forgotten here.
   const logOut = async () => {
-    if (logoutUrl()) open(logoutUrl(), "_blank", "noopener,noreferrer"); // First: only right after a click may a tab open.
+    // First: only right after a click may a tab open.
+    if (logoutUrl()) open(logoutUrl(), "_blank", "noopener,noreferrer");
     await call("POST", "/v1/acl/logout").catch(() => {});
     done("");
   };

@@ -32,7 +32,10 @@ function inCatalog({ node, service }, id, begin, reason) {
   return put(`/v1/catalog/register${scope}`, { Node: node, SkipNodeUpdate: true, Check: check });
 }
 
-/** A button for a node, or for the instance with the ID `service` of `name` on it, and the command that does the same; `checks` are all that it has. */
+/**
+ * A button for a node, or for the instance with the ID `service` of `name` on it, and the command that does the same;
+ * `checks` are all that it has.
+ */
 export function maintenance({ node, address, service = "", name = "" }, checks, say) {
   const id = service ? `_service_maintenance:${service}` : "_node_maintenance",
     begin = !(checks || []).some((check) => check.CheckID === id);

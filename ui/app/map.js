@@ -51,7 +51,10 @@ const LEGEND = {
   idle: "allowed, no calls",
 };
 
-/** Joins the catalog, the configured calls and the statistics. A configured call is left out while an end has no instances. */
+/**
+ * Joins the catalog, the configured calls and the statistics. A configured call is left out while an end has no
+ * instances.
+ */
 function meshOf({ rows, configured, traffic, rates }) {
   const catalog = new Map(rows.map((row) => [qualified(row.Name, row.Namespace), row])),
     calls = new Map(),

@@ -21,7 +21,10 @@ const serviceOf = (metric, side) =>
   qualified(metric[`consul_${side}_service`] || "", metric[`consul_${side}_namespace`] || DEFAULT);
 const keyOf = ({ metric }) => edgeKey(serviceOf(metric, "source"), serviceOf(metric, "destination"));
 
-/** Calls `render` with a map from `edgeKey` to figures like the built-in ones, now and every few seconds; never when nothing is configured. */
+/**
+ * Calls `render` with a map from `edgeKey` to figures like the built-in ones, now and every few seconds; never when
+ * nothing is configured.
+ */
 export async function followRates(name, signal, render) {
   const agent = await json("GET", "/v1/agent/self", { signal }).catch(() => null);
   const { MetricsProvider: provider, MetricsProxy: proxy } = agent?.DebugConfig?.UIConfig || {};

@@ -34,7 +34,10 @@ const ailment = (server) =>
     ? `It lags behind the leader, and last heard from it ${server.LastContact} ago. Check its log and load.`
     : `The other servers cannot reach it (${server.NodeStatus}). Start it again, or remove it: lictor force-leave ${server.Name}`;
 
-/** The versions of lictor that this datacenter's members run, by name. Servers elsewhere show that of the compatible Consul. */
+/**
+ * The versions of lictor that this datacenter's members run, by name. Servers elsewhere show that of the compatible
+ * Consul.
+ */
 async function readReleases(signal) {
   if (place.dc && place.dc !== place.own) return new Map();
   const members = await json("GET", "/v1/agent/members", { signal }).catch(() => []);
@@ -283,7 +286,8 @@ export function overview(main, parts, signal) {
   ];
   let timer = 0;
   const refresh = () => {
-    timer ||= setTimeout(() => {
+    if (timer) return;
+    timer = setTimeout(() => {
       timer = 0;
       for (const ask of refreshers) ask();
     }, REFRESH_MS);

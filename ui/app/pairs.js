@@ -62,7 +62,8 @@ export const gist = (text) => (text.length <= 48 ? text : text.split(" Output: "
 
 /**
  * How a service is doing, from its row in the catalog and that in the statistics; either may be missing.
- * `level` is "down", "critical", "warning", "passing" or "unknown"; `trouble` says why, unless it is one of the last two.
+ * `level` is "down", "critical", "warning", "passing" or "unknown"; `trouble` says why, unless it is one of the last
+ * two.
  */
 export function conditionOf(row, figures) {
   const all = row?.InstanceCount || 0,

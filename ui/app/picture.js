@@ -89,7 +89,10 @@ function labelText({ figures, kind }, isRoomy) {
   return isRoomy && figures.Denied ? `${rate} · ${percent(shareOf(figures, "Denied"))} denied` : rate;
 }
 
-/** Labels for the lines, problems first. One that would cover a box, a label or, without need, another line is left to the tooltip. */
+/**
+ * Labels for the lines, problems first. One that would cover a box, a label or, without need, another line is left to
+ * the tooltip.
+ */
 function labels(lines, courses, layout) {
   const taken = [...layout.cells.values()].map((cell) => [
       cell.x + cell.width / 2,

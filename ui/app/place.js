@@ -1,10 +1,16 @@
-// Where the reader is: the namespace and the datacenter in the address, links to other pages, and text that is not saved yet.
+// Where the reader is: the namespace and the datacenter in the address, links to other pages, and text that is not
+// saved yet.
 
 export const DEFAULT = "default";
-/** `ns` is empty until namespaces are `enabled`; `home` is the namespace of the token, and `own` the agent's datacenter. */
+/**
+ * `ns` is empty until namespaces are `enabled`; `home` is the namespace of the token, and `own` the agent's datacenter.
+ */
 export const place = { dc: "", own: "", ns: "", home: DEFAULT, enabled: false, unsaved: false };
 export const enc = encodeURIComponent;
-/** A path of several names. Where one of them is made of dots, its slashes are encoded, too: else a browser goes up there. */
+/**
+ * A path of several names. Where one of them is made of dots, its slashes are encoded, too: else a browser goes up
+ * there.
+ */
 export const encPath = (path) =>
   path
     .split("/")
@@ -15,11 +21,16 @@ export const encPath = (path) =>
 export const namespacePart = (ns = place.ns) =>
   !ns || (ns === DEFAULT && place.home === DEFAULT) ? "" : `~${enc(ns)}/`;
 
-/** The address of a page below the UI's base, in the datacenter and, unless another is given, the namespace that is looked at. */
+/**
+ * The address of a page below the UI's base, in the datacenter and, unless another is given, the namespace that is
+ * looked at.
+ */
 export const address = (page, ns = place.ns) =>
   namespacePart(place.enabled ? ns : place.ns) + (place.dc ? `${enc(place.dc)}/${page}` : page || "./");
 
-/** A service as `name` if it is in the namespace that is looked at, and else as `namespace/name`; the API reads both. */
+/**
+ * A service as `name` if it is in the namespace that is looked at, and else as `namespace/name`; the API reads both.
+ */
 export const qualified = (name, ns) =>
   !place.ns || !ns || (ns === place.ns && !name.includes("/")) ? name : `${ns}/${name}`;
 
@@ -35,7 +46,9 @@ export const namespaceFlag = () => (namespacePart() ? ` -namespace=${place.ns.re
 /** Opens a page, given as for `address`. */
 export const go = (page, ns = place.ns) => dispatchEvent(new CustomEvent("lictor-go", { detail: address(page, ns) }));
 
-/** Notes whether the page of `signal` has text that is not saved. One that was left already says nothing of the next. */
+/**
+ * Notes whether the page of `signal` has text that is not saved. One that was left already says nothing of the next.
+ */
 export const edited = (signal, state = true) => {
   if (!signal.aborted) place.unsaved = state;
 };

@@ -28,8 +28,9 @@ function grid(top) {
 }
 
 /**
- * A figure with a `title`, whose values `format` puts into words and whose axis reaches at least `least`. It is filled by
- * `show({ start, step, curves: [{ name, kind, values }], marks: [{ time, kind, text }] })`, with times in milliseconds.
+ * A figure with a `title`, whose values `format` puts into words and whose axis reaches at least `least`. It is filled
+ * by `show({ start, step, curves: [{ name, kind, values }], marks: [{ time, kind, text }] })`, with times in
+ * milliseconds.
  */
 export function plot(title, format, least) {
   const canvas = el("div", {

@@ -1,4 +1,5 @@
-// One policy. The servers judge its rules while they are written: what is wrong is said at its line, what they give below.
+// One policy. The servers judge its rules while they are written: what is wrong is said at its line, what they give
+// below.
 
 import { json, put } from "./api.js";
 import { chips } from "./chips.js";

@@ -1,4 +1,5 @@
-// The editor of one record of access control: fields in a form, written as a whole, with the server's words when it refuses.
+// The editor of one record of access control: fields in a form, written as a whole, with the server's words when it
+// refuses.
 
 import { call, json, put } from "./api.js";
 import { el, loading, notice } from "./dom.js";
@@ -9,8 +10,10 @@ import { needs } from "./rights.js";
  * Shows a record and saves what `read()` makes of the fields that `fields(record)` gives.
  * `path` is that of one record without its ID; a new one is `PUT` there, too.
  * @param {HTMLElement} main
- * @param {{id: string, path: string, title: (record: any) => string, home: string, fields: (record: any, say: Function) => {nodes: any[], read: () => any},
- *          key?: string, what: string, actions?: (record: any, say: Function) => any[], beside?: (record: any) => any, fixed?: (record: any) => boolean}} about
+ * @param {{id: string, path: string, title: (record: any) => string, home: string, fields: (record: any, say: Function)
+ * => {nodes: any[], read: () => any},
+ *          key?: string, what: string, actions?: (record: any, say: Function) => any[], beside?: (record: any) => any,
+ * fixed?: (record: any) => boolean}} about
  * @param {AbortSignal} signal
  */
 export async function record(

@@ -21,10 +21,10 @@ async function askAll() {
       now.map(({ Resource, Access, Segment, Namespace }) => ({ Resource, Access, Segment, Namespace })),
       "POST",
     );
-    now.forEach((one, at) => one.done(answers[at].Allow));
+    for (const [at, one] of now.entries()) one.done(answers[at].Allow);
   } catch (error) {
     // 401: access control is off. Whatever else is wrong, the agent judges the act itself, too.
-    now.forEach((one) => one.done(error.status !== 403));
+    for (const one of now) one.done(error.status !== 403);
   }
 }
 
@@ -46,7 +46,10 @@ export function may(resource, access, segment = "") {
 const rule = (resource, access, segment) =>
   segment ? `${resource} "${segment}" { policy = "${access}" }` : `${resource} = "${access}"`;
 
-/** The rules that the token lacks to see every row of a list. Each of `reads` is a resource, or that and a name or prefix. */
+/**
+ * The rules that the token lacks to see every row of a list. Each of `reads` is a resource, or that and a name or
+ * prefix.
+ */
 async function lacking(reads) {
   if (!token() && !deniesByDefault()) return [];
   const wanted = reads.map((one) => (Array.isArray(one) ? one : [one, ""]));

@@ -73,7 +73,7 @@ export function routing(body, name, signal) {
       const arrange = (id, level) => {
         if ((levels.get(id) ?? -1) >= level) return;
         levels.set(id, level);
-        next(chain.Nodes[id]).forEach((one) => arrange(one, level + 1));
+        for (const one of next(chain.Nodes[id])) arrange(one, level + 1);
       };
       arrange(chain.StartNode, 0);
       for (const [id, level] of levels) {
@@ -86,7 +86,8 @@ export function routing(body, name, signal) {
           if (!next) return;
           for (let crossed = level + 1; crossed < levels.get(next); crossed += 1) {
             past.push(passage());
-            (columns[crossed] ??= []).push(past.at(-1));
+            columns[crossed] ??= [];
+            columns[crossed].push(past.at(-1));
           }
           edges.push({ from, next, past, kind: "plain" });
         };
@@ -105,7 +106,8 @@ export function routing(body, name, signal) {
                 rows,
               );
         boxes.set(id, box);
-        (columns[level] ??= []).push(box);
+        columns[level] ??= [];
+        columns[level].push(box);
       }
       const splitter = Object.values(chain.Nodes).find(
         (node) =>

@@ -1,5 +1,6 @@
 // Chooses what the map shows of a mesh, so that a thousand services stay a picture that one can read. Services of a
-// namespace, or those whose names begin alike, are one box until it is opened. Pure: services and calls in, boxes and lines out.
+// namespace, or those whose names begin alike, are one box until it is opened. Pure: services and calls in, boxes and
+// lines out.
 
 import { RANK, edgeKey, merged, strokeOf } from "./pairs.js";
 import { rateOf } from "./stats.js";
@@ -14,7 +15,10 @@ const URGENCY = { critical: 0, warning: 1, denied: 2, passing: 3, idle: 4 };
 const byNamespace = (service) => (service.ns ? `${service.ns}/` : "");
 const byStem = (service) => byNamespace(service) + service.name.split(/[-_.]/)[0];
 
-/** The box of each service that is in a group: first by namespace, and in one that is open or alone by the start of the name. */
+/**
+ * The box of each service that is in a group: first by namespace, and in one that is open or alone by the start of the
+ * name.
+ */
 function groupsOf(services, opened, sought) {
   const boxOf = new Map();
   const group = (members, keyOf = null, ...finer) => {
@@ -39,8 +43,8 @@ function groupsOf(services, opened, sought) {
 export const isIn = (service, key) => byNamespace(service) === key || byStem(service) === key;
 
 /**
- * `services` maps IDs to `{ id, name, ns, level, figures }`, and `calls` are `{ from, to, verdict, figures }`. Where not
- * all have room, those with problems come first, then those of the scene `before`, so that the picture stays still.
+ * `services` maps IDs to `{ id, name, ns, level, figures }`, and `calls` are `{ from, to, verdict, figures }`. Where
+ * not all have room, those with problems come first, then those of the scene `before`, so that the picture stays still.
  * The `matches` of a search or a focus have boxes of their own, if they are few.
  */
 export function sceneOf(services, calls, { opened, matches, before }) {

@@ -1,4 +1,5 @@
-// One service: its instances, and tabs for traffic, topology, intentions, routing and tags. One instance is a page below it.
+// One service: its instances, and tabs for traffic, topology, intentions, routing and tags. One instance is a page
+// below it.
 
 import { follow, json } from "./api.js";
 import { checks } from "./checks.js";

@@ -1,5 +1,5 @@
-// Who the reader is to the agent: a hint when that is nobody, a word in time before a token expires, and one when it has.
-// What is on the page stays there meanwhile, text that is being typed as well.
+// Who the reader is to the agent: a hint when that is nobody, a word in time before a token expires, and one when it
+// has. What is on the page stays there meanwhile, text that is being typed as well.
 
 import { deniesByDefault, json, watchAnswers } from "./api.js";
 import { token } from "./credentials.js";

@@ -74,7 +74,8 @@ export function poll(signal, load, render) {
   const ask = async () => {
     clearTimeout(timer);
     if (signal.aborted || document.hidden) return;
-    const own = (latest += 1),
+    latest += 1;
+    const own = latest,
       [found, why] = await load().then(
         (value) => [value, ""],
         (error) => [null, excuse(error)],
@@ -98,7 +99,10 @@ export function total(points) {
 const recent = (names, signal) =>
   read(`series?since=15m&points=30${names.map((name) => `&service=${enc(name)}`).join("")}`, signal);
 
-/** Sparklines for a list: `trend(name)` is the cell of a service, filled while it is on the screen; `note` says why none is. */
+/**
+ * Sparklines for a list: `trend(name)` is the cell of a service, filled while it is on the screen; `note` says why none
+ * is.
+ */
 export function trends(signal) {
   const visible = new Set(),
     known = new Map(),

@@ -1,4 +1,5 @@
-// Answers without an end, such as an agent's log or live requests: read line by line, and asked for again when they break off.
+// Answers without an end, such as an agent's log or live requests: read line by line, and asked for again when they
+// break off.
 
 import { ApiError } from "./api.js";
 import { headers } from "./credentials.js";
@@ -11,9 +12,10 @@ const PAUSE_MS = 2000;
 const lost = () => null;
 
 /**
- * Calls `take(lines)` with what comes from `path`, until `signal` aborts, and `say` with why nothing comes, or "" when it
- * does again. Raises ApiError for what the agent refuses.
- * @param {string} path @param {AbortSignal} signal @param {(lines: string[]) => void} take @param {(why: string) => void} say
+ * Calls `take(lines)` with what comes from `path`, until `signal` aborts, and `say` with why nothing comes, or "" when
+ * it does again. Raises ApiError for what the agent refuses.
+ * @param {string} path @param {AbortSignal} signal @param {(lines: string[]) => void} take @param {(why: string) =>
+ * void} say
  */
 export async function readLines(path, signal, take, say) {
   const ended = new AbortController(),
@@ -46,7 +48,10 @@ export async function readLines(path, signal, take, say) {
   }
 }
 
-/** A button that holds lines back until it is pressed again, and the function that takes them; of those held, the last `most` are kept. */
+/**
+ * A button that holds lines back until it is pressed again, and the function that takes them; of those held, the last
+ * `most` are kept.
+ */
 export function pausable(most, show) {
   let held = [];
   const isPaused = () => button.getAttribute("aria-pressed") === "true";

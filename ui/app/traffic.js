@@ -1,4 +1,5 @@
-// A service's traffic: totals, graphs over time with the changes marked, its versions and routes, callers and upstreams.
+// A service's traffic: totals, graphs over time with the changes marked, its versions and routes, callers and
+// upstreams.
 
 import { count, el, empty, loading, redrawn, when } from "./dom.js";
 import { conditionOf, endLink, endOf, labelOf, periodChoice, readPairs } from "./pairs.js";
@@ -20,10 +21,10 @@ const perSecond = (value) => `${brief(value)}/s`;
 const per = (field) => (point) => point[field] / point.Seconds,
   part = (field) => (point) => shareOf(point, field);
 /** A point without reports is a gap, never a zero. */
-const curve = (name, kind, points, valueOf) => ({
+const curve = (name, kind, points, measure) => ({
   name,
   kind,
-  values: points.map((point) => (point?.Seconds ? (valueOf(point) ?? null) : null)),
+  values: points.map((point) => (point?.Seconds ? (measure(point) ?? null) : null)),
 });
 
 function tiles(own) {
@@ -162,22 +163,23 @@ function comparison(title, noun) {
       section.hidden = !shown.length;
       heading.textContent =
         title + (active.length > shown.length ? ` (the busiest ${shown.length} of ${active.length})` : "");
-      [rateOf, part("Errors"), (point) => point.P95].forEach((valueOf, at) =>
+      for (const [at, measure] of [rateOf, part("Errors"), (point) => point.P95].entries())
         plots[at].show({
           start: Date.parse(found?.Start),
           step: 1000 * found?.Step,
           marks,
           curves: shown
-            .map((one, number) => curve(one.name, `series-${number}`, one.points, valueOf))
+            .map((one, number) => curve(one.name, `series-${number}`, one.points, measure))
             .filter((one) => one.values.some(Number.isFinite)),
-        }),
-      );
+        });
       return shown;
     },
   };
 }
 
-/** The versions of a service side by side. `wholes` has each one's figures over the whole period, for its percentiles. */
+/**
+ * The versions of a service side by side. `wholes` has each one's figures over the whole period, for its percentiles.
+ */
 function versionCards(shown, wholes) {
   const all = shown.reduce((sum, one) => sum + callsOf(one.sum), 0);
   return shown.map(({ name, sum }, number) => {
@@ -335,7 +337,7 @@ export function traffic(body, name, signal) {
             start: Date.parse(whole.Start),
             step: 1000 * whole.Step,
             marks,
-            curves: isWanted ? curves.map(([label, kind, valueOf]) => curve(label, kind, points, valueOf)) : [],
+            curves: isWanted ? curves.map(([label, kind, measure]) => curve(label, kind, points, measure)) : [],
           });
         show(rate, isHttp, ["requests", "series-0", per("Requests")]);
         show(
