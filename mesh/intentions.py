@@ -13,7 +13,7 @@ The servers' `intentions_to`, `intentions_from`, `all_intentions` and `Intention
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from typing import Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 import msgspec
 
@@ -226,6 +226,23 @@ def find_intention(
         ):
             return intention
     return None
+
+
+class IntentionIndex(Generic[J]):
+    """Like `find_intention` for one destination, but in constant time for each of many sources."""
+
+    def __init__(self, ordered: Sequence[J], has_namespaces: bool = True) -> None:
+        self._ordered, self._has_namespaces = ordered, has_namespaces
+        self.positions: dict[tuple[str, ServiceRef], int] = {}
+        """Of the first intention for each peer and source."""
+        for position, intention in enumerate(ordered):
+            self.positions.setdefault((intention.source_peer, source_side(intention)), position)
+
+    def find(self, peer: str, source: ServiceRef) -> J | None:
+        """Return the first intention that matches a source."""
+        sides = covering_sides(source if self._has_namespaces or not source.namespace else ServiceRef(WILDCARD))
+        positions = [position for side in sides if (position := self.positions.get((peer, side))) is not None]
+        return self._ordered[min(positions)] if positions else None
 
 
 def plain_intention(ordered: Iterable[J], destination: ServiceRef) -> J | None:

@@ -54,7 +54,7 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
     """
     intention = find_intention(mesh.intentions, source, destination)
     if mesh.policies is None:
-        outcomes = {summarize(intention, mesh.default_allow)}
+        outcome = summarize(intention, mesh.default_allow)
     else:
         instances = mesh.instances.get(destination) or [
             NodeService(service=destination.name, namespace=destination.namespace)
@@ -65,7 +65,8 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
             for call in calls
             for item in mesh.policies.find_distinct(instances)
         }
-    allowed, is_partial = outcomes == {True}, outcomes not in ({True}, {False})
+        outcome = outcomes.pop() if len(outcomes) == 1 else None
+    allowed, is_partial = outcome is True, outcome is None
     if intention is None:
         return IntentionDecisionSummary(allowed=allowed, has_permissions=is_partial, default_allow=mesh.default_allow)
     return IntentionDecisionSummary(

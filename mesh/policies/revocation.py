@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh.computed_headers import parse_pattern
-from mesh.intentions import WILDCARD, covers, source_side
+from mesh.intentions import WILDCARD, IntentionIndex, covers, source_side
 from mesh.policies import conditions as keys
 from mesh.policies.authorization import Authorization, JwtProvider, Rule
 from mesh.policies.calls import CallFacts
@@ -86,17 +86,16 @@ class _Rules:
         self._prover = prover
         self._peers = dict(authorization.peers)
         self._issuers = {item.name: describe_issuer(item) for item in authorization.providers if item.definition}
-        self._positions: dict[tuple[str, str, str], int] = {}
-        for position, rule in enumerate(authorization.rules):
-            self._positions.setdefault((rule.source_peer, rule.source_ns, rule.source_name), position)
+        self._intentions = IntentionIndex(authorization.rules, authorization.has_namespaces)
         self._formulas: dict[object, Formula] = {}
 
     def allows(self, caller: _Caller, is_known: bool) -> Formula:
         """Return the condition on a caller's calls. Unless it `is_known`, policies leave its identity open."""
-        rule = self._find_rule(caller)
         if caller.peer and caller.peer not in self._peers:
             return False
         source = ServiceRef(caller.name, stored(caller.namespace))
+        rules = self._authorization.rules
+        rule = next(iter(rules), None) if self._authorization.plain else self._intentions.find(caller.peer, source)
         call = CallFacts(source, peer=caller.peer, peer_domain=self._peers.get(caller.peer))
         if is_known and (caller.peer or caller.name != WILDCARD):
             return self._compose(rule, call, call)
@@ -104,17 +103,6 @@ class _Rules:
         if (key := (traits, rule and covers(source_side(rule), source))) not in self._formulas:
             self._formulas[key] = self._compose(rule, call, CallFacts())
         return self._formulas[key]
-
-    def _find_rule(self, caller: _Caller) -> Rule | None:
-        """Like `mesh.intentions.find_intention`, but in constant time."""
-        authorization, (peer, namespace, name) = self._authorization, caller
-        if authorization.plain:
-            return next(iter(authorization.rules), None)
-        if namespace != DEFAULT_NAMESPACE and not authorization.has_namespaces:
-            namespace, name = DEFAULT_NAMESPACE, WILDCARD
-        sides = (peer, namespace, name), (peer, namespace, WILDCARD), (peer, ANY_NAMESPACE, WILDCARD)
-        positions = [self._positions[side] for side in sides if side in self._positions]
-        return authorization.rules[min(positions)] if positions else None
 
     def _compose(self, rule: Rule | None, for_intentions: CallFacts, for_policies: CallFacts) -> Formula:
         def evaluate(atom: Atom) -> Formula:

@@ -44,7 +44,7 @@ def translate_atom(authorization: Authorization, http: bool, atom: Atom) -> Form
     match atom:
         case IsFrom(peer, source):
             domain = _domain_of(authorization, peer)
-            return match_trust_domain(domain) if source is None else _has_name([_service_expression(domain, source)])
+            return match_trust_domain(domain) if source is None else _match_name(_service_expression(domain, source))
         case HasValue(attribute, values=values):
             if attribute in keys.IDENTITY_KEYS:
                 return _match_identity(authorization, attribute, values)
@@ -124,7 +124,11 @@ def _has_name(expressions: Iterable[str]) -> Formula:
     """Return whether one of the names in the caller's certificate matches one of some expressions."""
     unique = list(dict.fromkeys(expressions))
     joined = ("|".join(unique[start : start + _ALTERNATIVES]) for start in range(0, len(unique), _ALTERNATIVES))
-    return any_of(Term({"authenticated": {"principal_name": {"safe_regex": {"regex": regex}}}}) for regex in joined)
+    return any_of(map(_match_name, joined))
+
+
+def _match_name(expression: str) -> Term:
+    return Term({"authenticated": {"principal_name": {"safe_regex": {"regex": expression}}}})
 
 
 def match_trust_domain(trust_domain: str) -> Term:

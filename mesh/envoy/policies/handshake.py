@@ -12,7 +12,7 @@ import msgspec
 
 from mesh import naming
 from mesh.envoy.policies.atoms import identity_expressions
-from mesh.intentions import WILDCARD
+from mesh.intentions import WILDCARD, IntentionIndex
 from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import PORT
@@ -48,7 +48,13 @@ def _leave_open(atom: Atom) -> Formula:
 
 def _admitted_by_intentions(authorization: Authorization) -> tuple[str, ...]:
     expressions: list[str] = []
-    is_limited = False
+    is_limited, index = False, IntentionIndex(authorization.rules, authorization.has_namespaces)
+
+    def allows(peer: str, source: ServiceRef) -> bool:
+        rule = index.find(peer, source)
+        narrowed = msgspec.structs.replace(authorization, rules=(rule,) if rule else ())
+        return not CallFacts(source, peer=peer).decide(narrowed).refusal
+
     for peer, domain in (("", authorization.trust_domain), *authorization.peers):
         names = {DEFAULT_NAMESPACE: set[str]()}
         for rule in authorization.rules:
@@ -59,10 +65,8 @@ def _admitted_by_intentions(authorization: Authorization) -> tuple[str, ...]:
             namespaces[ANY_NAMESPACE] = exclude_names(names)
         for namespace, pattern in namespaces.items():
             # The wildcards stand for the services and namespaces that no rule names.
-            is_allowed = {
-                name: CallFacts(ServiceRef(name, stored(namespace)), peer=peer).decide(authorization).is_allowed
-                for name in sorted({WILDCARD, *names.get(namespace, ())})
-            }
+            callers = sorted({WILDCARD, *names.get(namespace, ())})
+            is_allowed = {name: allows(peer, ServiceRef(name, stored(namespace))) for name in callers}
             is_limited = is_limited or not all(is_allowed.values())
             if is_allowed.pop(WILDCARD):
                 patterns = [exclude_names(naming.quote_name(name) for name in is_allowed if not is_allowed[name])]

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from mesh.intentions import WILDCARD, covering_sides, source_side
+from mesh.intentions import WILDCARD, IntentionIndex, covering_sides, source_side
 from mesh.policies.authorization import Authorization, JwtProvider, Rule
 from mesh.policies.rules import derive
 from model.budget import charge
@@ -42,17 +42,17 @@ def share_port(own: Authorization, main: Authorization | None, others: Sequence[
 
 
 def _share_port(own: Authorization, main: Authorization | None, others: Sequence[Authorization]) -> Authorization:
-    tables = [_Table(other.rules) for other in others if any(map(_is_denial, other.rules))]
-    main_table = _Table(main.rules if main is not None and any(map(_is_conditional, main.rules)) else ())
-    if not tables and not main_table.sources:
+    tables = [IntentionIndex(other.rules) for other in others if any(map(_is_denial, other.rules))]
+    main_table = IntentionIndex(main.rules if main is not None and any(map(_is_conditional, main.rules)) else ())
+    if not tables and not main_table.positions:
         return own
-    own_table = _Table(own.rules)
-    sources = {source for table in (own_table, main_table, *tables) for source in table.sources}
+    own_table = IntentionIndex(own.rules)
+    sources = {source for table in (own_table, main_table, *tables) for source in table.positions}
     charge(len(sources) * (2 + len(tables)))
     added: dict[_Source, Rule] = {}
     for source in sorted(sources, key=lambda item: (-_count_wildcards(item), item[0], item[1].namespace, item[1].name)):
-        own_rule, main_rule = own_table.find(source), main_table.find(source)
-        theirs = [rule for table in tables if (rule := table.find(source)) is not None]
+        own_rule, main_rule = own_table.find(*source), main_table.find(*source)
+        theirs = [rule for table in tables if (rule := table.find(*source)) is not None]
         is_open = own.default_allow if own_rule is None else _allows(own_rule) and not _is_exact(own_rule)
         if denial := next(filter(_is_denial, theirs), None):
             rule = denial
@@ -75,18 +75,6 @@ def _share_port(own: Authorization, main: Authorization | None, others: Sequence
         return own
     providers = (provider for other in others for provider in other.providers)
     return _with_rules(own, (*reversed(added.values()), *own.rules), providers)
-
-
-class _Table:
-    """Finds the first of some rules that covers a source."""
-
-    def __init__(self, rules: Sequence[Rule]) -> None:
-        self._rules = rules
-        self.sources = {_source_of(rule): position for position, rule in reversed(list(enumerate(rules)))}
-
-    def find(self, source: _Source) -> Rule | None:
-        positions = [self.sources[wider] for wider in _widen(source) if wider in self.sources]
-        return self._rules[min(positions)] if positions else None
 
 
 def _source_of(rule: Rule) -> _Source:
