@@ -11,8 +11,8 @@ from mesh.explain.facts import Call, Cluster, Unknown, format_pair
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, describe_match, has_token, permission_matches
 from mesh.intentions import WILDCARD, destination_side, source_side
-from mesh.policies import calls
 from mesh.policies.authorization import Authorization, Permission, Rule
+from mesh.policies.calls import CallFacts
 from mesh.policies.decision import Atom, Decision, Evaluator, IsRequest, decide
 from mesh.policies.formulas import Formula, Term, all_of
 from mesh.requests import JwtRequirement
@@ -26,14 +26,13 @@ from model.structs.jwt import JWTProviderConfigEntry
 
 
 class Access(NamedTuple):
-    """The rules of a proxy for the call, and what is known about it. `intention` is the first for its caller."""
+    """What is known about the call, and the rules of a proxy with only the first intention for its caller."""
 
     call: Call
     cluster: Cluster
     authorization: Authorization
     is_http: bool
-    known: calls.CallFacts
-    intention: Intention | None = None
+    known: CallFacts
 
     def evaluate(self, atom: Atom) -> Formula:
         """Return whether an atom holds. A token counts as valid, and as having the claims that allow."""
@@ -71,36 +70,31 @@ def report_intentions(
     call, allowed = access.call, access.decide().is_allowed
     by_default = allowed if knows_default else None
     names = {**call._replace(destination=service).placeholders(), "PEER": call.source_peer}
-    if access.intention is None:
+    if not access.authorization.rules:
         if access.authorization.plain and allowed:
             findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
             return
         kind = "peer-source-denied" if call.source_peer else "default-denies"
-        _report_default(
-            f"No intention covers calls from {call.source} to {service}", kind, by_default, findings, **names
-        )
+        reason = f"No intention covers calls from {call.source} to {service}"
+        _report_default(reason, kind, by_default, findings, **names)
         if by_default is not False:
             _report_narrow_denial(call, service, intentions, findings)
         return
-    (rule,), words = access.authorization.rules, f"The intention {_describe_intention(access.intention)}"
+    (rule,) = access.authorization.rules
+    words = f"The intention {' → '.join(format_pair(source_side(rule), destination_side(rule)))}"
     if not allowed and not access.is_http and (rule.permissions or rule.action == "allow"):
         text = f"{words} depends on requests, but the port of {service} carries TCP, so it denies all connections"
         findings.fault("permissions-need-http", text)
     elif rule.permissions and call.request is None:
         _report_all_requests(rule, words, allowed, findings)
     elif not allowed and rule.action == "deny":
-        findings.fault(
-            "peer-source-denied" if call.source_peer else "intention-denies", f"{words} denies the call", **names
-        )
+        kind = "peer-source-denied" if call.source_peer else "intention-denies"
+        findings.fault(kind, f"{words} denies the call", **names)
     elif check_tokens(call, rule.jwt, words, access.cluster, findings):
         if rule.permissions:
             _report_request(access, rule, words, allowed, knows_default, findings)
         else:
             findings.note("allowed", f"{words} allows the call")
-
-
-def _describe_intention(intention: Intention) -> str:
-    return " → ".join(format_pair(source_side(intention), destination_side(intention)))
 
 
 def _report_narrow_denial(call: Call, service: ServiceRef, intentions: Sequence[Intention], findings: Findings) -> None:
@@ -133,7 +127,6 @@ def _report_request(
     call, cluster, request = access.call, access.cluster, access.call.request
     assert request is not None
     description = f"{request.method} {request.path}"
-
     matches = list(Evaluator(access.authorization, True, access.evaluate).find_permissions(rule))
     decisive = matches.pop()[0] if matches and matches[-1][1] is True else None
     for permission, _ in matches:
@@ -143,7 +136,8 @@ def _report_request(
         for permission in itertools.takewhile(lambda item: item is not decisive, rule.permissions):
             plain = tuple(header for header in permission.match.headers if parse_header(header) is None)
             match = IsRequest(msgspec.structs.replace(permission.match, headers=plain), False)
-            if permission.action == "allow" and permission.jwt and access.evaluate(match):
+            lacks_token = permission.jwt and not may_have_token(request, permission.jwt, cluster)
+            if permission.action == "allow" and lacks_token and access.evaluate(match):
                 check_tokens(call, permission.jwt, f"{words} for {_describe_permission(permission)}", cluster, findings)
                 return
     if decisive is None:

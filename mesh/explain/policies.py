@@ -8,11 +8,11 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import normalize_path
 from mesh.intentions import PLAIN_CALLERS, find_intention, plain_intention
-from mesh.policies import calls
 from mesh.policies.authorization import Authorization, Policy
+from mesh.policies.calls import CallFacts, call_from
 from mesh.policies.conditions import HOST, HTTP_KEYS, METHOD, PATH
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
-from mesh.policies.rules import for_plain_callers, instance_authorization, with_policies
+from mesh.policies.rules import for_plain_callers, instance_authorization, intention_authorization, with_policies
 from mesh.policies.selection import Policies, Workload, select, workload_of
 from mesh.requests import JwtRequirement
 from mesh.services.ports import find_port_number
@@ -38,27 +38,14 @@ def check_access(
     """
     entries, intentions = cluster.policies(service), cluster.intentions(deciding)
     entries = () if isinstance(entries, Unknown) else entries
-    intention, default = (
-        (None, None)
-        if isinstance(intentions, Unknown)
-        else _find_intention(call, deciding, intentions, entries, cluster)
-    )
-    caller = _find_caller(call, cluster) if entries else calls.CallFacts(call.source, peer=call.source_peer)
-    chain, cases = cluster.chain(service, CallPath(port=port)), {}
-    for instance in instances or [NodeService(service=service.name, namespace=service.namespace)]:
-        selected, proxy = (
-            select(entries, workload_of(instance) or Workload(service.name, service.namespace)),
-            instance.proxy,
-        )
-        number = find_port_number(proxy.local_service_ports, port) or proxy.local_service_port
-        own_protocol = "" if port else str((proxy.config or {}).get("protocol") or "")
-        is_http = isinstance(chain, Unknown) or (own_protocol or chain.protocol) in L7_PROTOCOLS
-        cases[number if selected else 0, is_http, *map(id, selected)] = instance, number, selected, is_http
+    intention, default = _find_intention(call, deciding, intentions, entries, cluster)
+    base = intention_authorization(deciding, intention, bool(default))
+    caller = _find_caller(call, cluster) if entries else CallFacts(call.source, peer=call.source_peer)
+    cases = _list_cases(base, service, instances, port, entries, cluster)
     results, needs_envoy = [Findings() for _ in cases], False
-    for (instance, number, selected, is_http), result in zip(cases.values(), results, strict=True):
-        rules = instance_authorization(instance, number, intention, selected, bool(default))
+    for (rules, is_http), result in zip(cases, results, strict=True):
         rules = for_plain_callers(rules) if call.source.name == PLAIN_CALLERS else rules
-        access = Access(call, cluster, rules, is_http, _describe_call(call, caller, rules, cluster), intention)
+        access = Access(call, cluster, rules, is_http, _describe_call(call, caller, rules, cluster))
         needs_envoy |= is_http and rules.has_condition(*HTTP_KEYS)
         if _report_policies(access, service, result) or result.has_fault:
             continue
@@ -80,19 +67,39 @@ def check_gateway(call: Call, port: int, is_http: bool, cluster: Cluster, findin
     gateway = next((row.service for row in rows), None) if not isinstance(rows, Unknown) else None
     workload = Workload(call.source.name, call.source.namespace, (gateway and gateway.meta) or {}, True)
     rules = with_policies(Authorization(workload.name, "", port=port), select(entries, workload), {})
-    access, result = (
-        Access(call, cluster, rules, is_http, _describe_call(call, calls.CallFacts(), rules, cluster)),
-        Findings(),
-    )
+    access = Access(call, cluster, rules, is_http, _describe_call(call, CallFacts(), rules, cluster))
+    result = Findings()
     _report_policies(access, call.source, result, has_intentions=False)
     findings.merge(result)
     return not result.has_fault
 
 
+def _list_cases(
+    base: Authorization,
+    service: ServiceRef,
+    instances: Sequence[NodeService],
+    port: str,
+    entries: Policies,
+    cluster: Cluster,
+) -> list[tuple[Authorization, bool]]:
+    """Return the different rules that some instances have at a named port, and whether they read requests there."""
+    chain, cases = cluster.chain(service, CallPath(port=port)), {}
+    for instance in instances or [NodeService(service=service.name, namespace=service.namespace)]:
+        selected = select(entries, workload_of(instance) or Workload(service.name, service.namespace))
+        number = find_port_number(instance.proxy.local_service_ports, port) or instance.proxy.local_service_port
+        own_protocol = "" if port else str((instance.proxy.config or {}).get("protocol") or "")
+        is_http = isinstance(chain, Unknown) or (own_protocol or chain.protocol) in L7_PROTOCOLS
+        if (key := (number if selected else 0, is_http, *map(id, selected))) not in cases:
+            cases[key] = instance_authorization(base, instance, number, selected), is_http
+    return list(cases.values())
+
+
 def _find_intention(
-    call: Call, service: ServiceRef, intentions: Sequence[Intention], entries: Policies, cluster: Cluster
+    call: Call, service: ServiceRef, intentions: Sequence[Intention] | Unknown, entries: Policies, cluster: Cluster
 ) -> tuple[Intention | None, bool | None]:
     """Return the first intention for the caller, and the cluster's default if it is visible."""
+    if isinstance(intentions, Unknown):
+        return None, None
     if call.source.name == PLAIN_CALLERS:
         return plain_intention(intentions, service), cluster.default_allow()
     intention = find_intention(intentions, call.source, service, call.source_peer)
@@ -100,16 +107,16 @@ def _find_intention(
     return intention, cluster.default_allow((call.source, service) if is_undecided else None)
 
 
-def _find_caller(call: Call, cluster: Cluster) -> calls.CallFacts:
+def _find_caller(call: Call, cluster: Cluster) -> CallFacts:
     if call.source_peer or call.source.name == PLAIN_CALLERS:
-        return calls.CallFacts(call.source, "", call.source_peer)
+        return CallFacts(call.source, "", call.source_peer)
     rows = cluster.instances(InstanceQuery(call.source))
     instances = [row.service for row in rows if row.service is not None] if not isinstance(rows, Unknown) else []
-    accounts = {calls.call_from(call.source, instance).account for instance in instances}
-    return calls.CallFacts(call.source, accounts.pop() if len(accounts) == 1 else None)
+    accounts = {call_from(call.source, instance).account for instance in instances}
+    return CallFacts(call.source, accounts.pop() if len(accounts) == 1 else None)
 
 
-def _describe_call(call: Call, caller: calls.CallFacts, rules: Authorization, cluster: Cluster) -> calls.CallFacts:
+def _describe_call(call: Call, caller: CallFacts, rules: Authorization, cluster: Cluster) -> CallFacts:
     if (request := call.request) is None:
         return caller
     attributes = {METHOD: request.method, PATH: normalize_path(request.path.partition("?")[0])}

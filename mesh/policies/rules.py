@@ -9,7 +9,7 @@ from mesh.intentions import plain_intention
 from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import PATH, parse_key
 from mesh.policies.paths import normalized_forms
-from mesh.policies.selection import Policies, Workload, allows_by_default, default_action, workload_of
+from mesh.policies.selection import EDGE_KINDS, Policies, allows_by_default, default_action
 from mesh.requests import JwtRequirement, RequestMatch, header_match
 from mesh.services.labels import CONTAINER_PORTS
 from model.budget import charge
@@ -31,18 +31,20 @@ def with_policies(authorization: Authorization, entries: Policies, ports: Mappin
     )
 
 
-def instance_authorization(
-    instance: NodeService, port: int, intention: Intention | None, entries: Policies, default_allow: bool
-) -> Authorization:
-    """Return what the proxy of an instance enforces at a port, for a caller whose first intention is known.
+def instance_authorization(base: Authorization, instance: NodeService, port: int, entries: Policies) -> Authorization:
+    """Return what the proxy of an instance enforces at a port, given its intentions and the entries that select it.
 
-    `entries` select the instance. A gateway has no intentions, and allows the calls that its policies do not deny.
+    A gateway has no intentions, and allows the calls that its policies do not deny.
     """
-    workload = workload_of(instance) or Workload(instance.service, instance.namespace)
-    rules = () if intention is None or workload.is_gateway else rules_of([intention])
-    default_allow = default_allow or workload.is_gateway
-    base = Authorization(workload.name, "", rules, default_allow, namespace=workload.namespace, port=port)
-    return with_policies(base, entries, named_ports(instance)) if entries else base
+    if instance.kind in EDGE_KINDS:
+        base = msgspec.structs.replace(base, rules=(), default_allow=True)
+    return with_policies(msgspec.structs.replace(base, port=port), entries, named_ports(instance))
+
+
+def intention_authorization(service: ServiceRef, intention: Intention | None, default_allow: bool) -> Authorization:
+    """Return the rules of a service without policies, for a caller whose first intention is known."""
+    rules = rules_of([intention] if intention else ())
+    return Authorization(service.name, "", rules, default_allow, namespace=service.namespace)
 
 
 def derive(change: Callable[..., Authorization], *authorizations: Authorization) -> Authorization:

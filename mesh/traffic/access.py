@@ -16,7 +16,13 @@ from mesh.policies.calls import CallFacts
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
 from mesh.policies.formulas import Formula, Term, any_of
 from mesh.policies.index import PolicyIndex
-from mesh.policies.rules import for_plain_callers, instance_authorization, named_ports, port_numbers
+from mesh.policies.rules import (
+    for_plain_callers,
+    instance_authorization,
+    intention_authorization,
+    named_ports,
+    port_numbers,
+)
 from mesh.policies.selection import Policies, Workload, egress, mutual_tls_mode, workload_of
 from mesh.sameness import expand_intentions
 from model.budget import charge
@@ -153,8 +159,9 @@ class AccessRules:
         workload = workload_of(case.instance) or Workload(pair.destination)
         selected, intention = self._policies.select(workload), self.find_intention(pair)
         charge(30 + 30 * len(selected))
-        authorization = instance_authorization(case.instance, case.port, intention, selected, self.default_allow)
-        authorization = msgspec.structs.replace(authorization, has_namespaces=self.has_namespaces)
+        base = intention_authorization(destination_of(pair), intention, self.default_allow)
+        base = msgspec.structs.replace(base, has_namespaces=self.has_namespaces)
+        authorization = instance_authorization(base, case.instance, case.port, selected)
         denials = list[tuple[str, Formula]]()
         if pair.source == logic.PLAIN_CALLERS:
             is_permissive, has_intentions = self._plain_settings(workload, case, selected)

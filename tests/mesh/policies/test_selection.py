@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
 from mesh.policies.index import PolicyIndex
 from mesh.policies.rules import instance_authorization, port_numbers
@@ -118,7 +119,10 @@ def test_the_index_decides_as_the_selected_policies_do() -> None:
         index, call = PolicyIndex(entries), CallFacts(ServiceRef("cart"), random.choice(("", "a/cart")))
         for instance in instances:
             selected = select(entries, workload_of(instance))
-            rules = (instance_authorization(instance, port, None, selected, True) for port in port_numbers(instance))
+            rules = (
+                instance_authorization(Authorization("", ""), instance, port, selected)
+                for port in port_numbers(instance)
+            )
             outcomes = {call.decide(item, is_http=True).is_allowed for item in rules}
             assert index.decide(call, instance, None, True).is_allowed == (
                 outcomes.pop() if len(outcomes) == 1 else None

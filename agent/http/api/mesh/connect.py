@@ -19,7 +19,11 @@ from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
 from mesh.policies.decision import INTENTIONS
-from mesh.policies.rules import named_ports, port_numbers, rules_of, with_policies
+from mesh.policies.rules import (
+    instance_authorization,
+    intention_authorization,
+    port_numbers,
+)
 from mesh.policies.selection import Policies, select, workload_of
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
@@ -163,8 +167,8 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     intentions = reply.matches[0] if reply.matches else ()
     caller, target = ServiceRef(identity.service, stored(identity.namespace)), ServiceRef(body.target, namespace)
     intention = find_intention(intentions, caller, target, has_namespaces=reply.has_namespaces)
-    rules, default_allow = rules_of([intention] if intention else ()), request.agent.access.allows_connections
-    authorization = Authorization(body.target, "", rules, default_allow, has_namespaces=reply.has_namespaces)
+    authorization = intention_authorization(target, intention, request.agent.access.allows_connections)
+    authorization = msgspec.structs.replace(authorization, has_namespaces=reply.has_namespaces)
     allowed = not CallFacts(caller).decide(authorization).refusal
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     if reply.policies:
@@ -178,9 +182,9 @@ async def authorize(request: ApiRequest) -> ApiResponse:
 def _find_refusal(call: CallFacts, base: Authorization, entries: Policies, instances: list[NodeService]) -> str:
     """Return the first reason for which a connection to some port of the instances is refused, or ""."""
     for instance in instances:
-        authorization = with_policies(base, select(entries, workload_of(instance)), named_ports(instance))
+        selected = select(entries, workload_of(instance))
         for port in port_numbers(instance):
-            if refusal := call.decide(msgspec.structs.replace(authorization, port=port)).refusal:
+            if refusal := call.decide(instance_authorization(base, instance, port, selected)).refusal:
                 return refusal
     return ""
 
