@@ -1,10 +1,10 @@
 """The logic of the service mesh: identities, certificates, intentions, discovery chains, and proxy configuration.
 Pure.
 
-    intentions     `decide`: who may call whom, for endpoints, proxies, the topology and `explain` alike
+    policies/      `decide`: who may call whom, by intentions, workload policies and the defaults
+    intentions     the precedence of intentions
     naming         every SPIFFE ID, server name, and name of a proxy's resource
     entries/       validates configuration entries, each by itself and all together, before a change is proposed
-    policies/      selects the workload policies of a proxy, and decides by them
     identity/      certificates and their authorities
     services/      validates registered services, and merges their central defaults
     gateways/      binds gateways to routes and services
@@ -16,5 +16,6 @@ Pure.
     explain/       explains why a call works or fails
     traffic/       statistics of the calls that proxies have counted
 
-Servers, agents and proxies share it; nothing here touches a socket, a clock or a file.
+Servers, agents and proxies share it; nothing here touches a socket, a clock or a file. `pyproject.toml` has the
+order in which these parts may import each other.
 """

@@ -57,6 +57,12 @@ def test_no_file_imports_a_test_file():
     assert [str(file) for file in files if any(name.startswith("test_") for name in imported_names(file))] == []
 
 
+def test_a_common_term_names_one_class():
+    definition = re.compile(r"^class (Condition|Decision|Scope|Selection)\b", re.MULTILINE)
+    counts = Counter(name for file in modules(*PACKAGES) for name in definition.findall((ROOT / file).read_text()))
+    assert {name: count for name, count in counts.items() if count > 1} == {}
+
+
 def test_until_is_defined_once():
     definition = re.compile(r"^(async )?def _?until(_async)?\(", re.MULTILINE)
     files = [str(file) for file in modules("tests") if definition.search((ROOT / file).read_text())]
