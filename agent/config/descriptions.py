@@ -221,8 +221,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "config_entries.bootstrap": ([], "Configuration entries that a new cluster starts with; existing ones are kept."),
     "connect.ca_config": (
         {},
-        "Settings of a new cluster's CA; change them later with `connect ca set-config`. For Vault, see the [mesh "
-        "reference](mesh-reference.md#vault-as-certificate-authority).",
+        "Settings of a new cluster's CA; change them later with `connect ca set-config`. For Vault, see [its "
+        "settings](vault.md#settings).",
     ),
     "connect.ca_provider": ("consul", "`consul` or `vault`; `aws-pca` is rejected."),
     "connect.enable_mesh_gateway_wan_federation": (
@@ -230,7 +230,7 @@ KEYS: dict[str, tuple[object, str]] = {
         "Makes servers reach other datacenters only through mesh gateways; see "
         "[Datacenters](datacenters.md#servers-that-reach-each-other-only-through-mesh-gateways).",
     ),
-    "connect.enable_serverless_plugin": (None, "See [extensions](mesh-reference.md#extensions)."),
+    "connect.enable_serverless_plugin": (None, "See [extensions](mesh-extensions.md#extensions)."),
     "connect.enabled": (True, "Enables the service mesh."),
     "data_dir": (None, "Directory for everything that must survive a restart. Required without `-dev`."),
     "datacenter": ("dc1", "Datacenter of this agent."),
@@ -354,7 +354,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "limits.txn_max_req_len": (524288, "Maximum size of a transaction's body, in bytes."),
     "locality.region": (
         None,
-        "Region of the node; services can prefer [nearby instances](mesh-reference.md#localities).",
+        "Region of the node; services can prefer [nearby instances](mesh-routing.md#localities).",
     ),
     "locality.zone": (None, "Zone of the node within its region."),
     "log_file": (

@@ -37,7 +37,7 @@ log = logging.getLogger("lictor.connect.ca")
 
 ROLE = "leaf-cert"
 """The role used to sign leaves; the same as in Consul."""
-_NEEDS_POLICY = "the token's policies must allow it, see docs/mesh-reference.md"
+_NEEDS_POLICY = "the token's policies must allow it, see docs/vault.md"
 _CROSS_SIGNING = (
     "cross-signing needs a policy with `update` and `sudo` on it; with ForceWithoutCrossSigning the root changes "
     "without cross-signing, and calls fail until the proxies have received it"
