@@ -13,7 +13,9 @@ pytestmark = [
     pytest.mark.xdist_group("packages"),
     pytest.mark.timeout(3600),
     on_packaging_change,
-    pytest.mark.on_change("agent/host", "agent/on_demand", "docs/installing.md", "docs/on-demand.md"),
+    pytest.mark.on_change(
+        "agent/host", "agent/on_demand", "docs/installing.md", "docs/upgrading.md", "docs/on-demand.md"
+    ),
 ]
 
 TOOLS = ("systemd-sysv", "systemd-resolved", "dbus", "polkitd", "sudo", "python3", "curl", "man-db")

@@ -112,7 +112,7 @@ def follow_the_readme(terminal: Terminal) -> None:
 
 
 def follow_the_guide_to_services_that_sleep(terminal: Terminal) -> None:
-    define, sidecars, call, log = code_blocks("docs/on-demand.md", "sh")
+    define, sidecars, call, log = code_blocks("docs/on-demand.md", "sh")[:4]
     terminal.type(define)
     type_until_seen(terminal, sidecars, "sleeping")
     type_until_seen(terminal, call, "Directory listing")

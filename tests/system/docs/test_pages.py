@@ -95,7 +95,7 @@ READERS: tuple[tuple[Page, ...], ...] = (
                 "lictor connect redirect-traffic": Skip("needs the users of the Debian package"),
             },
         ),
-        Page("docs/mesh-reference.md"),
+        Page("docs/mesh-routing.md"),
     ),
     (Page("docs/documents.md", {"cat > canary.yaml": See("version 2")}),),
     (

@@ -1,4 +1,4 @@
-"""docs/on-demand-kubernetes.md is executed verbatim, against a real control plane.
+"""The part of docs/on-demand.md on Kubernetes is executed verbatim, against a real control plane.
 
 `LICTOR_WAKE_CYCLES=20` adds that many cycles under random load, and with `-s` prints their figures.
 """
@@ -24,10 +24,10 @@ from tests.system.kubernetes.installation import SOURCES, entry, manifests, pod_
 pytestmark = [
     pytest.mark.xdist_group("kubernetes-on-demand"),
     pytest.mark.timeout(900),
-    pytest.mark.on_change(*SOURCES, "agent/on_demand", "docs/on-demand-kubernetes.md"),
+    pytest.mark.on_change(*SOURCES, "agent/on_demand", "docs/on-demand.md"),
 ]
 
-ANNOTATE, CALL, LINK_KNATIVE, CALL_KNATIVE = code_blocks("docs/on-demand-kubernetes.md", "sh")
+ANNOTATE, CALL, LINK_KNATIVE, CALL_KNATIVE = code_blocks("docs/on-demand.md", "sh")[4:]
 CYCLES = int(os.environ.get("LICTOR_WAKE_CYCLES", "0"))
 PREFIX = "consul.hashicorp.com/"
 PROGRAM = """

@@ -1,7 +1,7 @@
 """Says which calls may pass. It imports nothing of lictor.
 
 Sources: Consul's documentation of intentions, Istio's of AuthorizationPolicy and RequestAuthentication, SPIFFE's rule
-that a CA vouches for its own trust domain, and "A call is decided in this order" in `docs/mesh-reference.md`.
+that a CA vouches for its own trust domain, and "How a call is decided" in `docs/mesh-authorization.md`.
 """
 
 from dataclasses import dataclass, field
