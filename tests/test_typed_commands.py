@@ -1,4 +1,4 @@
-"""Each command in the README and in "Installing" stands, word for word, in a test that types it."""
+"""Each command in the README, "Installing" and the steps of "Upgrading" stands, word for word, in a test that types it."""
 
 import ast
 import re
@@ -6,19 +6,21 @@ import re
 from tests.support.terminal import code_blocks
 from tests.support.tools import ROOT
 
-PAGES = ("README.md", "docs/installing.md")
+PAGES = ("README.md", "docs/installing.md", "docs/upgrading.md")
+END_OF_STEPS = "### While releases are mixed"
+"""What follows this heading is about earlier releases."""
 TYPISTS = ("conftest", "test_deb", "test_image", "test_installation")
 """The modules in `tests/system/deploy` that type them; `.ci/run` has those that run tests themselves."""
 ON_ANOTHER_SYSTEM = {
     "vagrant up": "needs a hypervisor; test_vagrantfile.py runs the commands of its machines",
 }
-NO_COMMANDS = {"python3 (<< 3.15)", "stream reset"}
+NO_COMMANDS = {"python3 (<< 3.15)"}
 _COMMAND = re.compile(r"(?:[a-z./][\w./-]*) (?![={]).*")
 
 
 def list_commands(page):
     """The lines of a page's shell blocks, and the commands in its text."""
-    text = (ROOT / page).read_text()
+    text = (ROOT / page).read_text().partition(END_OF_STEPS)[0]
     for block in re.findall(r"```(?:sh|bash|shell|console)\n(.*?)```", text, re.DOTALL):
         yield from (re.sub(r"^ *(host\d\$ )?| +# .*", "", line) for line in block.strip().splitlines())
     yield from filter(_COMMAND.fullmatch, re.findall(r"`([^`\n]+)`", text))
