@@ -1,4 +1,4 @@
-"""Each command in the README, "Installing" and the steps of "Upgrading" stands, word for word, in a test that types it."""
+"""Each command in the README, "Installing" and the steps of "Upgrading" stands verbatim in a test that types it."""
 
 import ast
 import re
