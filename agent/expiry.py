@@ -24,7 +24,7 @@ async def expire_periodically(agent: Agent) -> None:
 def _expire(agent: Agent) -> Iterator[None]:
     yield from agent.dns.responses.expire()
     if agent.http.responses is not None:
-        agent.http.responses.expire()
+        yield from agent.http.responses.heads.expire()
     if agent.server is not None:
         yield from agent.server.reader.cache.kept.expire()
         yield from agent.server.acl.expire()

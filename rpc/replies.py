@@ -1,13 +1,12 @@
-"""The interfaces through which HTTP and DNS use cached replies.
+"""The interfaces through which HTTP and DNS read without a call.
 
-A server caches what it reads from its own state (`server.query.state_cache`), a client agent what it follows on its
-servers (`agent.cluster.cache`). Both are a `ReplyCache`, and detect on their own when a reply is no longer valid. A
-server also offers `DirectReads`, and so do the views of a client agent (`agent.cluster.views`).
+`DirectReads` answers one request in its consistency mode; a `ReplyCache` returns stale replies that report when they
+are outdated. A server implements both in `server.query.reader`, a client agent in `agent.cluster.views` and
+`agent.cluster.cache`.
 """
 
-import enum
 import functools
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -16,11 +15,11 @@ from model.codec.wire import pack
 from model.metrics import METRICS
 from model.structs.base import Meta, Query
 from model.structs.kv import DirEntry
-from rpc.caller import Finish
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
-T_contra = TypeVar("T_contra", contravariant=True)
+Work = Callable[[], Coroutine[Any, Any, T]]
+"""The rest of a read, for which it needs a task."""
 
 QUERIES = METRICS.counter("rpc.query")
 """Counts the read requests that a server received."""
@@ -30,24 +29,6 @@ ROW_BYTES = 1024
 
 class WouldBlock(Exception):
     """No reply is available in this loop iteration; make the call instead."""
-
-
-class ReadRoute(enum.Enum):
-    """Where a server answers a read; `server.query.routing` decides."""
-
-    HERE = enum.auto()
-    """From its own state, as the leader."""
-    AFTER_BARRIER = enum.auto()
-    """From its own state, once a quorum has confirmed that it leads."""
-    STALE = enum.auto()
-    """From its own state, which may be behind; the reply reports its age."""
-    AT_FOLLOWER = enum.auto()
-    """A blocking read waits on its own state, which is compared with the leader's before the reply."""
-    FORWARD = enum.auto()
-    """At the leader."""
-
-
-HERE, AFTER_BARRIER, STALE, AT_FOLLOWER, FORWARD = ReadRoute  # A global is faster than an attribute of an enum.
 
 
 class CachedReply(Protocol):
@@ -76,68 +57,48 @@ class Encoder(Protocol[T_co]):
 class Waiter(Protocol):
     """A registration for the next reply."""
 
-    def cancel(self) -> None:
+    def cancel(self) -> object:
         """Stop waiting."""
 
 
-class CachedQuery(Protocol):
-    """A frequent read, which can be answered without a task."""
+class Recipient(Protocol[T]):
+    """A request without a task. Unless its waiter is cancelled, exactly one of these methods is called."""
 
-    method: str
+    @property
+    def encoder(self) -> Encoder[T]:
+        """Recipients with the same encoder share its result."""
+
+    def deliver(self, encoded: T, seconds: float = 0.0) -> None:
+        """Take the encoded reply, on which `seconds` were spent for this request alone."""
+
+    def refuse(self, error: Exception) -> None:
+        """Take the error that the call would raise."""
+
+    def resume(self, work: Work[T] | None = None) -> Waiter:
+        """Continue in a task, which gets the encoded reply from `work`, or else from a call that does not block."""
+
+
+class DirectQuery(Protocol):
+    """A frequent read, with its token and its consistency mode."""
 
     @property
     def home(self) -> str:
-        """The namespace of its token, in stored form."""
+        """The namespace of its token, in stored form; empty if only the servers know it."""
 
-    @property
-    def is_cacheable(self) -> bool:
-        """Whether it may be answered without a call at this moment."""
+    def start(self, recipient: Recipient[T], index: int, max_query_time: int) -> T | Waiter:
+        """Return the encoded reply if there is one at once, and otherwise a waiter: `recipient` gets the outcome.
 
-    def encode(self, encoder: Encoder[T]) -> T:
-        """Return the current reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
-
-    async def encode_long(self, encoder: Encoder[T]) -> T:
-        """Like `encode`, for replies that take longer than one loop iteration. Raises RpcError."""
-
-    def wait(self, index: int, max_query_time: int, wake: Callable[[], None]) -> Waiter | None:
-        """Call `wake` when there is a reply with a later index, or after `max_query_time` nanoseconds.
-
-        Returns None when there is one already. Raises RpcError, WouldBlock.
+        With an `index`, wait for a later one for up to `max_query_time` nanoseconds. Raises RpcError, WouldBlock.
         """
-
-
-Call = Callable[[str, Any, Finish], Awaitable[Any]]
-"""Makes a call, given its method, its arguments and a `Finish`."""
-
-
-class Done(Protocol[T_contra]):
-    """Takes the outcome of a read without a task."""
-
-    def __call__(self, encoded: T_contra | None, call: Call | None = None) -> None:
-        """None means that the caller has to make the call, without an index; by `call`, if that is given."""
 
 
 class DirectReads(Protocol):
-    """The reads that a server, or a client agent from its views, can answer without a call or a task."""
+    """The reads that this agent can answer without a call or a task."""
 
-    def query(self, method: str, args: Query) -> CachedQuery | None:
-        """Return the query of a call; None for one that has to be made each time."""
+    def query(self, method: str, args: Query) -> DirectQuery | None:
+        """Return the query of a call; None for one that has to be made each time.
 
-    def route(self, method: str, args: Query) -> ReadRoute:
-        """Return where a read with the consistency mode and index of `args` is answered at this moment."""
-
-    def wait_for_barrier(self, wake: Callable[[bool], None]) -> Waiter:
-        """For AFTER_BARRIER: call `wake(True)` once the cache reflects everything committed so far.
-
-        `wake(False)` means that the caller has to make the call.
-        """
-
-    def wait_at_follower(
-        self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Done[T]
-    ) -> Waiter:
-        """For AT_FOLLOWER: wait as `CachedQuery.wait` does, then call `done` with the encoded reply.
-
-        Raises RpcError, WouldBlock.
+        Of the index in `args`, it only matters whether there is one.
         """
 
 

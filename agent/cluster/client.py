@@ -10,11 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-import msgspec
-
 from agent.cluster.stale_reads import StaleReads
-from agent.cluster.views.link import Detour
-from agent.cluster.views.reads import ViewReads, finish_gradually
+from agent.cluster.views.reads import ViewReads
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
@@ -180,11 +177,9 @@ class Client:
         if self._bucket is not None and not self._bucket.try_acquire(time.monotonic()):
             _EXCEEDED.add()
             raise RateLimited()
-        if isinstance(args, Query) and (outcome := await self.views.read(method, args)) is not None:
-            if isinstance(outcome, Detour):
-                return await self.take_detour(outcome, method, args, finish)
-            return outcome if finish is None else await finish_gradually(finish, outcome)
-        return await self._call_servers(method, args, finish)
+        if isinstance(args, Query):
+            return await self.views.call(method, args, finish)
+        return await self.call_servers(method, args, finish)
 
     @property
     def is_limited(self) -> bool:
@@ -195,13 +190,8 @@ class Client:
         """Return whether blocking queries may use views of the server at `ip:port`."""
         return self.config.has_views and (self._find_log_format(address) or 0) >= LogFormat.RELEASE_0_7
 
-    async def take_detour(self, detour: Detour, method: str, args: Query, finish: Finish | None) -> Any:
-        """Go on with a read that has waited for a view, as a call. Raises RpcError."""
-        args = msgspec.structs.replace(args, min_query_index=detour.index, max_query_time=detour.max_query_time)
-        return await self._call_servers(method, args, finish, detour.was_lost)
-
-    async def _call_servers(self, method: str, args: Wire, finish: Finish | None, is_retry: bool = False) -> Any:
-        """`is_retry`: the read has lost its connection before."""
+    async def call_servers(self, method: str, args: Wire, finish: Finish | None, is_retry: bool = False) -> Any:
+        """Make a call without a view or a rate limit. `is_retry`: the read has lost its connection before."""
         if isinstance(args, Query) and args.allow_stale and not args.require_consistent:
             return await self._stale_call(method, args, finish, is_retry)
         if is_retry:

@@ -29,13 +29,12 @@ from model.structs.traffic import TrafficReply
 from model.targets import describe_namespace, describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
-from rpc.replies import AT_FOLLOWER, FORWARD, ReadRoute
 from server.query.authorizer import find_home, has_access
 from server.query.context import Context
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
 from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
-from server.query.routing import route_read
+from server.query.routing import AT_FOLLOWER, FORWARD, ReadRoute, route_read
 from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 

@@ -11,7 +11,6 @@ Whenever that cannot be shown, the leader answers.
 
 from __future__ import annotations
 
-import abc
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
@@ -25,7 +24,7 @@ from model.errors import RpcError
 from model.structs.base import Query
 from model.structs.operator import AppliedIndex
 from rpc.caller import Finish
-from rpc.replies import QUERIES, Encoder, T, Waiter, WouldBlock
+from rpc.replies import QUERIES, Recipient, T, Waiter, WouldBlock
 from server.compat.older_servers import find_older_servers
 from server.query.barrier import SharedReadBarrier
 from server.query.reads import can_serve_reads, has_reached, was_restored_recently
@@ -103,11 +102,13 @@ class FollowerReads:
 
     # Waiting
 
-    def supervise(self, waiter: ReadWaiter) -> None:
-        """End a wait early if this server falls behind."""
+    def hold(self, reply: StateReply, index: int, max_query_time: int, wake: Callable[[], None]) -> ReadWaiter:
+        """Like `StateCache.hold`, but the wait ends early if this server falls behind."""
+        waiter = self.cache.hold(reply, index, max_query_time, wake)
         waiter.needs_leader = True
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(RECHECK, self._check_lag)
+        return waiter
 
     def _check_lag(self) -> None:
         self._timer = None
@@ -116,18 +117,11 @@ class FollowerReads:
         elif self._context.fsm.store.watches.waiting_reads:
             self._timer = asyncio.get_running_loop().call_later(RECHECK, self._check_lag)
 
-    def start(
-        self, query: StateQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
-    ) -> Waiter:
-        """Start a read without a task; `done` gets the encoded reply, or None if the leader has to answer now.
-
-        Raises RpcError, and WouldBlock for a read that needs `run`.
-        """
+    def start(self, query: StateQuery, recipient: Recipient[T], index: int, max_query_time: int) -> Waiter:
+        """Start a read without a task. Raises RpcError, and WouldBlock for a read that needs `run`."""
         if not has_reached(self._context, index):
             raise WouldBlock
-        read = _EncodedRead(self, query, encoder, done)
-        read.start(query.read_for_wait(), index, max_query_time)
-        return read
+        return _DirectRead(self, query, recipient, index, max_query_time)
 
     async def run(
         self, method: str, args: Query, finish: Finish | None, ask_leader: Callable[[Query], Awaitable[Any]]
@@ -138,44 +132,47 @@ class FollowerReads:
         if not has_reached(context, index) and not (await self.pass_barrier() and has_reached(context, index)):
             return await ask_leader(args)
         await checkpoint()
-        query, read = cache.find_query(method, args), _AwaitedRead(self)
+        query = cache.find_query(method, args)
         try:
-            read.start(await cache.read_query(query), index, args.max_query_time)
+            current = await cache.read_query(query)
         except RpcError:
             return await ask_leader(args)  # Its token may not have been replicated here yet.
-        try:
-            if await read.step:
-                await checkpoint()
-                await context.acl.prepare(args.token)
-                read.submit(await cache.make_reply(method, args, query.reply, finish, as_leader=True))
-                if (reply := await read.step) is not None:
-                    return reply
-        finally:
-            read.cancel()
+        QUERIES.add()
+        if current.index <= index:
+            woken = asyncio.Event()
+            waiter = self.hold(current, index, args.max_query_time, woken.set)
+            del current  # Otherwise each waiting read might hold all rows.
+            try:
+                await woken.wait()
+            finally:
+                waiter.cancel()
+        if await self.pass_barrier():
+            await checkpoint()
+            await context.acl.prepare(args.token)
+            reply = await cache.make_reply(method, args, query.reply, finish, as_leader=True)
+            if not self.is_ahead or await self.pass_barrier():
+                return reply
         return await ask_leader(msgspec.structs.replace(args, min_query_index=0))
 
 
-class _FollowerRead(abc.ABC, Generic[T]):
-    """The steps of a read: wait for a change, compare with the leader, make the reply, and compare again if needed.
+class _DirectRead(Generic[T]):
+    """The steps of `FollowerReads.run` as callbacks, for a reply that is encoded once for thousands of clients."""
 
-    They are callbacks, because thousands of reads take them at once.
-    """
+    __slots__ = ("_encoded", "_query", "_reads", "_recipient", "_waiter")
 
-    __slots__ = ("_reads", "_reply", "_waiter")
-
-    def __init__(self, reads: FollowerReads) -> None:
+    def __init__(
+        self, reads: FollowerReads, query: StateQuery, recipient: Recipient[T], index: int, max_query_time: int
+    ) -> None:
         self._reads = reads
-        self._reply: T | None = None
+        self._query = query
+        self._recipient = recipient
         self._waiter: Waiter | None = None
-
-    def start(self, reply: StateReply, index: int, max_query_time: int) -> None:
-        """Wait until there is a reply with a later index, given the current one."""
+        current = query.read_for_wait()
         QUERIES.add()
-        if reply.index > index:
-            self._compare()
+        if current.index <= index:
+            self._waiter = reads.hold(current, index, max_query_time, self._compare)
         else:
-            self._waiter = waiter = self._reads.cache.hold(reply, index, max_query_time, self._compare)
-            self._reads.supervise(waiter)
+            self._compare()
 
     def cancel(self) -> None:
         """Stop waiting."""
@@ -183,76 +180,22 @@ class _FollowerRead(abc.ABC, Generic[T]):
             self._waiter.cancel()
 
     def _compare(self) -> None:
-        self._waiter = self._reads.barrier.wait(self._on_compared)
+        self._waiter = self._reads.barrier.wait(self._encode)
 
-    def _on_compared(self, is_confirmed: bool) -> None:
+    def _encode(self, is_confirmed: bool) -> None:
         if is_confirmed:
-            self._make_reply()
-        else:
-            self._end(False)
-
-    def submit(self, reply: T) -> None:
-        """Deliver a reply once the leader has applied all that it may show."""
-        self._reply = reply
-        if self._reads.is_ahead:
+            try:
+                self._encoded = self._query.encode(self._recipient.encoder, as_leader=True)
+            except Exception:  # The leader will hit the same error, or do the slow work.
+                is_confirmed = False
+        if is_confirmed and self._reads.is_ahead:
             self._waiter = self._reads.barrier.wait(self._end)
         else:
-            self._end(True)
+            self._end(is_confirmed)
 
     def _end(self, is_confirmed: bool) -> None:
         self._waiter = None  # It refers to this object.
-        self._deliver(self._reply if is_confirmed else None)
-
-    @abc.abstractmethod
-    def _make_reply(self) -> None:
-        """Read the state, now or later, and pass the reply to `submit`."""
-
-    @abc.abstractmethod
-    def _deliver(self, reply: T | None) -> None:
-        """Return the reply to the client; None if the leader has to answer."""
-
-
-class _EncodedRead(_FollowerRead[T]):
-    """A read without a task, whose reply is encoded once for all clients."""
-
-    __slots__ = ("_done", "_encoder", "_query")
-
-    def __init__(
-        self, reads: FollowerReads, query: StateQuery, encoder: Encoder[T], done: Callable[[T | None], None]
-    ) -> None:
-        _FollowerRead.__init__(self, reads)
-        self._query = query
-        self._encoder = encoder
-        self._done = done
-
-    def _make_reply(self) -> None:
-        try:
-            encoded = self._query.encode(self._encoder, as_leader=True)
-        except Exception:  # The leader will hit the same error, or do the slow work.
-            self._end(False)
+        if is_confirmed:
+            self._recipient.deliver(self._encoded)
         else:
-            self.submit(encoded)
-
-    def _deliver(self, reply: T | None) -> None:
-        self._done(reply)
-
-
-class _AwaitedRead(_FollowerRead[Any]):
-    """A read whose task makes the reply. Its `step` yields True when that is due, and then the reply; or else None."""
-
-    __slots__ = ("step",)
-
-    def __init__(self, reads: FollowerReads) -> None:
-        super().__init__(reads)
-        self.step: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-
-    def _make_reply(self) -> None:
-        self._deliver(True)
-
-    def submit(self, reply: Any) -> None:
-        self.step = self.step.get_loop().create_future()
-        super().submit(reply)
-
-    def _deliver(self, reply: Any) -> None:
-        if not self.step.done():  # Otherwise the task was cancelled.
-            self.step.set_result(reply)
+            self._recipient.resume()

@@ -1,18 +1,21 @@
 """`Reader`: routes a server's reads, and runs those that it answers itself."""
 
-from collections.abc import Callable
-from typing import Any, cast
+import time
+from functools import partial
+from typing import Any, Generic
+
+import msgspec
 
 from eventloop.fairness import checkpoint
 from model.errors import RpcError
 from model.structs.base import Query
 from rpc.caller import Finish
-from rpc.replies import AFTER_BARRIER, FORWARD, QUERIES, CachedQuery, Encoder, ReadRoute, T, Waiter
+from rpc.replies import QUERIES, Recipient, T, Waiter, WouldBlock
 from server.query.barrier import SharedReadBarrier
 from server.query.context import Context
 from server.query.follower_reads import FollowerReads
 from server.query.reads import can_serve_reads, has_other_leader, has_reached, run_read_barrier, was_restored_recently
-from server.query.routing import route_read
+from server.query.routing import AFTER_BARRIER, AT_FOLLOWER, FORWARD, HERE, ReadRoute, route_read
 from server.query.state_cache import MAX_BYTES, StateCache, StateQuery
 from server.raft.errors import RaftError
 
@@ -32,8 +35,12 @@ class Reader:
         self.follower = FollowerReads(self.cache)
         self.find = self.cache.find
         self.read = self.cache.read
-        self.query = self.cache.query
-        self.wait_for_barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks).wait
+        self.barrier = SharedReadBarrier(self._confirm_leadership, self.cache.tasks)
+
+    def query(self, method: str, args: Query) -> "RoutedQuery | None":
+        """Return the query of a call; None for one that has to be made each time."""
+        query = self.cache.query(method, args)
+        return RoutedQuery(self, query, args) if query is not None else None
 
     def route(self, method: str, args: Query, is_forwarded: bool = False) -> ReadRoute:
         """Return where a read is answered at this moment."""
@@ -87,8 +94,75 @@ class Reader:
             return False
         return True
 
-    def wait_at_follower(
-        self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
-    ) -> Waiter:
-        """Start a read whose route is AT_FOLLOWER. Raises RpcError, WouldBlock."""
-        return self.follower.start(cast(StateQuery, query), encoder, index, max_query_time, done)
+
+class RoutedQuery:
+    """A query of the state, in one consistency mode. Implements `rpc.replies.DirectQuery`."""
+
+    __slots__ = ("_args", "_query", "_reader")
+
+    def __init__(self, reader: Reader, query: StateQuery, args: Query) -> None:
+        self._reader = reader
+        self._query = query
+        self._args = args
+
+    @property
+    def home(self) -> str:
+        """The namespace of its token, in stored form."""
+        return self._query.home
+
+    def start(self, recipient: Recipient[T], index: int, max_query_time: int) -> T | Waiter:
+        """Answer a read where it is routed at this moment, or let it wait there. Raises RpcError, WouldBlock."""
+        reader, query = self._reader, self._query
+        if not query.is_cacheable:
+            raise WouldBlock
+        route = route_read(query.method, self._args, can_serve_reads(query.cache.context), reader.follower)
+        if route is AFTER_BARRIER:
+            return reader.barrier.wait(_LeaderRead(query, recipient).on_barrier)
+        if route is AT_FOLLOWER:
+            return reader.follower.start(query, recipient, index, max_query_time)
+        if route is not HERE:
+            raise WouldBlock  # Even if STALE: such a reply reports its age, so its encoding cannot be shared.
+        if index and (waiter := query.wait(index, max_query_time, _LeaderRead(query, recipient).answer)):
+            return waiter
+        try:
+            encoded = query.encode(recipient.encoder)
+        except WouldBlock:
+            return _LeaderRead(query, recipient).resume()
+        QUERIES.add()
+        return encoded
+
+
+class _LeaderRead(msgspec.Struct, Generic[T]):
+    """A read without a task that waits at the leader, which may have been deposed when the wait ends."""
+
+    query: StateQuery
+    recipient: Recipient[T]
+
+    @property
+    def _can_answer(self) -> bool:
+        return self.query.is_cacheable and can_serve_reads(self.query.cache.context)
+
+    def on_barrier(self, is_confirmed: bool) -> None:
+        """Answer a consistent read; from the cache only if this server has confirmed its leadership."""
+        if is_confirmed and self._can_answer:
+            QUERIES.add()
+            self.answer()
+        else:
+            self.recipient.resume()
+
+    def answer(self) -> None:
+        """Deliver the current reply."""
+        started = time.perf_counter()
+        try:
+            encoded = self.query.encode(self.recipient.encoder)
+        except WouldBlock:
+            self.resume()
+        except Exception as error:
+            self.recipient.refuse(error)
+        else:
+            self.recipient.deliver(encoded, time.perf_counter() - started)
+
+    def resume(self) -> Waiter:
+        """Leave the reply to a child process, or to the new leader."""
+        encode_long = partial(self.query.cache.encode_long, self.query, self.recipient.encoder)
+        return self.recipient.resume(encode_long if self._can_answer else None)

@@ -1,18 +1,36 @@
 """Where a read is answered: the consistency modes of docs/consistency.md, as one pure function.
 
-RPC calls, HTTP's fast path and DNS's cache all follow its decision.
+`reader` applies it to RPC calls, HTTP's fast path and DNS alike.
 """
 
+import enum
 import math
 from typing import Protocol
 
 from model.structs.base import Query
-from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, FORWARD, HERE, STALE, ReadRoute
 
 MAX_LAG = 3.0
 """Seconds by which a follower may be behind before it leaves blocking reads to the leader."""
 FOLLOWER_SERVICES = ("Catalog.", "Health.", "KVS.")
 """Endpoints whose reads need no leader-only state and have no follow-up."""
+
+
+class ReadRoute(enum.Enum):
+    """Where a server answers a read."""
+
+    HERE = enum.auto()
+    """From its own state, as the leader."""
+    AFTER_BARRIER = enum.auto()
+    """From its own state, once a quorum has confirmed that it leads."""
+    STALE = enum.auto()
+    """From its own state, which may be behind; the reply reports its age."""
+    AT_FOLLOWER = enum.auto()
+    """A blocking read waits on its own state, which is compared with the leader's before the reply."""
+    FORWARD = enum.auto()
+    """At the leader."""
+
+
+HERE, AFTER_BARRIER, STALE, AT_FOLLOWER, FORWARD = ReadRoute  # A global is faster than an attribute of an enum.
 
 
 class FollowerStatus(Protocol):

@@ -251,10 +251,6 @@ class StateQuery:
                 return encoded
         return self.cache.encode(self.read(), encoder, as_leader)
 
-    async def encode_long(self, encoder: Encoder[T]) -> T:
-        """Like `encode`, for replies that take longer than one loop iteration. Raises RpcError."""
-        return await self.cache.encode_long(self, encoder)
-
     def read_for_wait(self) -> StateReply:
         """Like `read`, but a reply without a value will do."""
         reply = self.reply

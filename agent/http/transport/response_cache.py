@@ -1,8 +1,8 @@
 """The fast path for frequent reads: it uses a server's reply cache, or a client agent's views, like all other code.
 
 Each request head is cached in parsed form: a query (`rpc.replies`), and how to turn its reply into a response. The
-response is attached to the reply and freed with it. The server alone decides whether a reply is valid and where a read
-is answered. This module only ensures that requests share a response if they are equivalent:
+query alone decides whether and when a reply may be used. This module only ensures that requests share a response if
+they are equivalent:
 
 - Everything that a response may depend on is in its key: the path, the parameters, and the headers visible to handlers
   (`KEYED_HEADERS`, including the token; handlers see no others). `index` and `wait` are excluded, apart from whether an
@@ -21,6 +21,7 @@ from weakref import WeakValueDictionary
 import msgspec
 from multidict import CIMultiDict
 
+from agent.cluster.delegate import Delegate
 from agent.cluster.views.blocks import EncodedRows
 from agent.http.context import AgentContext
 from agent.http.merged_reads import spans_datacenters
@@ -31,15 +32,13 @@ from agent.http.row_responses import BlockResponse
 from agent.http.transport.fast_path import MAX_JOINED_SIZE, HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import header_lines, opening, plain_head
 from eventloop.cpu_time import account_for
-from eventloop.memory import release_gradually
 from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
 from model.namespaces import NAMESPACES_IN_JSON
-from model.store.clock_cache import Admission
-from model.structs.base import Query
+from model.store.clock_cache import ClockCache
 from model.targets import describe_namespace, describe_target
-from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, HERE, QUERIES, CachedQuery, Call, DirectReads, WouldBlock
+from rpc.replies import DirectQuery, DirectReads, Waiter, Work, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
 
@@ -51,15 +50,14 @@ KEYED_HEADERS = (
 MAX_HEADS = 16 << 20
 MAX_HEAD = 2048
 """Maximum bytes of all cached request heads, including their parsed form, and of a single head."""
-OVERHEAD = 1024
-"""Approximate overhead per cached head, in bytes."""
+PARSED_BYTES = 512
+"""Approximate size of a parsed head."""
 GZIP_COST = 0.01
 """The cost of compressing one byte, charged to the budget of an event loop iteration."""
 GZIP_THOROUGHLY = 32 << 10
 """Responses up to this many bytes get the best compression; larger ones get fast compression."""
 
 _INDEX = re.compile(rb"GET [^ ?]*\?(?:[^ ]*?&)??index=([0-9]{1,19})[& ]")
-_DEFAULT_MODE = Query()
 _KEYED = frozenset(name.title() for name in KEYED_HEADERS)
 
 
@@ -102,7 +100,7 @@ class ResponseEncoder:
     __slots__ = ("__weakref__", "_incoming", "_read", "_responder", "measured", "query", "source")
 
     def __init__(
-        self, query: CachedQuery, plan: ReadPlan, incoming: Incoming, measured: MeasuredRoute, responder: Responder
+        self, query: DirectQuery, plan: ReadPlan, incoming: Incoming, measured: MeasuredRoute, responder: Responder
     ) -> None:
         self.query = query
         self.measured = measured
@@ -125,28 +123,31 @@ class ResponseEncoder:
             NAMESPACES_IN_JSON.reset(outer)
 
     def refuse(self, error: Exception) -> Response:
-        """Return the response to a request that failed."""
+        """Count a request that failed, and return its response."""
+        if isinstance(error, RpcError):
+            self.measured.count_refusal()
         return encode_response(
             self._responder.with_common_headers(self._incoming, self._responder.error_response(self._incoming, error))
         )
 
-    async def call(self, call: Call) -> Response:
-        """Run the query, and encode its reply without blocking the event loop."""
+    async def call(self, delegate: Delegate) -> Response:
+        """Make the call without an index, and encode its reply without blocking the event loop."""
         args = msgspec.structs.replace(self._read.args, min_query_index=0)
-        response: Response = await call(self._read.method, args, lambda reply: encode_response(self._respond(reply)))
+        response: Response = await delegate.call(self._read.method, args, lambda reply: self.encode(reply)[0])
         return response
 
 
-class ParsedRequest(msgspec.Struct, frozen=True):
-    """A parsed request head."""
+class ParsedHead(msgspec.Struct):
+    """A request head, apart from the value of its index."""
 
-    encoder: ResponseEncoder
-    options: Query
-    """The consistency mode, the wait, and whether there are an index and a maximum age."""
+    encoder: ResponseEncoder | None = None
+    """None if the request must go to its handler every time."""
+    max_query_time: int = 0
+    size: int = 0
+    used: bool = True
 
-
-_UNCACHEABLE = object()
-"""Marks a head that must go to its handler every time."""
+    def close(self) -> None:
+        """Do nothing: a dropped head holds no resources."""
 
 
 class ResponseCache:
@@ -154,16 +155,14 @@ class ResponseCache:
 
     def __init__(self, agent: AgentContext, reads: DirectReads, responder: Responder) -> None:
         self.agent = agent
+        self._reads = reads
+        self._responder = responder
         self._config = agent.config
         self._has_namespaces = False
-        self.reads = reads
-        self._responder = responder
-        self._heads: dict[bytes, Any] = {}
-        self._earlier_heads: dict[bytes, Any] = {}
-        """Those that were not used since the last `expire`."""
-        self._head_bytes = 0
-        self._admission = Admission()
+        """With `_config`, what all of `heads` were parsed with."""
+        self.heads: ClockCache[ParsedHead] = ClockCache(MAX_HEADS)
         self._encoders: WeakValueDictionary[Any, ResponseEncoder] = WeakValueDictionary()
+        """One for all equivalent heads, so that they share their responses."""
 
     def respond(self, connection: HttpConnection, head: bytes) -> bool:
         """Respond to the request with this head, or park it; return False if it needs its handler.
@@ -182,83 +181,55 @@ class ResponseCache:
         started = time.perf_counter()
         if self.agent.config is not self._config or self._responder.has_namespaces != self._has_namespaces:
             self.clear()
-        parsed = self._heads.get(head)
+        parsed = self.heads.entries.get(head)
         index = 0
         if parsed is None:
             key = head
             match = _INDEX.match(head)
             if match is not None and (index := int(match[1])):
                 key = head[: match.start(1)] + b"\0" + head[match.end(1) :]
-                parsed = self._heads.get(key)
-            if parsed is None:
-                parsed = self._parse(head, key, index)
-        if parsed.__class__ is not ParsedRequest:
+                parsed = self.heads.entries.get(key)
+            if parsed is None and (parsed := self._parse(head, key, index)) is None:
+                return False
+        parsed.used = True
+        encoder = parsed.encoder
+        if encoder is None:
             return False
-        encoder, options = parsed.encoder, parsed.options
-        query = encoder.query
-        if not query.is_cacheable:
-            return False
-        route = self.reads.route(query.method, options)
-        if route is AFTER_BARRIER:
-            connection.wait_for(self.reads.wait_for_barrier(WaitingRequest(connection, encoder, self, started).confirm))
+        request = DirectRequest(encoder, connection, self.agent, started)
+        outcome = encoder.query.start(request, index, parsed.max_query_time)
+        if not isinstance(outcome, Response):
+            connection.wait_for(outcome)
             return True
-        if route is AT_FOLLOWER:
-            done = WaitingRequest(connection, encoder, self, started).finish
-            connection.wait_for(self.reads.wait_at_follower(query, encoder, index, options.max_query_time, done))
-            return True
-        if route is not HERE:
-            return False  # A stale response reports its age, so it cannot be shared.
-        if index:
-            waiting = WaitingRequest(connection, encoder, self, started)
-            waiter = query.wait(index, options.max_query_time, waiting.wake)
-            if waiter is not None:
-                connection.wait_for(waiter)
-                return True
-        try:
-            response = query.encode(encoder)
-        except WouldBlock:
-            WaitingRequest(connection, encoder, self, started).encode_long()
-            return True
-        connection.deliver(opening(response.status), response.rest)
-        QUERIES.add()
+        connection.deliver(opening(outcome.status), outcome.rest)
         encoder.measured.count_success()
         encoder.measured.took(seconds := time.perf_counter() - started)
-        encoder.source.add(connection.remote, started, seconds, response.size)
+        encoder.source.add(connection.remote, started, seconds, outcome.size)
         return True
 
     def clear(self) -> None:
         """Drop all parsed heads, after a change of the configuration, the agent's tokens, or `has_namespaces`."""
         self._config, self._has_namespaces = self.agent.config, self._responder.has_namespaces
-        self._heads.clear()
-        self._earlier_heads.clear()
-        self._head_bytes = 0
-        self._admission.clear()
+        self.heads = ClockCache(MAX_HEADS)
         self._encoders.clear()
 
-    def expire(self) -> None:
-        """Drop the parsed heads that were not used since the last call."""
-        release_gradually(list(self._earlier_heads.values()))
-        self._earlier_heads, self._heads, self._head_bytes = self._heads, {}, 0
-
-    def _parse(self, head: bytes, key: bytes, index: int) -> Any:
-        """Parse a head, and cache the result under `key`."""
-        if key in self._earlier_heads:
-            return self._remember(key, self._earlier_heads.pop(key))
+    def _parse(self, head: bytes, key: bytes, index: int) -> ParsedHead | None:
+        """Parse a head, and cache the result under `key`; None for one that is not worth it."""
         if len(head) > MAX_HEAD:
             return None
-        if not index and head.startswith(b"GET /v1/") and not self._admission.admit(key):
+        if not index and head.startswith(b"GET /v1/") and not self.heads.should_cache(key):
             return None
         plain = plain_head(head)
         if plain is None or plain.method != "GET" or plain.length or plain.end != len(head):
             return None
         incoming = Incoming("GET", plain.target, plain.headers, "", _no_body)
         try:
-            parsed = self._parse_request(incoming, index)
+            parsed = self._parse_request(incoming, index) or ParsedHead()
         except (HttpError, RpcError):
-            parsed = None
-        return self._remember(key, parsed or _UNCACHEABLE)
+            parsed = ParsedHead()
+        self.heads.put(key, parsed, PARSED_BYTES)
+        return parsed
 
-    def _parse_request(self, incoming: Incoming, index: int) -> ParsedRequest | None:
+    def _parse_request(self, incoming: Incoming, index: int) -> ParsedHead | None:
         """Raises HttpError, RpcError."""
         prepared = self._responder.prepare(incoming)
         if isinstance(prepared, ApiResponse):
@@ -287,111 +258,61 @@ class ResponseCache:
             canonical = ApiRequest(self.agent, "GET", request.path, params, headers, request._read_body, "")
             canonical.rest, canonical.namespace = request.rest, request.namespace
             read = ask(canonical)
-            query = self.reads.query(read.method, read.args)
+            mode = msgspec.structs.replace(read.args, max_stale_duration=int(request.limits_age))
+            query = self._reads.query(read.method, mode)
             if query is None:
                 return None
             keyed = msgspec.structs.replace(incoming, headers=headers)
             encoder = ResponseEncoder(query, read, keyed, prepared.measured, self._responder)
             self._encoders[key] = encoder
-        options = Query(
-            min_query_index=min(index, 1),
-            max_query_time=args.max_query_time,
-            allow_stale=args.allow_stale,
-            require_consistent=args.require_consistent,
-            max_stale_duration=int(request.limits_age),
-        )
-        return ParsedRequest(encoder, options)
-
-    def _remember(self, key: bytes, meaning: Any) -> Any:
-        self._head_bytes += len(key) + OVERHEAD
-        if self._head_bytes > MAX_HEADS:
-            self._heads.clear()
-            self._earlier_heads.clear()
-            self._head_bytes = len(key) + OVERHEAD
-        self._heads[key] = meaning
-        return meaning
+        return ParsedHead(encoder, args.max_query_time)
 
 
-class WaitingRequest:
-    """A request that is waiting for a new reply to its query, or for a large response to be encoded."""
+class DirectRequest(msgspec.Struct):
+    """A request without a task. Implements `rpc.replies.Recipient`."""
 
-    __slots__ = ("_began", "_cache", "_connection", "_encoder")
+    encoder: ResponseEncoder
+    connection: HttpConnection
+    agent: AgentContext
+    arrived: float
+    """By `time.perf_counter`."""
 
-    def __init__(
-        self, connection: HttpConnection, encoder: ResponseEncoder, cache: ResponseCache, began: float
-    ) -> None:
-        self._connection = connection
-        self._encoder = encoder
-        self._cache = cache
-        self._began = began
+    def deliver(self, encoded: Response, seconds: float = 0.0) -> None:
+        """Send a response, on which `seconds` were spent."""
+        self.encoder.measured.count_success()
+        self._send_and_account(encoded, time.perf_counter() - seconds)
 
-    def _is_answered_here(self) -> bool:
-        query = self._encoder.query
-        return query.is_cacheable and self._cache.reads.route(query.method, _DEFAULT_MODE) is HERE
-
-    def confirm(self, is_confirmed: bool) -> None:
-        """Respond to a consistent read; from the cache only if this server has confirmed its leadership."""
-        if is_confirmed and self._is_answered_here():
-            QUERIES.add()
-            self.wake()
-        else:
-            self.encode_long(self._cache.agent.delegate.call)
-
-    def finish(self, encoded: Response | None, call: Call | None = None) -> None:
-        """Respond to a read that waited at a follower or a view; see `rpc.replies.Done`."""
-        if encoded is None:
-            self.encode_long(call or self._cache.agent.delegate.call)
-            return
-        response = encoded
+    def refuse(self, error: Exception) -> None:
+        """Send the response to an error."""
         started = time.perf_counter()
-        self._encoder.measured.count_success()
-        self._deliver(response)
-        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, response.size)
+        self._send_and_account(self.encoder.refuse(error), started)
 
-    def wake(self) -> None:
-        """Respond to the request."""
-        started = time.perf_counter()
+    def resume(self, work: Work[Response] | None = None) -> Waiter:
+        """Respond from a task, with the result of `work` or else of the call."""
+        task = asyncio.get_running_loop().create_task(self._run(work))
+        self.connection.wait_for(task)
+        return task
+
+    async def _run(self, work: Work[Response] | None) -> None:
+        encoder = self.encoder
         try:
-            response = self._encoder.query.encode(self._encoder)
-        except WouldBlock:
-            self.encode_long()
-            return
-        except Exception as error:
-            response = self._refuse(error)
-        else:
-            self._encoder.measured.count_success()
-        self._deliver(response)
-        seconds = time.perf_counter() - started
-        self._encoder.source.add(self._connection.remote, started, seconds, response.size)
-
-    def encode_long(self, call: Call | None = None) -> None:
-        """Respond once a large response has been encoded, or with the reply of `call`."""
-        self._connection.wait_for(asyncio.get_running_loop().create_task(self._encode_long(call)))
-
-    async def _encode_long(self, call: Call | None) -> None:
-        encoder = self._encoder
-        try:
-            if call is None and self._is_answered_here():
-                encoding = encoder.query.encode_long(encoder)
-            else:
-                encoding = encoder.call(call or self._cache.agent.delegate.call)
-            usage = encoder.source.usage(self._connection.remote)
+            encoding = work() if work is not None else encoder.call(self.agent.delegate)
+            usage = encoder.source.usage(self.connection.remote)
             response = await account_for(usage, encoding, lambda response: response.size)
             encoder.measured.count_success()
         except asyncio.CancelledError:
             return  # The client is gone.
         except Exception as error:
-            response = self._refuse(error)
-        self._deliver(response)
+            response = encoder.refuse(error)
+        self._send(response)
 
-    def _refuse(self, error: Exception) -> Response:
-        if isinstance(error, RpcError):
-            self._encoder.measured.count_refusal()
-        return self._encoder.refuse(error)
+    def _send_and_account(self, response: Response, started: float) -> None:
+        self._send(response)
+        self.encoder.source.add(self.connection.remote, started, time.perf_counter() - started, response.size)
 
-    def _deliver(self, response: Response) -> None:
-        self._encoder.measured.took(time.perf_counter() - self._began)
-        self._connection.finish(opening(response.status), response.rest)
+    def _send(self, response: Response) -> None:
+        self.encoder.measured.took(time.perf_counter() - self.arrived)
+        self.connection.finish(opening(response.status), response.rest)
 
 
 def encode_response(outgoing: Outgoing) -> Response:

@@ -6,10 +6,18 @@ from typing import NamedTuple
 import pytest
 
 from model.structs.base import Query
-from rpc.replies import AFTER_BARRIER, AT_FOLLOWER, FORWARD, HERE, STALE, ReadRoute
 from server.endpoints.loader import load_endpoints
 from server.query.registry import FOLLOW_UPS
-from server.query.routing import FOLLOWER_SERVICES, route_read
+from server.query.routing import (
+    AFTER_BARRIER,
+    AT_FOLLOWER,
+    FOLLOWER_SERVICES,
+    FORWARD,
+    HERE,
+    STALE,
+    ReadRoute,
+    route_read,
+)
 
 
 class Status(NamedTuple):

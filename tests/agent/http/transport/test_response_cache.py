@@ -426,7 +426,7 @@ async def test_the_cache_of_request_heads_is_bounded(monkeypatch: pytest.MonkeyP
     world = World()
     for number in range(200):
         world.ask(f"/v1/kv/k{number}")
-        assert world.responses._head_bytes <= 20_000
+        assert world.responses.heads.bytes <= 20_000
     assert world.ask("/v1/kv/" + "x" * 3000) is None
 
 
