@@ -69,7 +69,6 @@ from model.metrics import Metrics
 from model.scoped_ids import ScopedID
 from model.structs.catalog import Node
 from rpc.addresses import has_ipv6
-from rpc.caller import Caller
 from rpc.grpc.server import Method, coroutine
 from rpc.security import Security, TlsRules
 from server.acl.remote import RemoteTokens
@@ -125,8 +124,6 @@ class Agent:
         self.namespaces = NamespaceSwitch(self.delegate)
         self.namespace_tracker = NamespaceTracker(self.delegate, config.datacenter, data.path)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
-        self.default_caller = TokenCaller(self.delegate, lambda: tokens.default)
-        self.as_dns = TokenCaller(self.delegate, lambda: tokens.dns)
         self.tls_manager = TlsManager(lambda: self.config, self.security, self._use_https)
         self.certificate = self._create_certificate(auto_config) if config.auto_encrypt.tls else None
         self.access = self._create_access()
@@ -134,8 +131,8 @@ class Agent:
         self._known_servers = (
             KnownServers(config.node_name, data.path) if config.remember_servers and data.path is not None else None
         )
-        self.cache = self._make_cache(self.default_caller)
-        self.dns_cache = self._make_cache(self.as_dns)
+        self.cache = self._make_cache()
+        self.dns_cache = self._make_cache()  # For `use_cache`, with which invented names would evict other entries.
 
         # Services, checks and proxies of this agent.
         self.local = LocalState(
@@ -249,11 +246,11 @@ class Agent:
             settings, config.node_name, tokens, self.server.acl if self.server is not None else None, remote
         )
 
-    def _make_cache(self, caller: Caller) -> Cache:
+    def _make_cache(self) -> Cache:
         config = self.config
         acl_ttl = config.acl.token_ttl if config.acl.enabled else None
         return Cache(
-            caller.call,
+            self.delegate,
             time.monotonic,
             config.cache_limit,
             acl_ttl,

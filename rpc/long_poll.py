@@ -2,14 +2,16 @@
 
 All code that depends on the cluster's state for longer than one query uses this, so the pitfalls of such a loop are
 handled in one place: an index that goes backwards, a server that does not block, and failures, which are reported once
-and retried with jittered backoff.
+and retried with jittered backoff. If the caller offers a subscription, it replaces the loop while it lasts.
 """
 
+import abc
 import asyncio
 import inspect
 import logging
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 
 import msgspec
@@ -23,11 +25,14 @@ from model.go.durations import SECOND
 from model.load import USAGE
 from model.structs.base import Query, index_of
 from rpc.caller import Caller
+from rpc.replies import Waiter, Work
 
 log = logging.getLogger("lictor.rpc")
 
 T = TypeVar("T")
 R = TypeVar("R")
+OnReply = Callable[[Any], None]
+OnEnd = Callable[[Work[Any]], None]
 
 
 class PollSettings(NamedTuple):
@@ -43,6 +48,18 @@ class PollSettings(NamedTuple):
     least: float = 0.05
     first_pause: float = 0.25
     longest_pause: float = 15.0
+
+
+class SubscribingCaller(abc.ABC):
+    """A caller that can pass on the changes of some reads without being asked again."""
+
+    @abc.abstractmethod
+    def subscribe(self, method: str, args: Query, least: float, on_reply: OnReply, on_end: OnEnd) -> Waiter | None:
+        """Pass on the replies that a blocking query would get if it were repeated at most every `least` seconds.
+
+        Indexes never go back. `on_end` gets the rest of the current query, and must cancel the subscription. Returns
+        None if the query has to be a call.
+        """
 
 
 class Done(Exception):
@@ -97,14 +114,21 @@ class LongPoll(Generic[T]):
         """Whether `refresh_now` was called while no query was in flight."""
         self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
+        """The latest run of the loop; None unless this is between `start` and `close`."""
+        self._subscription: Waiter | None = None
+        """While there is one, the loop does not run, `error` is None, and `_index` is not 0."""
 
     def start(self, index: int = 0) -> None:
-        """Follow in a background task until `close`; a second start has no effect.
+        """Follow in the background until `close`; a second start has no effect.
 
         `index` is the index of a reply that the caller already has.
         """
         if not self.running:
-            self._task = self._tasks.run(f"following {self.what}", self.run(index))
+            self._start_loop(index)
+
+    def _start_loop(self, index: int, rest: Work[Any] | None = None) -> None:
+        self._unsubscribe()
+        self._task = self._tasks.run(f"following {self.what}", self.run(index, rest))
 
     @property
     def seconds_failing(self) -> float:
@@ -114,10 +138,11 @@ class LongPoll(Generic[T]):
     @property
     def running(self) -> bool:
         """Whether the reply is kept fresh."""
-        return self._task is not None and not self._task.done()
+        return self._subscription is not None or (self._task is not None and not self._task.done())
 
     def close(self) -> None:
         """Stop following permanently; the last reply is kept."""
+        self._unsubscribe()
         self._tasks.cancel()
         self._task = None
         # Callbacks usually refer to the owner of this long poll, and tracebacks to itself. Such cycles would keep
@@ -129,7 +154,9 @@ class LongPoll(Generic[T]):
 
     def refresh_now(self) -> None:
         """Query at once, as after a change of the token. A query in flight is cancelled."""
-        if self._scope is not None:
+        if self._subscription is not None:
+            self._start_loop(0)
+        elif self._scope is not None:
             self._scope.reschedule(asyncio.get_running_loop().time())
         else:
             self._is_outdated = True
@@ -140,13 +167,14 @@ class LongPoll(Generic[T]):
             await self._notifications.wait(seconds=seconds)
         return self.version != version
 
-    async def run(self, index: int = 0) -> None:
-        """Follow until cancelled, or until a callback raises Done."""
+    async def run(self, index: int = 0, rest: Work[Any] | None = None) -> None:
+        """Follow until cancelled, or until a callback raises Done. `rest` takes the place of the first query."""
         USAGE.set(None)  # A request may have started this task, but its queries are the agent's own, and not limited.
         failures, self._index = 0, max(self._index, index)
         while True:
             try:
-                index, pause = await self._poll_once(index)
+                first, rest = rest, None
+                index, pause = await self._poll_once(index, first)
                 if failures:
                     log.info("resumed watching %s", self.what)
                 failures = 0
@@ -170,21 +198,23 @@ class LongPoll(Generic[T]):
                 except _Interrupted:
                     index = 0  # Otherwise the query would wait for the next change.
 
-    async def _poll_once(self, index: int) -> tuple[int, float]:
+    async def _poll_once(self, index: int, rest: Work[Any] | None) -> tuple[int, float]:
         """Query once and handle the reply; return the index to wait from, and how long to pause."""
         await checkpoint()  # A proxy with many upstreams has hundreds of queries at once.
         if self._is_outdated:
-            self._is_outdated, index = False, 0
+            self._is_outdated, index, rest = False, 0, None
         loop, poll_settings = asyncio.get_running_loop(), self.poll_settings
         started = loop.time()
-        args = self._request()
+        args = request = self._request()
         if not poll_settings.poll:
             args = msgspec.structs.replace(
                 args, min_query_index=index, max_query_time=args.max_query_time or round(poll_settings.wait * SECOND)
             )
         if self._needs_leader:
             args = msgspec.structs.replace(args, allow_stale=False, require_consistent=True)
-        reply = await self._interruptible(self._caller.call(self._method, args))
+        if index and rest is None and self._subscribe(request, args):
+            raise Done
+        reply = await self._interruptible(self._caller.call(self._method, args) if rest is None else rest())
         reply_index = index_of(reply)
         if args.allow_stale and reply_index < self._index:
             # A server that has just started may lag behind the one queried before. If the state really has gone back,
@@ -198,8 +228,37 @@ class LongPoll(Generic[T]):
         if poll_settings.poll:
             return 0, poll_settings.poll * random.uniform(0.9, 1.1)
         # An unchanged reply that came back quickly is from a server that does not block queries.
-        min_interval = 1.0 if reply_index == index else poll_settings.least
+        min_interval = 1.0 if reply_index == index and rest is None else poll_settings.least
         return reply_index if reply_index >= index else 0, min_interval - (loop.time() - started)
+
+    def _subscribe(self, request: Query, args: Query) -> bool:
+        """Replace a blocking query by a subscription, unless `run` is awaited or `take` needs a task."""
+        caller, least = self._caller, self.poll_settings.least
+        if isinstance(caller, SubscribingCaller) and self._task and not inspect.iscoroutinefunction(self._take):
+            on_reply = partial(self._on_reply, request)
+            self._subscription = caller.subscribe(self._method, args, least, on_reply, self._on_end)
+        return self._subscription is not None
+
+    def _unsubscribe(self) -> None:
+        if self._subscription is not None:
+            self._subscription.cancel()
+            self._subscription = None
+
+    def _on_reply(self, request: Query, reply: Any) -> None:
+        try:
+            result = self._take(reply)
+            assert not inspect.isawaitable(result)
+            self._accept(result)
+            self._index = index_of(reply)
+            if self._request() != request and self._subscription is not None:
+                self._start_loop(self._index)
+        except Done:
+            self._unsubscribe()
+        except Exception:
+            self.refresh_now()  # The loop reports the failure, and retries.
+
+    def _on_end(self, rest: Work[Any]) -> None:
+        self._start_loop(self._index, rest)
 
     async def _interruptible(self, awaitable: Awaitable[R]) -> R:
         """Await something unless `refresh_now` is called. Raises _Interrupted."""

@@ -1,10 +1,10 @@
 """The agent's cache of replies from the servers.
 
 There are two kinds of entries. A *plain* entry holds a reply as it was received; callers specify its maximum age. A
-*followed* entry is kept fresh by a background blocking query for as long as it is in use (`rpc.long_poll`). Both serve
-`?cached`. On a client agent, followed entries also serve DNS. Each long poll costs the servers a blocking query, so a
-name is followed only if it exists and has been read twice within a minute. Nonexistent names are read from the
-servers every time, and cannot evict followed entries.
+*followed* entry is kept fresh for as long as it is in use (`rpc.long_poll`). Both serve `?cached`. On a client agent,
+followed entries also serve DNS. Each costs the servers a subscription or a blocking query, so a name is followed only
+if it exists and has been read twice within a minute. Nonexistent names are read from the servers every time, and
+cannot evict followed entries.
 
 The token is one of the arguments, so replies are not shared between tokens. Permission changes do not change a reply's
 index, so with ACLs enabled the servers are queried again after at most `acl_ttl` seconds.
@@ -13,10 +13,10 @@ index, so with ACLs enabled the servers are queried again after at most `acl_ttl
 import asyncio
 import contextlib
 import copy
-import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -30,10 +30,9 @@ from model.store.clock_cache import Admission
 from model.structs.base import Query, index_of
 from model.targets import describe_target
 from model.token_bucket import TokenBucket
+from rpc.caller import Caller
 from rpc.long_poll import Done, LongPoll, PollSettings
 from rpc.replies import bare_query, key_of, size_of
-
-log = logging.getLogger("lictor.agent.cache")
 
 _FETCH_SUCCESS = METRICS.counter("cache.fetch_success")
 _FETCH_ERROR = METRICS.counter("cache.fetch_error")
@@ -46,7 +45,7 @@ KEEP_FOLLOWED = 600.0
 KEEP_PLAIN = 3 * 24 * 3600.0
 """Seconds for which an unused plain reply is kept."""
 WAIT = 60.0
-"""Wait time of a background blocking query, in seconds."""
+"""Seconds after which the servers confirm a followed reply that has not changed."""
 
 FOLLOWED_METHODS = ("Health.ServiceNodes", "Catalog.NodeServices")
 """Methods that are followed automatically when read frequently; the others are read too rarely."""
@@ -60,8 +59,8 @@ WRITE_SETTLE_TIME = 1.0
 """Seconds after a write through this agent during which reads go to the servers, so that clients see their writes."""
 LASTING = "lasting"
 """The key in `encoded` of a dictionary that a followed reply hands on to its successor, for work on unchanged rows."""
-
-Call = Callable[[str, Any], Awaitable[Any]]
+_REFUSALS = (AccessDenied, NamespacesDisabled)
+"""The errors that end a followed entry; a restore may disable namespaces."""
 
 
 class CacheControl(NamedTuple):
@@ -101,20 +100,20 @@ class FollowedReply:
 class _Entry:
     """A cached reply, and its long poll if it has one."""
 
-    def __init__(self, method: str, args: Query, now: float) -> None:
-        self.method = method
-        self.args = args
+    def __init__(self, now: float) -> None:
         self.reply: Any = None
+        """The latest one, which `?cached` gets even while the servers are unreachable."""
         self.followed = FollowedReply(None)
+        """Valid only while it has the rows of `reply`, and `long_poll` keeps them fresh."""
         self.lasting: dict[Any, Any] = {}
         self.size = 0
+        """Its part of `Cache._bytes`."""
         self.heard = now
         self.used = now
         self.lost: float | None = None
         """When the servers became unreachable; None while they are reachable."""
         self.long_poll: LongPoll[None] | None = None
-        self.refused: RpcError | None = None
-        """Why the entry is no longer followed: the caller may no longer read it."""
+        """None for a plain entry. It runs exactly while the entry is in the cache."""
         self.is_closed = False
         self.changes = ChangeCounter()
 
@@ -130,10 +129,6 @@ class _Entry:
         self.reply, self.heard, self.lost = reply, now, None
         self.changes.advance()
 
-    def refuse(self, error: RpcError) -> None:
-        self.refused = error
-        self.changes.advance()
-
     def invalidate(self) -> None:
         followed = self.followed  # Cached responses may refer to it for long.
         followed.is_valid, followed.value, followed.encoded = False, None, {}
@@ -147,7 +142,7 @@ class _Entry:
 
 
 class Cache:
-    """Caches replies by method and arguments. `call(method, args)` calls the servers; `clock` returns seconds.
+    """Caches replies by method and arguments. `clock` returns seconds.
 
     `acl_ttl`: seconds for which a reply may be served without rechecking permissions; None for no limit, when ACLs
     are disabled. `last_write` returns the time of the last catalog write through this agent.
@@ -155,23 +150,24 @@ class Cache:
 
     def __init__(
         self,
-        call: Call,
+        caller: Caller,
         clock: Callable[[], float],
         limit: RateLimit = RateLimit(burst=2),
         acl_ttl: float | None = None,
         last_write: Callable[[], float] = lambda: -math.inf,
     ) -> None:
-        self._call = call
+        self._caller = caller
         self._acl_ttl = acl_ttl
         self._last_write = last_write
         self.limit = limit
         """The rate limit for refreshing an entry; existing entries keep their old limit."""
         self._clock = clock
         self._entries: dict[bytes, _Entry] = {}
+        """The least recently used first."""
         self._bytes = 0
         """Approximate bytes of followed entries."""
-        self._locks: dict[bytes, tuple[asyncio.Lock, int]] = {}
-        """For each query in progress, its lock and the number of holders and waiters."""
+        self._locks = WeakValueDictionary[bytes, asyncio.Lock]()
+        """Concurrent callers of a query wait for the first one, and reuse its reply."""
         self._first_reads: dict[bytes, asyncio.Future[FollowedReply | None]] = {}
         """The frequent reads whose first call is in progress; the result is None if it fails."""
         self._admission = Admission(MIN_READS)
@@ -191,7 +187,7 @@ class Cache:
         """Return a reply as it was received. Raises RpcError when there is none that `control` accepts."""
         bare_args = bare_query(args)
         key = key_of(method, bare_args)
-        async with self._lock_query(key):
+        async with self._locks.setdefault(key, asyncio.Lock()):
             entry = self._find_entry(key, KEEP_PLAIN)
             limit = 0.0 if control.must_revalidate else control.max_age
             if self._acl_ttl is not None:
@@ -201,7 +197,7 @@ class Cache:
                 if limit is None or age < limit:
                     return CacheResult(entry.reply, True, age)
             try:
-                reply = await self._call(method, bare_args)
+                reply = await self._caller.call(method, bare_args)
                 _FETCH_SUCCESS.add()
             except (RpcError, OSError) as error:
                 _FETCH_ERROR.add()
@@ -212,7 +208,7 @@ class Cache:
                     raise
                 return CacheResult(entry.reply, True, self._clock() - entry.heard)
             if entry is None:
-                entry = self._add(key, method, bare_args)
+                entry = self._add(key)
             entry.update(reply, self._clock())
             return CacheResult(reply, False, 0.0)
 
@@ -223,11 +219,11 @@ class Cache:
         """
         bare_args = bare_query(args)
         key = key_of(method, bare_args)
-        async with self._lock_query(key):
+        async with self._locks.setdefault(key, asyncio.Lock()):
             entry = self._find_entry(key, KEEP_FOLLOWED)
             hit = entry is not None
             if entry is None:
-                entry = self._follow(key, method, bare_args, await self._call(method, bare_args))
+                entry = self._follow(key, method, bare_args, await self._caller.call(method, bare_args))
         if args.min_query_index and entry.index == args.min_query_index:
             hit = False
             seconds = min(args.max_query_time / 1e9 if args.max_query_time > 0 else default_wait, max_wait)
@@ -235,13 +231,13 @@ class Cache:
                 async with asyncio.timeout(seconds) as scope:
                     while entry.index == args.min_query_index and not entry.is_closed:
                         await entry.changes.wait()
-            if entry.refused is not None:
-                raise copy.copy(entry.refused)
+            if entry.long_poll is not None and isinstance(entry.long_poll.error, _REFUSALS):
+                raise copy.copy(entry.long_poll.error)
             if entry.index == args.min_query_index and entry.is_closed:
                 # It is no longer followed. Following it again could evict the next one that is awaited.
                 left = max(1, round(((scope.when() or 0.0) - asyncio.get_running_loop().time()) * SECOND))
                 waiting = msgspec.structs.replace(bare_args, min_query_index=entry.index, max_query_time=left)
-                reply = await self._call(method, waiting)
+                reply = await self._caller.call(method, waiting)
                 return CacheResult(reply if index_of(reply) >= entry.index else entry.reply, False, 0.0)
             entry.used = self._clock()
         elif args.min_query_index:
@@ -278,7 +274,7 @@ class Cache:
         first = self._first_reads[key] = asyncio.get_running_loop().create_future()
         followed = None
         try:
-            followed = self._follow_if_possible(key, method, bare_args, await self._call(method, bare_args))
+            followed = self._follow_if_possible(key, method, bare_args, await self._caller.call(method, bare_args))
             return followed
         finally:
             del self._first_reads[key]
@@ -306,21 +302,6 @@ class Cache:
 
     # Entries
 
-    @contextlib.asynccontextmanager
-    async def _lock_query(self, key: bytes) -> AsyncIterator[None]:
-        """Make concurrent callers of the same query wait for the first one, and reuse its reply."""
-        lock, count = self._locks.get(key, (asyncio.Lock(), 0))
-        self._locks[key] = lock, count + 1
-        try:
-            async with lock:
-                yield
-        finally:
-            lock, count = self._locks[key]
-            if count == 1:
-                del self._locks[key]
-            else:
-                self._locks[key] = lock, count - 1
-
     def _find_entry(self, key: bytes, keep: float) -> _Entry | None:
         entry = self._entries.get(key)
         if entry is None:
@@ -333,12 +314,12 @@ class Cache:
         self._entries[key] = self._entries.pop(key)  # Move to the end: entries are in order of use.
         return entry
 
-    def _add(self, key: bytes, method: str, args: Query) -> _Entry:
+    def _add(self, key: bytes) -> _Entry:
         self._drop(key)
         while len(self._entries) >= MAX_ENTRIES:
             self._drop(next(iter(self._entries)))
             _EVICTED.add()
-        entry = self._entries[key] = _Entry(method, args, self._clock())
+        entry = self._entries[key] = _Entry(self._clock())
         return entry
 
     def _drop(self, key: bytes) -> None:
@@ -349,9 +330,7 @@ class Cache:
 
     def _follow(self, key: bytes, method: str, args: Query, reply: Any) -> _Entry:
         """Keep a reply fresh for as long as it is used, and its token may read it."""
-        entry = self._add(key, method, args)
-        limit = self.limit
-        bucket = TokenBucket(limit.rate, limit.burst, self._clock()) if limit.rate > 0 else None
+        entry = self._add(key)
 
         def on_reply(reply: Any) -> None:
             _FETCH_SUCCESS.add()
@@ -360,8 +339,7 @@ class Cache:
                 entry.followed.used = False
                 entry.used = now
             if now - entry.used > KEEP_FOLLOWED:
-                if self._entries.get(key) is entry:
-                    self._drop(key)
+                self._drop(key)
                 raise Done
             size = size_of(reply)
             self._bytes += size - entry.size
@@ -371,43 +349,33 @@ class Cache:
         def on_failure(error: Exception) -> None:
             _FETCH_ERROR.add()
             entry.invalidate()  # Until the next reply, reads that must be current go to the servers.
-            if isinstance(error, AccessDenied | NamespacesDisabled):  # A restore may disable them.
-                if self._entries.get(key) is entry:
-                    self._drop(key)  # Later callers get the error, as do those that wait.
-                entry.refuse(copy.copy(error))
+            if isinstance(error, _REFUSALS):
+                self._drop(key)  # Later callers get the error, as do those that wait.
                 raise Done
             if entry.lost is None:
                 entry.lost = self._clock()
 
         wait = WAIT if self._acl_ttl is None else min(WAIT, max(self._acl_ttl, 1.0))
         poll_settings = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
-        caller = _RateLimitedCaller(self._call, bucket, self._clock)
-        entry.long_poll = LongPoll(
-            caller,
-            method,
-            lambda: args,
-            on_reply,
-            f"{method} {describe_target(args)}".strip(),
-            on_failure,
-            poll_settings,
-        )
+        caller = _RateLimitedCaller(self._caller, self.limit, self._clock) if self.limit.rate > 0 else self._caller
+        what = f"{method} {describe_target(args)}".strip()
+        entry.long_poll = LongPoll(caller, method, lambda: args, on_reply, what, on_failure, poll_settings)
         on_reply(reply)
         entry.long_poll.start(entry.index)
         return entry
 
 
 class _RateLimitedCaller:
-    """Rate-limits calls with a token bucket."""
+    """Rate-limits calls with a token bucket. It offers no subscriptions, whose replies it could not count."""
 
-    def __init__(self, call: Call, bucket: TokenBucket | None, clock: Callable[[], float]) -> None:
-        self._call = call
-        self._bucket = bucket
+    def __init__(self, caller: Caller, limit: RateLimit, clock: Callable[[], float]) -> None:
+        self._caller = caller
+        self._bucket = TokenBucket(limit.rate, limit.burst, clock())
         self._clock = clock
 
     async def call(self, method: str, args: Wire) -> Any:
-        if self._bucket is not None:
-            await asyncio.sleep(self._bucket.reserve(self._clock()))
-        return await self._call(method, args)
+        await asyncio.sleep(self._bucket.reserve(self._clock()))
+        return await self._caller.call(method, args)
 
 
 def _catalog_rows(reply: Any) -> Any:

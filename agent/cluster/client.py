@@ -38,7 +38,9 @@ from model.token_bucket import TokenBucket
 from rpc import snapshot_stream
 from rpc.caller import Finish
 from rpc.dial import Dialer
+from rpc.long_poll import OnEnd, OnReply, SubscribingCaller
 from rpc.pool import Pool
+from rpc.replies import Waiter
 from rpc.router import Router, is_retryable, reset_index
 from rpc.security import Security
 
@@ -87,7 +89,7 @@ class ClientConfig:
     security: Security = field(default_factory=Security)
 
 
-class Client:
+class Client(SubscribingCaller):
     """A client agent. Implements `agent.cluster.delegate.Delegate`, like `server.server.Server`."""
 
     is_server = False
@@ -180,6 +182,11 @@ class Client:
         if isinstance(args, Query):
             return await self.views.call(method, args, finish)
         return await self.call_servers(method, args, finish)
+
+    def subscribe(self, method: str, args: Query, least: float, on_reply: OnReply, on_end: OnEnd) -> Waiter | None:
+        """Follow a read at its view; None if it has none, or if a rate limit has to count each query."""
+        query = None if self.is_limited else self.views.query(method, args)
+        return query.follow(least, on_reply, on_end) if query is not None else None
 
     @property
     def is_limited(self) -> bool:

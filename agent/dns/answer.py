@@ -280,7 +280,7 @@ class Resolver:
     ) -> None:
         source = self._replies if cache is None else cache
         if source is not None and ask.aliases == MAX_ALIASES:
-            args = msgspec.structs.replace(args, token=self._token) if cache is None else args
+            args = msgspec.structs.replace(args, token=self._token)
             self._name_read = NameRead(source, method, args, parsed, tuple(map(bytes.lower, ask.zone)), ttl)
 
     async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
@@ -367,7 +367,7 @@ class Resolver:
     async def _read_cache(self, method: str, args: ServiceSpecificRequest | PreparedQueryExecuteRequest) -> CachedReply:
         """Read through the agent's cache. Raises RpcError if it has no reply and cannot fetch one."""
         assert self._cache is not None
-        config = self.config
+        config, args = self.config, msgspec.structs.replace(args, token=self._token)
         try:
             if isinstance(args, ServiceSpecificRequest):
                 result = await self._cache.fresh(method, args, config.default_query_time, config.max_query_time)

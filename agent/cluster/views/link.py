@@ -3,6 +3,7 @@
 One rule gives views the guarantees of the default mode: **a read is answered only at the end of a round that has its
 view, and whose mark was sent after the read arrived.** Marks are sent in passing while reads wait, so the round that
 brings a change usually has one already. Otherwise the read asks for a round, which costs a round trip but no rows.
+A *followed* read stays after each reply, and needs no marks: it only has to get every round that changes its view.
 
 One task applies the rounds and answers the reads, so none sees half of a change. A read that cannot be answered here
 takes a `Detour`: it is made as a call, which also reports any error.
@@ -14,10 +15,11 @@ import itertools
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 
 import msgspec
 
-from agent.cluster.views.rows import Criteria, Selection, View
+from agent.cluster.views.rows import Criteria, View, ViewSelection
 from eventloop.fairness import Slices
 from eventloop.tasks import race
 from model.codec.wire import WireError
@@ -34,6 +36,8 @@ MARK_DELAY = 0.25
 """Seconds after a read begins to wait until a mark is sent for it, and for all others of that time."""
 KEEP = 60.0
 """Seconds for which a subscription or selection is kept without a read, and a refusal is remembered."""
+JITTER = 1 / 16
+"""The share by which a wait may be longer, as at a server."""
 ROUND_TIMEOUT = 10.0
 """Seconds without any message after which a server that owes a round is given up."""
 MAX_BYTES = 256 << 20
@@ -56,53 +60,51 @@ class Detour(msgspec.Struct, frozen=True):
     was_lost: bool = False
 
 
+OnOutcome = Callable[[Meta | Detour], None]
+
+
+@dataclass(slots=True, eq=False)
 class _Subscription:
-    __slots__ = ("number", "subject", "used_at", "view", "waiters")
-
-    def __init__(self, number: int, subject: Subject) -> None:
-        self.number = number
-        self.subject = subject
-        self.view: View | None = None
-        self.waiters: dict[Waiter, None] = {}
-        self.used_at = 0.0
+    number: int
+    subject: Subject
+    view: View | None = None
+    """None until a round attaches it; otherwise it is among the view's `subscriptions`."""
+    waiters: dict["Waiter", None] = field(default_factory=dict)
+    used_at: float = 0.0
 
 
+@dataclass(slots=True, eq=False)
 class Waiter:
-    """A read that waits for an index above its own."""
+    """A read that waits for an index above its own. It is among its subscription's `waiters` until `done` is None."""
 
-    __slots__ = (
-        *("criteria", "done", "index", "is_due", "is_syncing", "mark", "max_query_time", "started"),
-        *("subscription", "timer"),
-    )
+    subscription: _Subscription
+    criteria: Criteria
+    index: int
+    max_query_time: int
+    done: OnOutcome | None
+    started: float
+    """When its wait began. That of a followed read may begin in the future, and it gets no reply before."""
+    least: float | None
+    """For a followed read, the minimum seconds between the beginnings of two waits; otherwise None."""
+    mark: int = 0
+    """The lowest mark of a round that may answer it."""
+    is_syncing: bool = False
+    """Whether it has asked for a round that has yet to end."""
+    is_due: bool = False
+    """Whether it gets a reply even if the index is the same."""
+    timer: asyncio.TimerHandle | None = None
 
-    def __init__(
-        self,
-        subscription: _Subscription,
-        criteria: Criteria,
-        index: int,
-        max_query_time: int,
-        done: Callable[[Meta | Detour], None],
-    ) -> None:
-        self.subscription = subscription
-        self.criteria = criteria
-        self.index = index
-        self.max_query_time = max_query_time
-        self.done: Callable[[Meta | Detour], None] | None = done
-        self.started = 0.0
-        self.mark = 0
-        """The lowest mark of a round that may answer it."""
-        self.is_syncing = False
-        """Whether it has asked for a round."""
-        self.is_due = False
-        self.timer: asyncio.TimerHandle | None = None
+    def stop_timer(self) -> None:
+        """Cancel its timer, if it has one."""
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
 
     def cancel(self) -> None:
         """Stop waiting."""
         self.done = None
         self.subscription.waiters.pop(self, None)
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
+        self.stop_timer()
 
 
 class Link:
@@ -153,22 +155,26 @@ class Link:
         criteria: Criteria,
         index: int,
         max_query_time: int,
-        done: Callable[[Meta | Detour], None],
+        done: OnOutcome,
+        least: float | None,
     ) -> Waiter:
-        """Call `done`, in a later loop iteration, with a reply whose index is above `index`, or when the wait ends."""
+        """Call `done`, in a later loop iteration, with a reply whose index is above `index`, or when the wait ends.
+
+        With `least` the read is followed: after each reply it waits again, until it is cancelled or takes a detour.
+        """
         subscription = self._subscriptions.get(subject) or self._subscribe(subject)
-        waiter = Waiter(subscription, criteria, index, max_query_time, done)
+        now = subscription.used_at = self._loop.time()
+        waiter = Waiter(subscription, criteria, index, max_query_time, done, now, least)
         subscription.waiters[waiter] = None
-        waiter.started = subscription.used_at = self._loop.time()
         view = subscription.view
         if view is None or view.index != index or criteria not in view.selections:
             self._sync(waiter)
         else:
-            view.selections[criteria].used_at = waiter.started
-            waiter.mark = self._request.mark
+            view.selections[criteria].used_at = now
             self._start_timer(waiter)
-            if self._mark_timer is None:
-                self._mark_timer = self._loop.call_later(MARK_DELAY, self._must_send.set)
+            if least is None:
+                waiter.mark = self._request.mark
+                self._mark_timer = self._mark_timer or self._loop.call_later(MARK_DELAY, self._must_send.set)
         return waiter
 
     def _subscribe(self, subject: Subject) -> _Subscription:
@@ -203,12 +209,15 @@ class Link:
     def _start_timer(self, waiter: Waiter) -> None:
         """Give a read a timer if its wait may end before the next sweep; most are answered long before that."""
         seconds = self._seconds_to_wait(waiter)
+        if waiter.least is not None and seconds >= KEEP / 2:
+            return  # A sweep ends this wait.
         if waiter.timer is None and waiter.started + seconds < self._loop.time() + KEEP + LIVENESS_DELAY:
-            seconds *= 1 + random.random() / 16  # The jitter of a server.
+            seconds *= 1 + random.random() * JITTER
             waiter.timer = self._loop.call_at(waiter.started + seconds, self._on_due, waiter)
 
     def _on_due(self, waiter: Waiter) -> None:
-        waiter.is_due, waiter.timer = True, None
+        waiter.is_due = True
+        waiter.stop_timer()
         if not waiter.is_syncing:
             self._sync(waiter)
 
@@ -218,6 +227,15 @@ class Link:
         waiter.subscription.used_at = self._loop.time()
         if done is not None:
             done(outcome)
+
+    def _wait_again(self, waiter: Waiter, least: float, reply: Meta) -> None:
+        """Answer a followed read."""
+        waiter.index, waiter.is_due = reply.index, False
+        waiter.started = max(self._loop.time(), waiter.started + least)
+        waiter.stop_timer()
+        self._start_timer(waiter)
+        if waiter.done is not None:
+            waiter.done(reply)
 
     def _divert(self, waiter: Waiter, was_lost: bool = False) -> None:
         left = round((waiter.started + self._seconds_to_wait(waiter) - self._loop.time()) * SECOND)
@@ -296,13 +314,21 @@ class Link:
                 self._unsubscribe(subscription)
             for waiter in list(subscription.waiters):
                 if waiter.done is not None:
-                    self._start_timer(waiter)
+                    self._limit_wait(waiter)
                     if subscription.view is not None and waiter.criteria in subscription.view.selections:
                         subscription.view.selections[waiter.criteria].used_at = self._loop.time()
                 if slices.is_over:
                     await slices.pause()
         for view in self._views.values():
             view.selections = {criteria: kept for criteria, kept in view.selections.items() if kept.used_at >= since}
+
+    def _limit_wait(self, waiter: Waiter) -> None:
+        """Make a wait end in time. That of a followed read ends at the last sweep within its time and a jitter."""
+        next_sweep = self._loop.time() + (KEEP + LIVENESS_DELAY) / 2
+        if waiter.least is None:
+            self._start_timer(waiter)
+        elif waiter.started + self._seconds_to_wait(waiter) * (1 + JITTER) < next_sweep:
+            self._on_due(waiter)
 
     def _unsubscribe(self, subscription: _Subscription) -> None:
         del self._subscriptions[subscription.subject], self._by_number[subscription.number]
@@ -413,21 +439,26 @@ class Link:
         if (selection := view.selections.get(waiter.criteria)) is None:
             self._divert(waiter)
             return
-        selection.used_at = self._loop.time()
+        now = selection.used_at = self._loop.time()
         if view.index == waiter.index and not waiter.is_due:
             self._start_timer(waiter)
         elif waiter.mark > mark:
             self._sync(waiter)
-        elif view.index < waiter.index and not waiter.is_due:
+        elif view.index < waiter.index and not (waiter.is_due and waiter.least is None):
             self._divert(waiter)  # Only a server can tell whether the index is of another state.
-        else:
+        elif waiter.least is None:
             self._finish(waiter, view.reply(selection))
+        elif waiter.is_due or now >= waiter.started:
+            self._wait_again(waiter, waiter.least, view.reply(selection))
+        else:
+            waiter.stop_timer()
+            waiter.timer = self._loop.call_at(waiter.started, self._on_due, waiter)
 
     async def _select(self, view: View, criteria: Criteria, slices: Slices) -> None:
         """Add a selection to a view, unless it has too many, or the filter is not valid."""
         if len(view.selections) < MAX_SELECTIONS:
             with contextlib.suppress(FilterError):
-                selection = Selection(criteria, self._settings.has_namespaces)
+                selection = ViewSelection(criteria, self._settings.has_namespaces)
                 for key, row in view.rows.items():
                     selection.put(key, row)
                     if slices.is_over:

@@ -5,13 +5,12 @@ import contextlib
 import logging
 import math
 import random
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 
 import msgspec
 
-from agent.cluster.views.link import KEEP, Detour, Link, Subject, Waiter
+from agent.cluster.views.link import KEEP, Detour, Link, OnOutcome, Subject, Waiter
 from agent.cluster.views.rows import ROW_FIELDS, VIEW_METHODS, Criteria
 from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
 from eventloop.tasks import Tasks
@@ -20,6 +19,7 @@ from model.errors import RpcError
 from model.structs.base import Meta, Query
 from rpc import views
 from rpc.caller import Finish
+from rpc.long_poll import OnEnd, OnReply
 from rpc.pool import Pool
 from rpc.replies import ROW_BYTES, Encoder, Recipient, T, WouldBlock, bare_query, key_of
 from rpc.router import Router
@@ -71,13 +71,14 @@ class ViewQuery:
         self._criteria = Criteria.of(method, args)
         self._key = key_of(method, bare_query(args))
 
-    def wait(self, index: int, max_query_time: int, done: Callable[[Meta | Detour], None]) -> Waiter | None:
+    def wait(self, index: int, max_query_time: int, done: OnOutcome, least: float | None = None) -> Waiter | None:
         """Wait at the view, as `Link.wait` does; None if the read has to be a call."""
         is_watcher = bool(index or max_query_time)
         if self._args.allow_stale and not is_watcher:
             return None  # It must not wait for a leader.
-        link = self._reads.find_link(self._subject, is_watcher)
-        return link.wait(self._subject, self._criteria, index, max_query_time, done) if link is not None else None
+        if (link := self._reads.find_link(self._subject, is_watcher)) is None:
+            return None
+        return link.wait(self._subject, self._criteria, index, max_query_time, done, least)
 
     def remember(self, reply: Meta) -> None:
         """Keep a reply for the time when no server can be reached."""
@@ -103,6 +104,18 @@ class ViewQuery:
             recipient.deliver(encoded)
         else:
             recipient.resume(partial(self.complete, outcome, lambda reply: encoder.encode(reply)[0]))
+
+    def follow(self, least: float, on_reply: OnReply, on_end: OnEnd) -> Waiter | None:
+        """See `rpc.long_poll.SubscribingCaller.subscribe`."""
+
+        def done(outcome: Meta | Detour) -> None:
+            if isinstance(outcome, Detour) or self._reads.calls.is_limited:
+                on_end(partial(self.complete, outcome))
+            else:
+                self.remember(outcome)
+                on_reply(outcome)
+
+        return self.wait(self._args.min_query_index, self._args.max_query_time, done, least)
 
     async def complete(self, outcome: Meta | Detour, finish: Finish | None = None) -> Any:
         """Return the result of the call, given how its wait at the view has ended. Raises RpcError."""

@@ -6,6 +6,7 @@ of a reply, so a change costs the same however many rows there are. Only buildin
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -97,7 +98,7 @@ class Criteria(NamedTuple):
         return cls(method, args.filter, tags, tuple(sorted((args.node_meta_filters or {}).items())))
 
 
-class Selection:
+class ViewSelection:
     """The rows of a view that meet some criteria. Raises FilterError, as does `put`."""
 
     __slots__ = ("_criteria", "_firsts", "_has_namespaces", "_matches", "_node_meta", "_runs", "_shown", "used_at")
@@ -176,31 +177,21 @@ class Selection:
         return IndexedDirEntries(entries=rows or None, **meta)
 
 
+@dataclass(slots=True, eq=False)
 class View:
-    """The rows of one subject that some tokens may see."""
+    """The rows of one subject that some tokens may see. They match `index` only at the end of a round."""
 
-    __slots__ = (
-        "has_default_group",
-        "index",
-        "is_filtered",
-        "is_given_up",
-        "rows",
-        "selections",
-        "size",
-        "subscriptions",
-    )
-
-    def __init__(self) -> None:
-        self.rows: dict[bytes, Row] = {}
-        self.selections: dict[Criteria, Selection] = {}
-        self.subscriptions: dict[int, Any] = {}
-        """By their numbers; the link keeps them."""
-        self.is_given_up = False
-        self.size = 0
-        """The approximate memory of its rows, in bytes."""
-        self.index = 0
-        self.is_filtered = False
-        self.has_default_group = False
+    rows: dict[bytes, Row] = field(default_factory=dict)
+    selections: dict[Criteria, ViewSelection] = field(default_factory=dict)
+    """Each has seen all of `rows`."""
+    subscriptions: dict[int, Any] = field(default_factory=dict)
+    """By their numbers; the link keeps them."""
+    is_given_up: bool = False
+    size: int = 0
+    """The approximate memory of its rows, in bytes."""
+    index: int = 0
+    is_filtered: bool = False
+    has_default_group: bool = False
 
     def begin(self, update: Update) -> None:
         """Take over all of an update but its rows."""
@@ -241,6 +232,6 @@ class View:
             except FilterError:
                 del self.selections[criteria]
 
-    def reply(self, selection: Selection) -> Meta:
+    def reply(self, selection: ViewSelection) -> Meta:
         """Return the reply of one of its selections."""
         return selection.reply(self.index, self.is_filtered, self.has_default_group)

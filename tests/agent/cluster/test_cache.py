@@ -1,6 +1,7 @@
 """The agent's cache: hits, refetches and background refresh."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -47,7 +48,7 @@ async def servers() -> Servers:
 
 @pytest.fixture
 async def cache(servers: Servers) -> Any:
-    made = Cache(servers.call, lambda: servers.now)
+    made = Cache(servers, lambda: servers.now)
     yield made
     made.close()
 
@@ -66,8 +67,9 @@ async def test_a_waiting_read_is_told_that_its_namespace_is_gone() -> None:
             raise NamespacesDisabled("the state was restored")
         return Reply(index=5)
 
+    cache = Cache(SimpleNamespace(call=call), float)
     with pytest.raises(NamespacesDisabled):
-        await asyncio.wait_for(Cache(call, float).fresh("Q", Query(min_query_index=5), 600.0, 600.0), DEADLINE)
+        await asyncio.wait_for(cache.fresh("Q", Query(min_query_index=5), 600.0, 600.0), DEADLINE)
 
 
 async def test_plain_entries_respect_the_callers_max_age(cache: Cache, servers: Servers) -> None:

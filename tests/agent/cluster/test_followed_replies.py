@@ -28,7 +28,7 @@ class World:
         self.now = 1000.0
         self.written = 0.0
         self.problem: RpcError | None = None
-        self.cache = Cache(self.call, lambda: self.now, last_write=lambda: self.written)
+        self.cache = Cache(self, lambda: self.now, last_write=lambda: self.written)
 
     async def call(self, method: str, args: Any) -> Any:
         self.asked += not args.min_query_index

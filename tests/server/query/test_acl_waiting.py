@@ -108,10 +108,10 @@ class Kept:
     def __init__(self, world: World) -> None:
         self.now = 0.0
         self.world = world
-        self.cache = Cache(self._call, lambda: self.now, acl_ttl=1.0)
+        self.cache = Cache(self, lambda: self.now, acl_ttl=1.0)
         self.calls = 0
 
-    async def _call(self, method: str, args: Any) -> Any:
+    async def call(self, method: str, args: Any) -> Any:
         self.calls += 1
         return await dispatch(self.world.server, method, args)
 

@@ -68,8 +68,7 @@ class Interfaces:
 
     def __init__(self, delegate: Any, config: Config, reader: Reader | None = None) -> None:
         self.cache, dns_cache = (
-            Cache(delegate.call, time.monotonic, last_write=lambda: getattr(delegate, "last_write", 0.0))
-            for _ in range(2)
+            Cache(delegate, time.monotonic, last_write=lambda: getattr(delegate, "last_write", 0.0)) for _ in range(2)
         )
         namespaces = NamespaceSwitch(delegate)
         agent: Any = SimpleNamespace(

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from agent.cluster.cache import Cache, _Entry
 from agent.cluster.stale_reads import StaleReads
+from agent.cluster.views.link import Link
 from agent.cluster.views.rows import View
 from agent.dns.answer import Resolver
 from agent.http.transport.response_cache import ResponseCache
@@ -159,6 +160,7 @@ MUTANTS = {
     "cache-goes-back": Mutant(
         "index goes back", LongPoll._poll_once, "reply_index < self._index", "False", "DNS", "strand"
     ),
+    "followed-read-gets-no-changes": Mutant("catches up", Link._wait_again, "waiter.done(reply)", "pass", "DNS"),
     "dns-keeps-old-reply": Mutant(
         "catches up",
         _Entry.update,

@@ -35,6 +35,8 @@ class Pair:
         self.client = Client(ClientConfig("client", "10000000-0000-4000-8000-00000000000c", hold_timeout=0.2))
         self.client.has_views = lambda address: True
         self.tasks: list[asyncio.Task[Any]] = []
+        self.served: list[Any] = []
+        """The server's task for each stream."""
 
     async def _dispatch(self, method, args, finish, passed):
         self.calls.append(method)
@@ -42,6 +44,7 @@ class Pair:
 
     async def _serve_views(self, read, write, client):
         frames = FrameReader(Message, 1 << 30)
+        self.served.append(asyncio.current_task())
 
         async def record(data: bytes) -> None:
             await self.is_open.wait()
