@@ -175,6 +175,7 @@ class ViewReads:
 
     async def call(self, method: str, args: Query, finish: Finish | None) -> Any:
         """Make a read, at a view if possible. Raises RpcError."""
+        # Building a query is expensive, and most reads that are not a watcher's have no view.
         may_use_view = args.min_query_index or args.max_query_time or not (args.allow_stale or self._link is None)
         if not may_use_view or (query := self.query(method, args)) is None:
             return await self.calls.call_servers(method, args, finish)

@@ -27,8 +27,9 @@ from model.scoped_ids import ScopedID, service_key
 from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
-from rpc.long_poll import LongPoll
+from rpc.long_poll import LongPoll, SubscribingCaller
 from server.query.dispatch import dispatch
+from tests.agent.cluster.views.pair import connected
 from tests.mesh.snapshot.world import TAIL, TRUST, World
 from tests.support.waiting import until_async
 
@@ -194,6 +195,25 @@ async def test_proxies_keep_their_snapshots_when_the_agent_leaves() -> None:
     with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as again:
         assert again.snapshot is not None and again.snapshot is kept.snapshot
     agent.snapshots.close()
+
+
+async def test_endpoints_come_from_a_view_without_a_blocking_query() -> None:
+    class ClientAgent(Agent, SubscribingCaller):
+        def subscribe(self, *args: Any) -> Any:
+            return pair.client.subscribe(*args)
+
+    agent = ClientAgent()
+    await agent.put("web", "10.0.0.2")
+    await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
+    async with connected(agent.server) as pair:
+        with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
+            assert await kept.wait(0, 60)
+            for address in ("10.0.0.3", "10.0.0.4"):
+                await agent.put("web", address)
+                expected = {f"web.{TAIL}": (Endpoint(address, 21000),)}
+                await until_async(lambda expected=expected: kept.snapshot.endpoints == expected)
+        assert (agent.calls.count("Health.ServiceNodes"), pair.calls) == (1, [])
+        agent.snapshots.close()
 
 
 async def test_proxies_share_what_they_need() -> None:

@@ -88,8 +88,8 @@ class Pair:
 
 
 @contextlib.asynccontextmanager
-async def connected() -> AsyncIterator[Pair]:
-    pair = Pair(await acl_server())
+async def connected(server: Any = None) -> AsyncIterator[Pair]:
+    pair = Pair(server or await acl_server())
     port = await pair.listener.start("127.0.0.1", 0)
     pair.client.router.update([f"127.0.0.1:{port}"])
     try:
