@@ -93,12 +93,12 @@ class FollowerReads:
 
     async def pass_barrier(self) -> bool:
         """Wait for a comparison with the leader that begins from now on; return whether it succeeded."""
-        passed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        waiter = self.barrier.wait(lambda is_confirmed: None if passed.done() else passed.set_result(is_confirmed))
-        try:
-            return await passed
-        finally:
-            waiter.cancel()
+        passed: asyncio.Future[bool] = asyncio.Future()
+        self._compare(passed)
+        return await passed
+
+    def _compare(self, passed: asyncio.Future[bool]) -> None:
+        self.barrier.wait(lambda is_confirmed: None if passed.done() else passed.set_result(is_confirmed))
 
     # Waiting
 
@@ -138,15 +138,17 @@ class FollowerReads:
         except RpcError:
             return await ask_leader(args)  # Its token may not have been replicated here yet.
         QUERIES.add()
-        if current.index <= index:
-            woken = asyncio.Event()
-            waiter = self.hold(current, index, args.max_query_time, woken.set)
+        if current.index > index:
+            is_confirmed = await self.pass_barrier()
+        else:
+            passed: asyncio.Future[bool] = asyncio.Future()
+            waiter = self.hold(current, index, args.max_query_time, lambda: self._compare(passed))
             del current  # Otherwise each waiting read might hold all rows.
             try:
-                await woken.wait()
+                is_confirmed = await passed
             finally:
                 waiter.cancel()
-        if await self.pass_barrier():
+        if is_confirmed:
             await checkpoint()
             await context.acl.prepare(args.token)
             reply = await cache.make_reply(method, args, query.reply, finish, as_leader=True)

@@ -113,7 +113,7 @@ class RoutedQuery:
     def start(self, recipient: Recipient[T], index: int, max_query_time: int) -> T | Waiter:
         """Answer a read where it is routed at this moment, or let it wait there. Raises RpcError, WouldBlock."""
         reader, query = self._reader, self._query
-        if not query.is_cacheable:
+        if query.needs_call():
             raise WouldBlock
         route = route_read(query.method, self._args, can_serve_reads(query.cache.context), reader.follower)
         if route is AFTER_BARRIER:
@@ -138,13 +138,12 @@ class _LeaderRead(msgspec.Struct, Generic[T]):
     query: StateQuery
     recipient: Recipient[T]
 
-    @property
     def _can_answer(self) -> bool:
-        return self.query.is_cacheable and can_serve_reads(self.query.cache.context)
+        return not self.query.needs_call() and can_serve_reads(self.query.cache.context)
 
     def on_barrier(self, is_confirmed: bool) -> None:
         """Answer a consistent read; from the cache only if this server has confirmed its leadership."""
-        if is_confirmed and self._can_answer:
+        if is_confirmed and self._can_answer():
             QUERIES.add()
             self.answer()
         else:
@@ -165,4 +164,4 @@ class _LeaderRead(msgspec.Struct, Generic[T]):
     def resume(self) -> Waiter:
         """Leave the reply to a child process, or to the new leader."""
         encode_long = partial(self.query.cache.encode_long, self.query, self.recipient.encoder)
-        return self.recipient.resume(encode_long if self._can_answer else None)
+        return self.recipient.resume(encode_long if self._can_answer() else None)

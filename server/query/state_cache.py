@@ -201,13 +201,12 @@ class StateQuery:
         """When to retry on the event loop after a reply took too long; 0 if none did."""
         self.waiters: dict[ReadWaiter, None] = {}
 
-    @property
-    def is_cacheable(self) -> bool:
-        """Whether it can skip the call, which is needed to count it or to resolve its token in another datacenter."""
+    def needs_call(self) -> bool:
+        """Return whether a call has to count it, or to resolve its token in another datacenter."""
         context, args = self.cache.context, self.args
         limits = context.request_limits
         home = self.home if limits.entries else ""
-        return not limits.must_count_read(self.method, args, home) and context.acl.is_local(args.token)
+        return limits.must_count_read(self.method, args, home) or not context.acl.is_local(args.token)
 
     @property
     def home(self) -> str:

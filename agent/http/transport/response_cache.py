@@ -15,6 +15,7 @@ import gzip
 import logging
 import re
 import time
+from dataclasses import dataclass
 from typing import IO, Any, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
@@ -137,7 +138,8 @@ class ResponseEncoder:
         return response
 
 
-class ParsedHead(msgspec.Struct):
+@dataclass(slots=True)
+class ParsedHead:
     """A request head, apart from the value of its index."""
 
     encoder: ResponseEncoder | None = None
@@ -179,7 +181,8 @@ class ResponseCache:
 
     def _respond(self, connection: HttpConnection, head: bytes) -> bool:
         started = time.perf_counter()
-        if self.agent.config is not self._config or self._responder.has_namespaces != self._has_namespaces:
+        agent = self.agent
+        if agent.config is not self._config or agent.namespaces.enabled != self._has_namespaces:
             self.clear()
         parsed = self.heads.entries.get(head)
         index = 0
@@ -195,7 +198,7 @@ class ResponseCache:
         encoder = parsed.encoder
         if encoder is None:
             return False
-        request = DirectRequest(encoder, connection, self.agent, started)
+        request = DirectRequest(encoder, connection, agent, started)
         outcome = encoder.query.start(request, index, parsed.max_query_time)
         if not isinstance(outcome, Response):
             connection.wait_for(outcome)
@@ -208,7 +211,7 @@ class ResponseCache:
 
     def clear(self) -> None:
         """Drop all parsed heads, after a change of the configuration, the agent's tokens, or `has_namespaces`."""
-        self._config, self._has_namespaces = self.agent.config, self._responder.has_namespaces
+        self._config, self._has_namespaces = self.agent.config, self.agent.namespaces.enabled
         self.heads = ClockCache(MAX_HEADS)
         self._encoders.clear()
 
@@ -279,13 +282,16 @@ class DirectRequest(msgspec.Struct):
 
     def deliver(self, encoded: Response, seconds: float = 0.0) -> None:
         """Send a response, on which `seconds` were spent."""
-        self.encoder.measured.count_success()
-        self._send_and_account(encoded, time.perf_counter() - seconds)
+        started, encoder = time.perf_counter() - seconds, self.encoder
+        encoder.measured.count_success()
+        self._send(encoded)
+        encoder.source.add(self.connection.remote, started, time.perf_counter() - started, encoded.size)
 
     def refuse(self, error: Exception) -> None:
         """Send the response to an error."""
-        started = time.perf_counter()
-        self._send_and_account(self.encoder.refuse(error), started)
+        started, response = time.perf_counter(), self.encoder.refuse(error)
+        self._send(response)
+        self.encoder.source.add(self.connection.remote, started, time.perf_counter() - started, response.size)
 
     def resume(self, work: Work[Response] | None = None) -> Waiter:
         """Respond from a task, with the result of `work` or else of the call."""
@@ -305,10 +311,6 @@ class DirectRequest(msgspec.Struct):
         except Exception as error:
             response = encoder.refuse(error)
         self._send(response)
-
-    def _send_and_account(self, response: Response, started: float) -> None:
-        self._send(response)
-        self.encoder.source.add(self.connection.remote, started, time.perf_counter() - started, response.size)
 
     def _send(self, response: Response) -> None:
         self.encoder.measured.took(time.perf_counter() - self.arrived)
