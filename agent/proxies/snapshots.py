@@ -2,6 +2,7 @@
 
 The composition itself (`mesh.snapshot.compose`) returns the queries that it depends on. Each dependency has one
 `LongPoll`, shared by all proxies with the same dependency and token; when its reply changes, they are composed again.
+On a client agent, those of a service's instances subscribe to its view.
 """
 
 import asyncio

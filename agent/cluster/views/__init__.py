@@ -5,5 +5,5 @@
 blocks      rows whose JSON is known, from which responses are joined
 rows        a view's rows, each encoded once, and the selections from them that reads ask for
 link        the stream to one server, its subscriptions, and the reads that wait for them
-reads       which reads have views; the interface for calls and for HTTP's fast path
+reads       which reads have views, and how calls, HTTP's fast path and followed reads use them
 """
