@@ -70,6 +70,10 @@ def _stop(*args: object) -> NoReturn:
     raise Done
 
 
+async def _fail(error: Exception) -> NoReturn:
+    raise error
+
+
 class LongPoll(Generic[T]):
     """One reply, kept fresh for all its readers.
 
@@ -254,8 +258,9 @@ class LongPoll(Generic[T]):
                 self._start_loop(self._index)
         except Done:
             self._unsubscribe()
-        except Exception:
-            self.refresh_now()  # The loop reports the failure, and retries.
+        except Exception as error:
+            if self._subscription is not None:
+                self._start_loop(0, partial(_fail, error))  # The loop reports it, and retries.
 
     def _on_end(self, rest: Work[Any]) -> None:
         self._start_loop(self._index, rest)

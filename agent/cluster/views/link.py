@@ -135,10 +135,6 @@ class Link:
         self._heard_at = 0.0
         """When the server last sent something, or began to owe a round."""
 
-    def __len__(self) -> int:
-        """Return the number of subscriptions."""
-        return len(self._subscriptions)
-
     # Reads
 
     def accepts(self, subject: Subject, is_watcher: bool) -> bool:

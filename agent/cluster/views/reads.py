@@ -147,11 +147,6 @@ class ViewReads:
         self.encoded: dict[Encoder[Any], Any] = {}
         """The responses of the current round, which equal requests share; empty between rounds."""
 
-    @property
-    def subscriptions(self) -> int:
-        """The number of subscriptions."""
-        return len(self._link or ())
-
     async def close(self) -> None:
         """End the stream for good."""
         self._retry_at = math.inf

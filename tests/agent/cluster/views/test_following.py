@@ -216,7 +216,7 @@ async def test_new_arguments_take_effect(agent: Agent, at_once: bool) -> None:
     assert len(agent.waiters) == 1
 
 
-async def test_a_reply_that_cannot_be_applied_is_fetched_again_and_harms_no_other(agent: Agent) -> None:
+async def test_a_reply_that_cannot_be_applied_is_fetched_again_and_harms_no_other(agent: Agent, caplog) -> None:
     errors = []
 
     def take(reply: Any) -> int:
@@ -226,8 +226,9 @@ async def test_a_reply_that_cannot_be_applied_is_fetched_again_and_harms_no_othe
 
     failing, other = await agent.follow(take=take), await agent.follow()
     stream = agent.pair.client.views._link
-    errors += [RpcError("cannot write it")] * 2
+    errors.append(RpcError("cannot write it"))
     await add_instance(agent, failing)
+    assert "cannot watch web: cannot write it" in caplog.text
     assert other.answer == 2 and agent.pair.client.views._link is stream
 
 

@@ -220,7 +220,7 @@ async def test_unused_views_are_dropped_at_both_ends(pair: Pair, monkeypatch: py
     await pair.read("Health.ChecksInState", state="any")
     monkeypatch.setattr(link, "KEEP", 0.0)
     await until_async(lambda: len(pair.streams.sources) == len(pair.client.views._link._views) == 1)
-    assert pair.client.views.subscriptions == pair.streams.sources.subscriptions == 1
+    assert len(pair.client.views._link._subscriptions) == pair.streams.sources.subscriptions == 1
     pair.tasks[0].cancel()
     await until_async(lambda: pair.client.views._link is None and not len(pair.streams.sources))
     assert pair.streams.sources.size == 0
