@@ -10,6 +10,7 @@ from dnslib import EDNS0, QTYPE, DNSRecord, EDNSOption
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.cluster.cache import Cache
 from agent.config.settings import Config, DnsConfig
 from agent.dns import packet_cache as module
 from agent.dns.answer import Resolver
@@ -231,6 +232,16 @@ async def test_changed_permissions_apply_to_the_next_response() -> None:
     assert addresses(await world.ask_until_kept(packet)) == ["10.0.0.1"]
     await server.policy("dns", 'service_prefix "" { policy = "read" }', id=policy.id)
     assert addresses(await world.ask(packet)) == []
+
+
+async def test_reads_through_the_agents_cache_have_the_dns_token() -> None:
+    world = World(await acl_server(), use_cache=True)
+    await world.register("n1", "web", "10.0.0.1", token=ROOT)
+    cache = Cache(world.caller, float)
+    world.kept = PacketCache(world.server.reader, world.caller, lambda: ROOT, world.config, cache)
+    assert addresses(await world.ask(question("web.service.consul"))) == ["10.0.0.1"]
+    assert addresses(world.kept.find(question("WEB.service.consul"))) == ["10.0.0.1"]
+    cache.close()
 
 
 async def test_a_follower_uses_its_cache_only_within_the_allowed_staleness() -> None:

@@ -160,6 +160,16 @@ def test_the_default_token_is_the_fallback_and_can_be_changed(pair: Pair) -> Non
         assert "web" not in good(client, "GET", f"/v1/catalog/services{form}", token="")
 
 
+def test_cached_services_are_followed_without_a_task_each(pair: Pair) -> None:
+    def gauge(name: str) -> float:
+        gauges = good(pair.client, "GET", "/v1/agent/metrics")["Gauges"]
+        return next((item["Value"] for item in gauges if item["Name"].endswith(name)), 0)
+
+    for number in range(200):
+        good(pair.client, "GET", f"/v1/health/service/s{number}?cached")
+    pair.client.until(lambda: gauge("cache.entries_count") >= 200 > gauge("runtime.num_goroutines") > 0)
+
+
 def test_set_tokens_persist_in_an_owner_only_file(pair: Pair) -> None:
     client = pair.client
     pair.with_web()
