@@ -12,6 +12,7 @@ takes a `Detour`: it is made as a call, which also reports any error.
 import asyncio
 import contextlib
 import itertools
+import math
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -36,8 +37,6 @@ MARK_DELAY = 0.25
 """Seconds after a read begins to wait until a mark is sent for it, and for all others of that time."""
 KEEP = 60.0
 """Seconds for which a subscription or selection is kept without a read, and a refusal is remembered."""
-JITTER = 1 / 16
-"""The share by which a wait may be longer, as at a server."""
 ROUND_TIMEOUT = 10.0
 """Seconds without any message after which a server that owes a round is given up."""
 MAX_BYTES = 256 << 20
@@ -92,6 +91,8 @@ class Waiter:
     """Whether it has asked for a round that has yet to end."""
     is_due: bool = False
     """Whether it gets a reply even if the index is the same."""
+    due_at: float = math.inf
+    """When `Link._supervise` ends the wait of a followed read, which so needs no timer."""
     timer: asyncio.TimerHandle | None = None
 
     def stop_timer(self) -> None:
@@ -128,6 +129,8 @@ class Link:
         """The views of the current round."""
         self._syncing: deque[Waiter] = deque()
         """In the order of their marks."""
+        self._followed: list[Waiter] = []
+        """All followed reads, and those that have just ended."""
         self._request = Request(1)
         """The next one."""
         self._must_send = asyncio.Event()
@@ -162,6 +165,8 @@ class Link:
         now = subscription.used_at = self._loop.time()
         waiter = Waiter(subscription, criteria, index, max_query_time, done, now, least)
         subscription.waiters[waiter] = None
+        if least is not None:
+            self._followed.append(waiter)
         view = subscription.view
         if view is None or view.index != index or criteria not in view.selections:
             self._sync(waiter)
@@ -205,10 +210,10 @@ class Link:
     def _start_timer(self, waiter: Waiter) -> None:
         """Give a read a timer if its wait may end before the next sweep; most are answered long before that."""
         seconds = self._seconds_to_wait(waiter)
-        if waiter.least is not None and seconds >= KEEP / 2:
-            return  # A sweep ends this wait.
-        if waiter.timer is None and waiter.started + seconds < self._loop.time() + KEEP + LIVENESS_DELAY:
-            seconds *= 1 + random.random() * JITTER
+        if waiter.least is not None:  # They end early at random, so that not all are in one round.
+            waiter.due_at = min(waiter.due_at, waiter.started + seconds * random.uniform(0.75, 1))
+        elif waiter.timer is None and waiter.started + seconds < self._loop.time() + KEEP + LIVENESS_DELAY:
+            seconds *= 1 + random.random() / 16  # The jitter of a server.
             waiter.timer = self._loop.call_at(waiter.started + seconds, self._on_due, waiter)
 
     def _on_due(self, waiter: Waiter) -> None:
@@ -226,7 +231,7 @@ class Link:
 
     def _wait_again(self, waiter: Waiter, least: float, reply: Meta) -> None:
         """Answer a followed read."""
-        waiter.index, waiter.is_due = reply.index, False
+        waiter.index, waiter.is_due, waiter.due_at = reply.index, False, math.inf
         waiter.started = max(self._loop.time(), waiter.started + least)
         waiter.stop_timer()
         self._start_timer(waiter)
@@ -287,7 +292,7 @@ class Link:
             await stream.write(encode_frame(request))
 
     async def _supervise(self, stream: Stream, should_end: Callable[[], bool]) -> None:
-        """Give up a server that does not send the round which it owes, and drop what is no longer used."""
+        """Give up a server that owes a round, end the waits of followed reads, and drop what is no longer used."""
         swept_at = self._loop.time()
         while True:
             await asyncio.sleep(LIVENESS_DELAY / 2)
@@ -296,6 +301,11 @@ class Link:
                 raise ConnectionResetError("the server sends no changes")
             if self._is_owed_round and now - self._heard_at > LIVENESS_DELAY:
                 stream.session.check_liveness()
+            self._followed = [waiter for waiter in self._followed if waiter.done is not None]
+            next_check = now + LIVENESS_DELAY / 2
+            for waiter in self._followed:
+                if waiter.due_at < next_check:
+                    self._on_due(waiter)
             if now >= swept_at + KEEP / 2:
                 swept_at = now
                 await self._sweep(now - KEEP)
@@ -310,21 +320,13 @@ class Link:
                 self._unsubscribe(subscription)
             for waiter in list(subscription.waiters):
                 if waiter.done is not None:
-                    self._limit_wait(waiter)
+                    self._start_timer(waiter)
                     if subscription.view is not None and waiter.criteria in subscription.view.selections:
                         subscription.view.selections[waiter.criteria].used_at = self._loop.time()
                 if slices.is_over:
                     await slices.pause()
         for view in self._views.values():
             view.selections = {criteria: kept for criteria, kept in view.selections.items() if kept.used_at >= since}
-
-    def _limit_wait(self, waiter: Waiter) -> None:
-        """Make a wait end in time. That of a followed read ends at the last sweep within its time and a jitter."""
-        next_sweep = self._loop.time() + (KEEP + LIVENESS_DELAY) / 2
-        if waiter.least is None:
-            self._start_timer(waiter)
-        elif waiter.started + self._seconds_to_wait(waiter) * (1 + JITTER) < next_sweep:
-            self._on_due(waiter)
 
     def _unsubscribe(self, subscription: _Subscription) -> None:
         del self._subscriptions[subscription.subject], self._by_number[subscription.number]
@@ -387,6 +389,8 @@ class Link:
             if self._bytes + view.size > MAX_BYTES:
                 view.give_up()
             self._bytes += view.size
+            if slices.is_over:
+                await slices.pause()
 
     async def _end_round(self, message: Message, mark: int, slices: Slices) -> None:
         updated, self._updated = self._updated, {}

@@ -165,9 +165,7 @@ async def test_a_deleted_token_ends_its_cached_read(agent: Agent) -> None:
     assert not len(agent.cache)
 
 
-@pytest.mark.parametrize("keep", [link.KEEP, 0.02], ids=["by a timer", "by a sweep"])
-async def test_rights_are_checked_after_each_wait_without_a_change(agent: Agent, monkeypatch, keep: float) -> None:
-    monkeypatch.setattr(link, "KEEP", keep)
+async def test_rights_are_checked_after_each_wait_without_a_change(agent: Agent) -> None:
     server, replies = agent.pair.server, []
     await server.policy("web", READ_WEB)
     token = await server.token("web", expiration_time=GoTime(int(server.now) + 3600))
