@@ -18,11 +18,11 @@ from dnslib import DNSRecord
 
 from benchmarks.support.measure import Figure, percentile, precise_cpu_seconds, resident_bytes
 from eventloop.launcher import COMMAND_LINE, compose_command
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.api import KubernetesApi
 from kubernetes_controller.client.kubeconfig import find_access
 from kubernetes_controller.client.objects import EndpointSlice
 from kubernetes_controller.controller import NAME
-from kubernetes_controller.pods.annotations import STATUS
 from tests.support.kubernetes.control_plane import ControlPlane, need_kubernetes
 from tests.support.kubernetes.gateway_api import define
 

@@ -2,11 +2,10 @@
 
     client/             the Kubernetes API: credentials, informers, work queues, leader election
     pods/               annotations, proxy injection, identities and logins; webhook serves the injection
-    services/           Services and Pods as catalog entries, and the catalog's services as Services
+    services/           Services, Pods and gateways as catalog entries, and the catalog's services as Services
     documents/          custom resources of the mesh, submitted to the servers
     gateways/           the Gateway API
-    installed_gateways  mesh, ingress and terminating gateways: their registrations and permissions
-    other_meshes/       the switches, settings and defaults of Istio and Linkerd
+    other_meshes/       the switches, settings and defaults of Istio and Linkerd; switch_monitor reports on them
     nodes/              one Envoy for all Pods of a node
     on_demand/          Deployments that sleep; on_demand_switch loads it
     peering/            PeeringAcceptors and PeeringDialers

@@ -36,13 +36,11 @@ from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
-from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_namespaces, mirrored_from
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap, can_default_to_mirroring
 from kubernetes_controller.on_demand_switch import OnDemandSwitch
 from kubernetes_controller.other_meshes.coverage import Coverage
 from kubernetes_controller.other_meshes.defaults import keep_defaults, write_defaults
-from kubernetes_controller.other_meshes.monitor import SwitchMonitor
 from kubernetes_controller.other_meshes.switches import running_meshes
 from kubernetes_controller.ownership import ClusterRoleOwner, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
@@ -50,16 +48,18 @@ from kubernetes_controller.pods.access_control import Reviewer, allow_logins, ex
 from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.injection import NATIVE_SIDECARS, Injection, admit
-from kubernetes_controller.pods.startup_monitor import StartupMonitor
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import can_default_to_transparent
 from kubernetes_controller.secrets import ensure_secret
 from kubernetes_controller.services.external import Options
 from kubernetes_controller.services.importer import ServiceImporter
+from kubernetes_controller.services.installed_gateways import InstalledGateways
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import Informers
+from kubernetes_controller.services.startup_monitor import StartupMonitor
 from kubernetes_controller.services.sync import ServiceSync
 from kubernetes_controller.services.unproxied_pods import UnproxiedPods
+from kubernetes_controller.switch_monitor import SwitchMonitor
 from kubernetes_controller.webhook import (
     AUTHORITY,
     KEY,

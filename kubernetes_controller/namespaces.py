@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Namespace, Pod
-from kubernetes_controller.pods.annotations import STATUS
 from model.namespaces import stored
 
 MOVE = "lictor.io/move"

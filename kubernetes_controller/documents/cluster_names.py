@@ -11,13 +11,21 @@ from kubernetes_controller.documents.moves import Moves
 from kubernetes_controller.documents.owners import Owners
 from kubernetes_controller.documents.protocols import port_protocol
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
-from kubernetes_controller.gateways.objects import SERVICE_PREFIX
 from kubernetes_controller.gateways.service_ports import resolve_port
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.workloads import RunningGateway, Workloads
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.chains import L7_PROTOCOLS
-from mesh.documents.names import INGRESS_NAMESPACES, Callers, Names, Place, Port, Selection, catalog_service
+from mesh.documents.names import (
+    GATEWAY_PREFIX,
+    INGRESS_NAMESPACES,
+    Callers,
+    Names,
+    Place,
+    Port,
+    Selection,
+    catalog_service,
+)
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.selectors import LabelSelector
@@ -103,7 +111,7 @@ class ClusterNames(Names):
 
     def caller_namespaces(self, namespace: str, name: str) -> list[str] | None:
         """Return the namespaces of an intention's source, if they differ from the intention's own."""
-        if name.startswith(SERVICE_PREFIX) and self.namespace(namespace):
+        if name.startswith(GATEWAY_PREFIX) and self.namespace(namespace):
             return [""]  # The gateways of all namespaces.
         return self._moves.caller_namespaces(namespace, name, self.has_service(namespace, name))
 

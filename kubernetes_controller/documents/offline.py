@@ -12,11 +12,11 @@ from kubernetes_controller.documents.owners import Trust, parse_trusted
 from kubernetes_controller.documents.submission import encode_submission
 from kubernetes_controller.documents.translation import Cluster, reference_to, translate_cluster
 from kubernetes_controller.documents.watches import MeshConfigMap
-from kubernetes_controller.gateways.backends import Backends
 from kubernetes_controller.gateways.certificates import CertificateChecks
 from kubernetes_controller.gateways.gateways import Binding, GatewayBinder
 from kubernetes_controller.gateways.objects import ConfigMap, Secret
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
+from kubernetes_controller.services.backends import Backends
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.compiler import compile_entries
 from mesh.documents.document import Problem, Reference

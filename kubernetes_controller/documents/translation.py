@@ -10,7 +10,6 @@ from kubernetes_controller.documents.aliases import alias_document, is_alias, li
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
-from kubernetes_controller.gateways.backends import Backends, Ports
 from kubernetes_controller.gateways.gateways import Binding, Destinations
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.gateways.service_ports import service_documents
@@ -18,6 +17,7 @@ from kubernetes_controller.gateways.unbound_routes import Routes
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import Workloads
+from kubernetes_controller.services.backends import Backends, Ports
 from kubernetes_controller.services.knative import route_documents
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.unproxied_pods import Needs

@@ -9,7 +9,6 @@ translation    the documents that are in force, as `mesh.documents` translates t
 istio          the Gateways of Istio that are run, too (pure)
 service_ports  the ports of Services, for routes between services (pure)
 statuses       the conditions in the documents' statuses (pure)
-backends       registrations of the Services behind routes, and of gateways' own Pods
 deployments    the Deployment and the Services of a Gateway (pure)
 gateways       puts these together, for `kubernetes_controller.documents.sync`, which translates all documents
 """

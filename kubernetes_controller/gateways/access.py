@@ -2,11 +2,11 @@
 
 from http_client.api.client import AsyncApiClient
 from kubernetes_controller.gateways.deployments import ACCOUNT
-from kubernetes_controller.gateways.objects import SERVICE_PREFIX
 from kubernetes_controller.pods.access_control import grant_role
+from mesh.documents.names import GATEWAY_PREFIX
 
 _RULES = f"""
-service_prefix "{SERVICE_PREFIX}" {{ policy = "write" }}
+service_prefix "{GATEWAY_PREFIX}" {{ policy = "write" }}
 service_prefix "" {{ policy = "read" }}
 node_prefix "" {{ policy = "read" }}
 mesh = "read"

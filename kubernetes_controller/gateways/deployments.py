@@ -11,14 +11,13 @@ from typing import Any
 
 import msgspec
 
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.gateways.attachment import AttachedGateway
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_label
 from kubernetes_controller.gateways.exposure import CLUSTER_IP, COPIED, LOAD_BALANCER, Decision, Exposure
 from kubernetes_controller.gateways.istio import is_istio_gateway
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
 from kubernetes_controller.ownership import Owners
-from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.injection import (
     METRICS_FLAG,
     READY_PORT,
@@ -27,6 +26,7 @@ from kubernetes_controller.pods.injection import (
     proxy_container,
     volumes,
 )
+from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, port_label
 
 ACCOUNT = "lictor-gateway"
 """The service account of all gateways, and the owner of their Deployments and Services."""

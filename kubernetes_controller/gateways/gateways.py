@@ -23,7 +23,6 @@ from kubernetes_controller.gateways.attachment import (
     attach,
     parse_gateway,
 )
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends, Ports
 from kubernetes_controller.gateways.certificates import CertificateChecks, Certificates
 from kubernetes_controller.gateways.exposure import Decision, decide_exposure
 from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
@@ -37,7 +36,6 @@ from kubernetes_controller.gateways.objects import (
     Key,
     ListenerSetSpec,
     gateway_object_name,
-    gateway_service_name,
     plural,
 )
 from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
@@ -45,6 +43,7 @@ from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.ownership import owned_by
 from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.pods.workloads import RunningGateway
+from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends, Ports, gateway_service_name
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio.services import GROUP as ISTIO_GROUP

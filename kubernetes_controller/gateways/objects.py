@@ -15,8 +15,6 @@ from mesh.documents.gateway_api.listeners import CA_KEY
 GROUP = "gateway.networking.k8s.io"
 CONTROLLER = "lictor.io/gateways"
 """The controller name by which a GatewayClass refers to us."""
-SERVICE_PREFIX = "gateway."
-"""The prefix of gateway names in the catalog."""
 ROUTES = ("HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute")
 BACKEND_POLICY = "BackendTLSPolicy"
 Key = tuple[str, str]
@@ -298,11 +296,6 @@ class Secret(_ApiStruct, frozen=True):
 def list_objects(value: Any) -> list[dict[str, Any]]:
     """Return the objects in a list. Documents from files have not been checked against a schema."""
     return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
-
-
-def gateway_service_name(namespace: str, name: str) -> str:
-    """Return a Gateway's name in the catalog and for intentions. No service account can have this name."""
-    return f"{SERVICE_PREFIX}{namespace}.{name}"
 
 
 def gateway_object_name(namespace: str, name: str) -> str:

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from kubernetes_controller.installed_gateways import DEFAULT_PORT, WAN_SOURCES
 from kubernetes_controller.manifests.values import (
     GATEWAY_NAME,
     GATEWAY_RESOURCES,
@@ -13,6 +12,7 @@ from kubernetes_controller.manifests.values import (
     SERVICE_TYPES,
     WAN_PORT,
 )
+from kubernetes_controller.services.installed_gateways import DEFAULT_PORT, WAN_SOURCES
 from model.kinds import ServiceKind
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+from kubernetes_controller.annotation_names import INJECT
 from kubernetes_controller.controller import NAME
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import CONDITION_GROUPS, api_groups
@@ -13,7 +14,6 @@ from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
 from kubernetes_controller.on_demand_switch import SIZES
 from kubernetes_controller.other_meshes import switches
-from kubernetes_controller.pods.annotations import INJECT
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
 from mesh.documents.istio import mesh_config

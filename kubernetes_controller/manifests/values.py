@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from kubernetes_controller.installed_gateways import DEFAULT_PORT
 from kubernetes_controller.manifests.yaml_text import Condition, Expression, Loop
 from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD, MESHES
+from kubernetes_controller.services.installed_gateways import DEFAULT_PORT
 from model.kinds import ServiceKind
 
 DATA_PORT = 8501

@@ -7,9 +7,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import STATUS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, OwnerReference, Pod, PodStatus, Service
 from kubernetes_controller.on_demand_switch import IDLE_AFTER, WAKE_TIMEOUT
-from kubernetes_controller.pods.annotations import STATUS, TRANSPARENT_STATUS, parse_annotations
+from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.pods.injection import SIDECAR
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.sleep import STAND_IN, WITHDRAWN

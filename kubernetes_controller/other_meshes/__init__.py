@@ -3,7 +3,6 @@
 switches     their labels and annotations that ask for a proxy
 annotations  their settings of a proxy, as lictor's annotations
 takeover     whose proxy a Pod gets, and why
-monitor      events on Pods that ask for a proxy and have none
 coverage     policies whose Pods have no proxy
 defaults     the entry with their defaults
 """

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import yaml
 
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.other_meshes.switches import ISTIO, ISTIO_INJECT, LINKERD
-from kubernetes_controller.pods.annotations import PREFIX
 from model.go.durations import parse_duration
 
 MAX_PORTS = 256

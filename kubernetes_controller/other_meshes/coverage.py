@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Metadata, Pod, Resource
 from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD, OFF, USUAL_SWITCH, find_switches
 from kubernetes_controller.other_meshes.takeover import Replacement, other_proxy
-from kubernetes_controller.pods.annotations import STATUS
 from mesh.documents.names import ISTIO_ROOT
 
 _Labels = frozenset[tuple[str, str]]

@@ -8,12 +8,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import INJECT, PREFIX, PROXY, STATUS, TRANSPARENT
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.other_meshes.annotations import IDENTITY_PORTS, translate_annotations
 from kubernetes_controller.other_meshes.switches import AMBIENT, ISTIO, LINKERD, OFF, Switch
-from kubernetes_controller.pods.annotations import INJECT, PREFIX, PROXY, STATUS, Defaults
-from kubernetes_controller.pods.transparency import TRANSPARENT
 from mesh.services.labels import DEFAULTS, REQUIRES_IDENTITY
 from model.go.booleans import BOOLEANS
 
@@ -110,14 +109,14 @@ def translate_settings(pod: Pod, namespace: Metadata, meshes: Collection[str]) -
 
 
 def prepare_pod(
-    raw: Mapping[str, Any], namespace: Metadata, replacement: Replacement, defaults: Defaults
+    raw: Mapping[str, Any], namespace: Metadata, replacement: Replacement, inject_all: bool, proxies: str
 ) -> tuple[Mapping[str, Any] | None, list[str]]:
     """Return a Pod with lictor's annotations, None if it gets no proxy; and warnings.
 
-    Raises msgspec.ValidationError for an invalid Pod.
+    `inject_all` and `proxies` are the installation's defaults. Raises msgspec.ValidationError for an invalid Pod.
     """
     pod = msgspec.convert({"metadata": {}, **raw}, Pod)
-    decision = decide(pod, namespace, replacement, defaults.inject)
+    decision = decide(pod, namespace, replacement, inject_all)
     if not decision.injects or STATUS in pod.metadata.annotations:
         return None, [decision.reason] if decision.reason else []
     metadata = raw.get("metadata") or {}
@@ -134,7 +133,7 @@ def prepare_pod(
             translated[TRANSPARENT] = "true"  # Otherwise callers would get past its policies.
         if decision.switch is not None and decision.switch.mode == AMBIENT and PROXY not in namespace.labels:
             translated[PROXY] = "node"
-        elif ISTIO in replacement.meshes and defaults.proxies != "node":
+        elif ISTIO in replacement.meshes and proxies != "node":
             translated |= _merge_metrics(annotations)
         annotations = {**translated, **annotations, INJECT: "true"}
         labels[DEFAULTS] = replacement.entry

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.objects import Metadata, Resource
 from kubernetes_controller.documents.definitions import ACCEPTOR
 from kubernetes_controller.documents.watches import MIGRATE, may_take_over, was_refused
-from kubernetes_controller.pods.annotations import PREFIX
 from model.structs.peering import ACTIVE, DELETING, ESTABLISHING, PENDING, TERMINATED
 
 VERSION = f"{PREFIX}peering-version"

@@ -11,28 +11,14 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
+from kubernetes_controller.annotation_names import META, PROXY
+from kubernetes_controller.annotation_names import PREFIX as PREFIX
 from kubernetes_controller.client.objects import Pod
 from mesh.services.metadata import metadata_problem
 from mesh.services.ports import MAX_PORTS, is_port_name
 from model.go.booleans import BOOLEANS
 from model.namespaces import is_valid_name
 
-PREFIX = "consul.hashicorp.com/"
-INJECT = f"{PREFIX}connect-inject"
-SERVICE = f"{PREFIX}connect-service"
-STATUS = f"{PREFIX}connect-inject-status"
-TRANSPARENT_STATUS = f"{PREFIX}transparent-proxy-status"
-MANAGED_BY = f"{PREFIX}connect-inject-managed-by"
-MANAGER = "consul-k8s-endpoints-controller"
-"""The name of consul-k8s' controller in labels and in the catalog; dashboards and scripts depend on it."""
-EXPOSED = "lictor.io/exposed-paths"
-"""Written by the injection: probes that go through the proxy."""
-LOOPBACK_STATUS = "lictor.io/loopback-status"
-"""Written by the injection since 0.8: the transparent proxy need not reach ports that are only on 127.0.0.1."""
-PROXY = "lictor.io/proxy"
-"""On a Pod or namespace: `pod` selects a sidecar proxy, `node` the node's proxy."""
-META = "service-meta-"
-IGNORE = f"{PREFIX}service-ignore"
 MAX_UPSTREAMS = 500
 MAX_SERVICES = 16
 """Maximum number of services per Pod."""

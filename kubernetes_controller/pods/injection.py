@@ -12,20 +12,19 @@ from typing import Any
 
 import msgspec
 
-from kubernetes_controller.client.objects import Metadata, Pod
-from kubernetes_controller.other_meshes.takeover import Replacement, prepare_pod
-from kubernetes_controller.pods.annotations import (
+from kubernetes_controller.annotation_names import (
     EXPOSED,
     LOOPBACK_STATUS,
     MANAGED_BY,
     MANAGER,
     STATUS,
+    TRANSPARENT,
     TRANSPARENT_STATUS,
-    Defaults,
-    PodSettings,
-    parse_annotations,
 )
-from kubernetes_controller.pods.transparency import BY_DEFAULT, TRANSPARENT, find_obstacle
+from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.other_meshes.takeover import Replacement, prepare_pod
+from kubernetes_controller.pods.annotations import Defaults, PodSettings, parse_annotations
+from kubernetes_controller.pods.transparency import BY_DEFAULT, find_obstacle
 
 SIDECAR = "lictor-proxy"
 WAIT = "lictor-wait"
@@ -106,7 +105,8 @@ def read_pod_settings(
 
 def admit(pod: Mapping[str, Any], injection: Injection, namespace: Metadata) -> tuple[dict[str, Any] | None, list[str]]:
     """Return a new Pod with its proxy, None if it stays as it is; and warnings. Raises msgspec.ValidationError."""
-    prepared, warnings = prepare_pod(pod, namespace, injection.replacement, injection.defaults)
+    defaults = injection.defaults
+    prepared, warnings = prepare_pod(pod, namespace, injection.replacement, defaults.inject, defaults.proxies)
     warnings += read_pod_settings(prepared or pod, injection, namespace.labels).problems
     return inject(prepared, injection, namespace.labels) if prepared is not None else None, warnings
 

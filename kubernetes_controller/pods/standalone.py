@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client import objects
-from kubernetes_controller.pods.annotations import STATUS
 
 _Words = tuple[str, ...]
 

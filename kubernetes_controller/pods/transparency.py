@@ -6,10 +6,10 @@ Annotations, labels of namespaces and the flag `-transparent` take precedence ov
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from kubernetes_controller.annotation_names import STATUS, TRANSPARENT, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Pod
-from kubernetes_controller.pods.annotations import PREFIX, STATUS, TRANSPARENT_STATUS, PodSettings
+from kubernetes_controller.pods.annotations import PodSettings
 
-TRANSPARENT = f"{PREFIX}transparent-proxy"
 BY_DEFAULT = "lictor.io/transparent-by-default"
 """Written by the injection where the default decides: `true`, or why the Pod's proxy is not transparent."""
 _POD_SECURITY = "pod-security.kubernetes.io/enforce"

@@ -4,11 +4,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cached_property
 from typing import NamedTuple
 
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Pod, Service
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods import standalone
-from kubernetes_controller.pods.annotations import PREFIX, Defaults, parse_annotations
+from kubernetes_controller.pods.annotations import Defaults, parse_annotations
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
 from mesh.naming import service_label

@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from kubernetes_controller.annotation_names import IGNORE, META, PREFIX, STATUS
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
-from kubernetes_controller.pods.annotations import IGNORE, META, PREFIX, STATUS, split_tags
+from kubernetes_controller.pods.annotations import split_tags
 from kubernetes_controller.services import knative
 from kubernetes_controller.services.registrations import SOURCE, Registrations, external_registration
 from mesh.naming import kubernetes_host

@@ -7,8 +7,8 @@ the catalog, and a terminating gateway puts it into each request.
 from collections.abc import Container, Iterable, Iterator
 from typing import Any
 
+from kubernetes_controller.annotation_names import IGNORE, PREFIX
 from kubernetes_controller.client.objects import Service
-from kubernetes_controller.pods.annotations import IGNORE, PREFIX
 from mesh.documents.consul import GROUP
 from model.go.booleans import TRUE
 

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import IGNORE
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer, Key
 from kubernetes_controller.client.objects import Endpoint, EndpointPort, EndpointSlice, Pod, Service, ServiceAccount
@@ -13,9 +14,8 @@ from kubernetes_controller.client.work_queue import WorkQueue
 from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.account_policies import AccountPolicies
-from kubernetes_controller.pods.annotations import IGNORE, Defaults, PodSettings, parse_annotations
+from kubernetes_controller.pods.annotations import Defaults, PodSettings, parse_annotations
 from kubernetes_controller.pods.identities import ServiceOwners
-from kubernetes_controller.pods.startup_monitor import waiting_container
 from kubernetes_controller.pods.transparency import describe_exception
 from kubernetes_controller.services.catalog import CatalogWriter, Source
 from kubernetes_controller.services.memberships import (
@@ -28,6 +28,7 @@ from kubernetes_controller.services.memberships import (
 )
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import Registrations, instance_id, label_problem, pod_registrations
+from kubernetes_controller.services.startup_monitor import waiting_container
 from model.namespaces import spelled
 
 POD = "Pod"

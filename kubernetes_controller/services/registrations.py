@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import EXPOSED, LOOPBACK_STATUS, MANAGER, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Conditions, Endpoint, Pod, Service
-from kubernetes_controller.pods.annotations import EXPOSED, LOOPBACK_STATUS, MANAGER, TRANSPARENT_STATUS, PodSettings
+from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.pods.injection import INBOUND_PORT
 from kubernetes_controller.services.memberships import Membership
 from mesh.naming import service_label

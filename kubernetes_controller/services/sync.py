@@ -17,15 +17,15 @@ from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Handler, Informer, Key
 from kubernetes_controller.client.objects import EndpointSlice, Pod, Service
 from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.gateways.backends import Backends
-from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.services.backends import Backends
 from kubernetes_controller.services.catalog import CatalogWriter, Source
 from kubernetes_controller.services.external import ExternalService, Options
+from kubernetes_controller.services.installed_gateways import InstalledGateways
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.pods import POD, Informers, PodSync
 from kubernetes_controller.services.registrations import Problem, Registrations

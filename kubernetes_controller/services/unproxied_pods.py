@@ -9,9 +9,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
+from kubernetes_controller.annotation_names import IGNORE, STATUS
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
-from kubernetes_controller.pods.annotations import IGNORE, STATUS
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import Registrations, external_registration
 from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key

@@ -8,13 +8,13 @@ import yaml
 from msgspec.structs import force_setattr
 
 from http_client.api.protocol import ApiError
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
-from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.identities import Grant, ServiceOwners
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.submissions import parse_submission

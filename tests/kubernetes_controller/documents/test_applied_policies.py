@@ -9,8 +9,8 @@ import pytest
 import yaml
 from msgspec.structs import force_setattr
 
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
-from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.workloads import PodTemplates
 from mesh.intentions import decide, intentions_of
 from mesh.policies.selection import Workload, mutual_tls_mode, select

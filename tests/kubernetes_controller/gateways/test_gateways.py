@@ -23,11 +23,11 @@ from kubernetes_controller.client.objects import (
 )
 from kubernetes_controller.gateways import deployments
 from kubernetes_controller.gateways.attachment import parse_gateway
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
 from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
 from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.other_meshes.takeover import Replacement
+from kubernetes_controller.services.backends import GATEWAY_ANNOTATION
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate

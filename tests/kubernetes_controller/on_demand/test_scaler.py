@@ -12,12 +12,12 @@ import pytest
 from eventloop.tasks import Tasks
 from http_client.api.protocol import ApiResponse
 from http_client.response import Head
+from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.api import WatchEvent
 from kubernetes_controller.on_demand import planner, plans, scaler, sleeper
 from kubernetes_controller.on_demand.activator import Activator, Refused
 from kubernetes_controller.on_demand.activity import Activity
 from kubernetes_controller.on_demand_switch import IDLE_AFTER, WAKE_TIMEOUT, OnDemandSwitch
-from kubernetes_controller.pods.annotations import PREFIX, STATUS
 from kubernetes_controller.pods.injection import Injection, inject
 from model.go.time import GoTime
 from model.structs.catalog import ServiceRef

@@ -1,9 +1,9 @@
 """Policies whose Pods have no proxy."""
 
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Metadata, Pod, Resource
 from kubernetes_controller.other_meshes.coverage import Coverage
 from kubernetes_controller.other_meshes.takeover import Replacement
-from kubernetes_controller.pods.annotations import STATUS
 
 PLAIN = Pod(Metadata("a", "shop", labels={"app": "web"}))
 INJECTED = Pod(Metadata("b", "shop", labels={"app": "web"}, annotations={STATUS: "injected"}))

@@ -5,12 +5,13 @@ import ipaddress
 import msgspec
 import pytest
 
+from kubernetes_controller.annotation_names import INJECT, PREFIX
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes.annotations import translate_annotations
-from kubernetes_controller.other_meshes.monitor import describe_pod
 from kubernetes_controller.other_meshes.switches import running_meshes
-from kubernetes_controller.pods.annotations import INJECT, PREFIX, Defaults
+from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.injection import Injection, admit
+from kubernetes_controller.switch_monitor import describe_pod
 from kubernetes_controller.webhook import AdmissionRequest, review_pod
 from mesh.services.labels import DEFAULTS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kubernetes_controller.pods.annotations import PREFIX
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.pods.injection import Injection
 
 INJECTION = Injection(image="lictor:1", servers="10.0.0.1,10.0.0.2", auth_method="kubernetes")

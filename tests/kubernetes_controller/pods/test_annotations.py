@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kubernetes_controller.annotation_names import PREFIX, PROXY
 from kubernetes_controller.client.objects import Container, ContainerPort, Metadata, Pod, PodSpec
-from kubernetes_controller.pods.annotations import PREFIX, PROXY, Defaults, PodSettings, parse_annotations
+from kubernetes_controller.pods.annotations import Defaults, PodSettings, parse_annotations
 
 PORTS = [ContainerPort("http", 8080), ContainerPort("admin", 9000)]
 

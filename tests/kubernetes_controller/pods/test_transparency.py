@@ -7,15 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from kubernetes_controller.annotation_names import STATUS, TRANSPARENT, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, Pod
-from kubernetes_controller.pods.annotations import STATUS, TRANSPARENT_STATUS, Defaults
+from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.injection import REDIRECTION, inject
-from kubernetes_controller.pods.transparency import (
-    BY_DEFAULT,
-    TRANSPARENT,
-    can_default_to_transparent,
-    describe_exception,
-)
+from kubernetes_controller.pods.transparency import BY_DEFAULT, can_default_to_transparent, describe_exception
 from tests.kubernetes_controller.pods.samples import INJECTION, pod
 
 NEW = msgspec.structs.replace(INJECTION, prefers_transparent=True)

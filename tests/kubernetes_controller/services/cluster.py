@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import msgspec
 
+from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import (
     SERVICE_NAME,
@@ -20,7 +21,7 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.pods.account_policies import AccountPolicies
-from kubernetes_controller.pods.annotations import PREFIX, STATUS, Defaults
+from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.services.external import Options

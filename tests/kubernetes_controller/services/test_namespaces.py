@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
+from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
 from kubernetes_controller.namespace_keeper import list_namespaces
 from kubernetes_controller.namespaces import MOVE, Mirroring, can_default_to_mirroring
-from kubernetes_controller.pods.annotations import STATUS
 from kubernetes_controller.pods.identities import Grant, binding_rule
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.services import memberships

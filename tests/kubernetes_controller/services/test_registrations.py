@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.objects import (
     Conditions,
     Endpoint,
@@ -20,7 +21,7 @@ from kubernetes_controller.client.objects import (
     ServicePort,
     ServiceSpec,
 )
-from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
+from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.pods.injection import Injection, inject
 from kubernetes_controller.services.external import ExternalService, Options
 from kubernetes_controller.services.memberships import STATEFUL_POD, Selection, assign_roles, choose_memberships

@@ -18,8 +18,9 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.objects import Pod
-from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
+from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.services.memberships import without_service
 from kubernetes_controller.services.registrations import pod_registrations
 from tests.support.kubernetes.app import APP, ask

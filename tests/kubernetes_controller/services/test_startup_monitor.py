@@ -12,7 +12,7 @@ from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.injection import JOIN, WAIT
-from kubernetes_controller.pods.startup_monitor import WARNING_DELAY, StartupMonitor, waiting_container
+from kubernetes_controller.services.startup_monitor import WARNING_DELAY, StartupMonitor, waiting_container
 
 RUNNING, ENDED = {"running": {"startedAt": "now"}}, {"terminated": {"exitCode": 0}}
 

@@ -9,8 +9,8 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service, ServicePort
-from kubernetes_controller.gateways.objects import Key, gateway_service_name
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import (
     Registrations,
@@ -19,7 +19,7 @@ from kubernetes_controller.services.registrations import (
     pod_address,
 )
 from mesh.documents.kubernetes import APP_PROTOCOLS
-from mesh.documents.names import NOT_FOUND, Place, Unresolved
+from mesh.documents.names import GATEWAY_PREFIX, NOT_FOUND, Place, Unresolved
 from mesh.services.labels import WORKLOAD
 from model.kinds import ServiceKind
 
@@ -30,6 +30,11 @@ REGISTRATION_TIMEOUT = 10.0
 
 Ports = Mapping[Key, frozenset[str]]
 """Port labels by Service."""
+
+
+def gateway_service_name(namespace: str, name: str) -> str:
+    """Return a Gateway's name in the catalog and for intentions. No service account can have this name."""
+    return f"{GATEWAY_PREFIX}{namespace}.{name}"
 
 
 def port_label(port: int, transport: str) -> str:

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
 from kubernetes_controller.pods.access_control import grant_role
 from kubernetes_controller.pods.account_policies import AccountPolicies
-from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.services.registrations import (
     Problem,

@@ -2,13 +2,13 @@
 
 from collections.abc import Callable, Iterator
 
+from kubernetes_controller.annotation_names import INJECT, STATUS
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer, Key
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
 from kubernetes_controller.client.work_queue import WorkQueue
 from kubernetes_controller.other_meshes.switches import OFF, find_switches
 from kubernetes_controller.other_meshes.takeover import Replacement, decide, translate_settings
-from kubernetes_controller.pods.annotations import INJECT, STATUS
 from mesh.services.labels import DEFAULTS
 
 NO_PROXY = "NoProxy"

@@ -18,7 +18,7 @@ from kubernetes_controller.client.objects import (
     ServicePort,
     ServiceSpec,
 )
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends
+from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.names import Place, Unresolved
 from tests.kubernetes_controller.services.samples import proxy

@@ -12,7 +12,6 @@ import pytest
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
-from kubernetes_controller import installed_gateways as installed
 from kubernetes_controller.client.objects import (
     Endpoint,
     EndpointSlice,
@@ -28,7 +27,8 @@ from kubernetes_controller.client.objects import (
     ServiceSpec,
     ServiceStatus,
 )
-from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
+from kubernetes_controller.services import installed_gateways as installed
+from kubernetes_controller.services.installed_gateways import InstalledGateways, compose_instance
 from mesh.identity.agent_ca import create_authority
 from model.kinds import ServiceKind
 from tests.kubernetes_controller.pods.fakes import Servers, made, no_policies
