@@ -3,19 +3,19 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable
 from typing import Any
+
+import msgspec
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, join_path
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Namespace
-from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.client.signal import Signal
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.namespaces import MOVE, STEPS, NamespaceMap
 from mesh.services.labels import KUBERNETES_NAMESPACE
 from model.kinds import SHARED_KINDS, EntryKind
-from model.namespaces import DEFAULT_NAMESPACE, stored
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled, stored
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -47,6 +47,16 @@ async def list_namespaces(cluster: AsyncApiClient) -> dict[str, Row]:
     return {stored(row["Name"]): row for row in rows if not row.get("DeletedAt")}
 
 
+async def list_in_all_namespaces(cluster: AsyncApiClient, path: str) -> list[msgspec.Raw]:
+    """Return the rows at a path, whether or not namespaces are enabled. Raises ApiError."""
+    try:
+        return await cluster.get_items(path, ns=ANY_NAMESPACE)
+    except ApiError as error:
+        if error.status != 400:  # The response while they are not.
+            raise
+        return await cluster.get_items(path)
+
+
 def mirrored_from(row: Row) -> str:
     """Return the Kubernetes namespace that a namespace is for, or ""."""
     return str((row.get("Meta") or {}).get(KUBERNETES_NAMESPACE, ""))
@@ -55,29 +65,28 @@ def mirrored_from(row: Row) -> str:
 class NamespaceKeeper:
     """Keeps the namespaces that a `NamespaceMap` leads to, and the map's steps."""
 
-    def __init__(
-        self,
-        cluster: AsyncApiClient,
-        namespace_map: NamespaceMap,
-        namespaces: Informer[Namespace],
-        events: EventRecorder,
-        kubernetes: str,
-        has_acls: bool,
-    ) -> None:
-        """`kubernetes` identifies this Kubernetes cluster."""
-        self._cluster = cluster
-        self.map = namespace_map
-        self._namespaces = namespaces
-        self._events = events
-        self.kubernetes = kubernetes
-        self._has_acls = has_acls
+    def __init__(self, context: ControllerContext) -> None:
+        self._context = context
+        self._cluster = context.cluster
+        self._namespaces = context.informers.namespaces
+        self.map = NamespaceMap(context.settings.mirroring)
         self._rows: dict[str, Row] = {}
         self._refusals: dict[str, tuple[float, str]] = {}
         self._lock = asyncio.Lock()
-        self._queue = WorkQueue[str]("moving the namespace", self._follow_label)
         self._is_in_use = False
-        self.on_first_use: list[Callable[[], None]] = []
-        """Called when `is_in_use` becomes true."""
+        self.changed = Signal[()]()
+        """Emitted when a move takes a step, and when `is_in_use` becomes true."""
+        self._queue = context.reconciler.add("moving the namespace", self._follow_label)
+        self._queue.watch(self._namespaces, self._namespace_changed)
+        context.reconciler.add_singleton(
+            "removing unused namespaces", self.remove_unused, resync=REFRESH_INTERVAL, max_backoff=REFRESH_INTERVAL
+        )
+
+    def list_mirrored(self) -> set[str]:
+        """Return the Kubernetes namespaces that the servers' namespaces may be for, including deleted ones."""
+        prefix = self.map.mirroring.prefix
+        names = map(spelled, self._rows if self.map.mirroring.is_enabled else ())
+        return {*self.map.steps, *(name.removeprefix(prefix) for name in names if name.startswith(prefix))}
 
     def is_enabled(self) -> bool:
         """Return whether the servers have namespaces."""
@@ -91,8 +100,11 @@ class NamespaceKeeper:
         mirroring = self.map.mirroring
         if self._rows and not self._is_in_use and (mirroring.is_enabled or mirroring.destination or self.map.steps):
             self._is_in_use = True
-            for callback in self.on_first_use:
-                callback()
+            self.changed.emit()
+
+    def _set_step(self, name: str, step: str) -> None:
+        self.map.set_step(name, step)
+        self.changed.emit()
 
     async def refresh(self) -> None:
         """Read the namespaces, and resume the moves into existing ones. Raises ApiError."""
@@ -101,7 +113,7 @@ class NamespaceKeeper:
         for namespace in self._namespaces:
             name, step = namespace.metadata.name, namespace.metadata.labels.get(MOVE, "")
             if step and name not in self.map.steps and mirrored_from(self._rows.get(self.map.mirror(name), {})) == name:
-                self.map.set_step(name, step if step in STEPS else STEPS[0])
+                self._set_step(name, step if step in STEPS else STEPS[0])
         self._update_use()
 
     async def ensure(self, namespace: str) -> str:
@@ -140,25 +152,12 @@ class NamespaceKeeper:
         path = join_path("/v1/namespace", target)
         row: Row | None = await self._cluster.get(path)
         if row is None or row.get("DeletedAt"):  # A write would replace an existing definition.
-            meta = {"external-source": "kubernetes", CREATOR: self.kubernetes}
+            meta = {"external-source": "kubernetes", CREATOR: self._context.cluster_id}
             meta |= {KUBERNETES_NAMESPACE: source} if source else {}
             row = await self._cluster.put(path, {"Description": "Created by lictor's controller", "Meta": meta})
             log.info("created a namespace: name=%s", target)
         assert row is not None
         return row
-
-    async def run(self) -> None:
-        """Follow the labels and remove unused namespaces, until cancelled."""
-        with self._namespaces.subscribe(self._namespace_changed):
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._queue.run())
-                while True:
-                    await asyncio.sleep(REFRESH_INTERVAL)
-                    try:
-                        await self.refresh()
-                        await self.remove_unused()
-                    except ApiError as error:
-                        log.warning("cannot compare the namespaces with Kubernetes': error=%s", error)
 
     def _namespace_changed(self, before: Namespace | None, after: Namespace | None) -> None:
         namespace = after or before
@@ -175,13 +174,13 @@ class NamespaceKeeper:
             return
         if step != self.map.steps.get(name, ""):
             log.info("moving a namespace: name=%s step=%s", name, step or "none")
-        self.map.set_step(name, step)
+            self._set_step(name, step)
         self._update_use()
 
     async def warn(self, name: str, text: str) -> None:
         """Record an event about the move of a Kubernetes namespace."""
         if (namespace := self._namespaces.get(("", name))) is not None:
-            await self._events.warn("Namespace", "v1", namespace.metadata, "NotMoved", text)
+            await self._context.events.warn("Namespace", "v1", namespace.metadata, "NotMoved", text)
 
     async def _move_obstacle(self, name: str, step: str) -> str:
         """Return why a label cannot take effect, or "". Users who control only one namespace may be able to set it."""
@@ -203,9 +202,10 @@ class NamespaceKeeper:
 
     async def remove_unused(self) -> None:
         """Delete the empty namespaces that were created for Kubernetes namespaces that are gone. Raises ApiError."""
+        await self.refresh()
         for target, row in list(self._rows.items()):
             source = mirrored_from(row)
-            is_ours = source and row["Meta"].get(CREATOR) == self.kubernetes
+            is_ours = source and row["Meta"].get(CREATOR) == self._context.cluster_id
             if is_ours and await self._namespaces.is_gone(("", source)) and await self._is_empty(target, row):
                 async with self._lock:
                     if self._namespaces.get(("", source)) is None:
@@ -221,7 +221,7 @@ class NamespaceKeeper:
         for datacenter in await self._cluster.get("/v1/catalog/datacenters"):
             if await self._cluster.get("/v1/kv/", keys=True, separator="/", ns=target, dc=datacenter):
                 return False
-            for path in (*_CONTENTS, *(_ACL_CONTENTS if self._has_acls else ())):
+            for path in (*_CONTENTS, *(_ACL_CONTENTS if self._context.settings.auth_method else ())):
                 items = await self._cluster.get(path, ns=target, dc=datacenter) or ()
                 if any(not path.endswith("/policies") or item["Name"] != _BUILTIN_POLICY for item in items):
                     return False

@@ -1,6 +1,6 @@
 """Which namespace of lictor has the services and entries of a Kubernetes namespace. Pure."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from kubernetes_controller.annotation_names import STATUS
@@ -39,17 +39,12 @@ class NamespaceMap:
         self.mirroring = mirroring
         self.steps = dict(steps or {})
         """The values of the label `MOVE` that are in force, by Kubernetes namespace."""
-        self.on_change: list[Callable[[str], None]] = []
-        """Called with a Kubernetes namespace whose step has changed."""
 
     def set_step(self, namespace: str, step: str) -> None:
         """Set the step of a namespace's move; "" if it is not being moved."""
-        if self.steps.get(namespace, "") != step:
-            self.steps[namespace] = step
-            if not step:
-                del self.steps[namespace]
-            for callback in self.on_change:
-                callback(namespace)
+        self.steps[namespace] = step
+        if not step:
+            del self.steps[namespace]
 
     def mirror(self, namespace: str) -> str:
         """Return the namespace that a Kubernetes namespace has once it is mirrored."""

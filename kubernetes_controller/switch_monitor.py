@@ -1,12 +1,11 @@
 """Reports on Pods and namespaces whose switches or settings for another mesh have no effect."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from kubernetes_controller.annotation_names import INJECT, STATUS
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
-from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.other_meshes.switches import OFF, find_switches
 from kubernetes_controller.other_meshes.takeover import Replacement, decide, translate_settings
 from mesh.services.labels import DEFAULTS
@@ -32,27 +31,12 @@ def describe_pod(pod: Pod, namespace: Metadata, replacement: Replacement) -> Ite
 class SwitchMonitor:
     """Records these events."""
 
-    def __init__(
-        self,
-        pods: Informer[Pod],
-        namespaces: Informer[Namespace],
-        events: EventRecorder,
-        replacement: Callable[[], Replacement],
-    ) -> None:
-        self._pods = pods
-        self._namespaces = namespaces
-        self._events = events
-        self._replacement = replacement
-        self._queue = WorkQueue[Key]("checking the switches of", self._report)
-
-    async def run(self) -> None:
-        """Watch until cancelled."""
-        with (
-            self._pods.subscribe(self._pod_changed, present=False),
-            self._namespaces.subscribe(self._namespace_changed),
-        ):
-            await self._pods.replay(self._pod_changed)
-            await self._queue.run()
+    def __init__(self, context: ControllerContext) -> None:
+        self._context = context
+        self._pods, self._namespaces = context.informers.pods, context.informers.namespaces
+        self._queue = context.reconciler.add("checking the switches of", self._report)
+        self._queue.watch(self._pods, self._pod_changed)
+        self._queue.watch(self._namespaces, self._namespace_changed)
 
     def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
         if before is None and after is not None and any(self._describe(after)):
@@ -65,18 +49,18 @@ class SwitchMonitor:
     def _describe(self, pod: Pod) -> Iterator[tuple[str, str]]:
         namespace = self._namespaces.get(("", pod.metadata.namespace))
         if namespace is not None and pod.status.phase not in ("Succeeded", "Failed"):
-            yield from describe_pod(pod, namespace.metadata, self._replacement())
+            yield from describe_pod(pod, namespace.metadata, self._context.injection.replacement)
 
     async def _report(self, key: Key) -> None:
         if (pod := self._pods.get(key)) is not None:
             for reason, text in list(self._describe(pod)):
-                await self._events.warn("Pod", "v1", pod.metadata, reason, text)
+                await self._context.events.warn("Pod", "v1", pod.metadata, reason, text)
         elif (namespace := self._namespaces.get(key)) is not None:
             for item in self._pods:
                 if item.metadata.namespace == key[1]:
                     self._queue.add(item.metadata.key)
             for switch in find_switches(Metadata(), namespace.metadata):
-                is_honoured = switch.mesh in self._replacement().meshes or INJECT in namespace.metadata.labels
+                is_honoured = switch.mesh in self._context.injection.replaces or INJECT in namespace.metadata.labels
                 if switch.mode != OFF and not is_honoured:
                     text = f"lictor ignores {switch.text} unless it is installed with -replace={switch.mesh}"
-                    await self._events.warn("Namespace", "v1", namespace.metadata, NO_PROXY, text)
+                    await self._context.events.warn("Namespace", "v1", namespace.metadata, NO_PROXY, text)

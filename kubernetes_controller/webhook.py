@@ -6,19 +6,22 @@ warning that `kubectl` shows.
 
 import asyncio
 import base64
+import contextlib
 import logging
 import ssl
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
+from http_client.api.protocol import join_path
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.objects import Metadata, Pod, Resource
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resource
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.other_meshes.takeover import find_second_proxy
 from kubernetes_controller.peering.plan import Refused, parse_request
@@ -33,6 +36,8 @@ log = logging.getLogger("lictor.kubernetes")
 
 MAX_REVIEW_BYTES = 4 << 20
 """Maximum bytes per request; an object is at most 1.5 MB, and may be included twice."""
+NAMESPACE_TIMEOUT = 2.0
+"""Seconds after which the webhook uses its own copy of a namespace."""
 VALIDITY_DAYS = 3650
 AUTHORITY, KEY = "ca.crt", "ca.key"
 
@@ -51,7 +56,6 @@ class Review(msgspec.Struct):
     request: AdmissionRequest
 
 
-NamespaceLookup = Callable[[str], Awaitable[Metadata]]
 _Reviewer = Callable[[AdmissionRequest], dict[str, Any]]
 
 
@@ -112,12 +116,8 @@ def _document_problems(document: dict[str, Any]) -> str:
 class WebhookServer:
     """Serves the webhooks and the readiness endpoint."""
 
-    def __init__(
-        self, injection: Callable[[], Injection], namespace: NamespaceLookup, ready: Callable[[], bool]
-    ) -> None:
-        self._injection = injection
-        self._namespace = namespace
-        self._ready = ready
+    def __init__(self, context: ControllerContext) -> None:
+        self._context = context
         self._runner: web.AppRunner | None = None
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext) -> None:
@@ -137,14 +137,24 @@ class WebhookServer:
 
     async def _inject(self, request: web.Request) -> web.Response:
         review = await _read_review(request)
-        namespace = await self._namespace(review.namespace)
-        return await asyncio.to_thread(_respond, review, lambda _: review_pod(review, self._injection(), namespace))
+        namespace = await self._read_namespace(review.namespace)
+        return await asyncio.to_thread(
+            _respond, review, lambda _: review_pod(review, self._context.injection, namespace)
+        )
+
+    async def _read_namespace(self, name: str) -> Metadata:
+        """Return a namespace as it is now: it may have been created or labelled a moment before the Pod."""
+        with contextlib.suppress(KubernetesError, TimeoutError, msgspec.ValidationError):
+            async with asyncio.timeout(NAMESPACE_TIMEOUT):
+                namespace = await self._context.api.get(join_path("/api/v1/namespaces", name))
+                return msgspec.convert(namespace, Namespace).metadata
+        return self._context.get_namespace(name)
 
     async def _validate(self, request: web.Request) -> web.Response:
         return await asyncio.to_thread(_respond, await _read_review(request), review_entry)
 
     async def _serve_readiness(self, request: web.Request) -> web.Response:
-        return web.Response(status=200 if self._ready() else 503)
+        return web.Response()
 
 
 async def _read_review(request: web.Request) -> AdmissionRequest:

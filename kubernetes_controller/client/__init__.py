@@ -1,1 +1,1 @@
-"""A client of the Kubernetes API: credentials, requests, informers, work queues and leader election."""
+"""A client of the Kubernetes API: credentials, requests, informers, the reconciler and leader election."""

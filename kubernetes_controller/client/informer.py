@@ -1,13 +1,14 @@
 """Objects of one kind, kept up to date by one shared watch."""
 
 import asyncio
-import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from operator import attrgetter
 from typing import Generic, Protocol, TypeVar
 
 from eventloop.fairness import checkpoint
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.objects import Metadata
+from kubernetes_controller.client.signal import Signal
 
 
 class KubernetesObject(Protocol):
@@ -19,8 +20,7 @@ class KubernetesObject(Protocol):
 
 
 T = TypeVar("T", bound=KubernetesObject)
-Handler = Callable[[T | None, T | None], None]
-"""Called with an object before and after a change; None where it did not or does not exist."""
+K = TypeVar("K", bound=Hashable)
 Key = tuple[str, str]
 """Namespace and name."""
 
@@ -37,16 +37,19 @@ class Objects(Protocol[T_co]):
     def __iter__(self) -> Iterator[T_co]: ...
 
 
-class Informer(Generic[T]):
-    """A local copy of all objects of a kind, by namespace and name."""
+class Informer(Signal[T | None, T | None]):
+    """A local copy of all objects of a kind, by namespace and name.
+
+    It emits an object before and after each change; None where it did not or does not exist.
+    """
 
     def __init__(self, api: KubernetesApi, path: str, kind: type[T], **options: str) -> None:
+        super().__init__()
         self._api = api
         self.path = path
         self._kind = kind
         self._options = options
         self._objects: dict[Key, T] = {}
-        self._handlers: list[Handler[T]] = []
         self.synced = asyncio.Event()
         """Set once the initial list is complete."""
 
@@ -72,23 +75,12 @@ class Informer(Generic[T]):
             return error.status == 404
         return False
 
-    @contextlib.contextmanager
-    def subscribe(self, handler: "Handler[T]", present: bool = True) -> Iterator[None]:
-        """Call a handler for every change while the block lasts, and first for every `present` object."""
-        self._handlers.append(handler)
-        try:
-            for item in self if present else ():
-                handler(None, item)
-            yield
-        finally:
-            self._handlers.remove(handler)
+    async def wait_until_synced(self) -> None:
+        await self.synced.wait()
 
-    async def replay(self, handler: "Handler[T]") -> None:
-        """Call a handler for every existing object without blocking the event loop; changes continue meanwhile."""
-        for key in list(self._objects):
-            await checkpoint()
-            if (item := self._objects.get(key)) is not None:
-                handler(None, item)
+    def list_present(self) -> Iterable[tuple[None, T]]:
+        """Return all objects as additions, the oldest first."""
+        return ((None, item) for item in sorted(self, key=attrgetter("metadata.creation_timestamp")))
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -121,5 +113,33 @@ class Informer(Generic[T]):
             self._objects.pop(key, None)
         else:
             self._objects[key] = value
-        for handler in list(self._handlers):
-            handler(before, value)
+        self.emit(before, value)
+
+
+class Index(Generic[K, T]):
+    """Objects in groups, by a key that `key_of` computes; it returns None for those to leave out."""
+
+    def __init__(self, key_of: Callable[[T], K | None]) -> None:
+        self._key_of = key_of
+        self._groups: dict[K, dict[Key, T]] = {}
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._groups)
+
+    def get(self, key: K) -> Collection[T]:
+        """Return a group, which may be empty."""
+        return self._groups.get(key, {}).values()
+
+    def update(self, before: T | None, after: T | None) -> bool:
+        """Apply an informer's change; returns whether a group got its first object or lost its last."""
+        old = None if before is None else self._key_of(before)
+        new = None if after is None else self._key_of(after)
+        is_new = new is not None and new not in self._groups
+        if after is not None and new is not None:
+            self._groups.setdefault(new, {})[after.metadata.key] = after
+        if before is not None and old != new and old in self._groups:
+            self._groups[old].pop(before.metadata.key, None)
+            if not self._groups[old]:
+                del self._groups[old]
+                return True
+        return is_new

@@ -59,7 +59,7 @@ def survey(
     checks = CertificateChecks(secrets, _Index(objects, ConfigMap, problems))
     binding = GatewayBinder(services, labels_of, checks, lambda: inherited_classes, home).bind(resources, True)
     meshed, namespace_map = _AssumedServices(services), NamespaceMap(mirroring)
-    gateways = binding, Backends(home, meshed, lambda: None)
+    gateways = binding, Backends(home, meshed)
     own = namespaces.get(("", home))
     cluster = Cluster(
         services,
@@ -106,7 +106,7 @@ class _AssumedServices(MeshServices):
     """Every Service with a selector is in the mesh, and its first port is the default one."""
 
     def __init__(self, services: _Index[Service]) -> None:
-        super().__init__(lambda: None)
+        super().__init__()
         self._declared = {
             item.metadata.key: [port for port in item.spec.ports if port.protocol == "TCP"]
             for item in services

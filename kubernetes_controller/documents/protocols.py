@@ -4,26 +4,21 @@ These are no documents: each is the field `Declared` of one service-defaults ent
 sets a protocol. So a change of a Service costs one write, however many there are.
 """
 
-import asyncio
-import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer, Key
-from kubernetes_controller.client.objects import Namespace, Pod, Service, ServicePort
-from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.namespaces import NamespaceMap
-from kubernetes_controller.pods.identities import OwnerLookup
-from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.client.informer import Index
+from kubernetes_controller.client.objects import Pod, Service, ServicePort
+from kubernetes_controller.client.signal import Signal
+from kubernetes_controller.context import ControllerContext
+from kubernetes_controller.namespace_keeper import NamespaceKeeper
+from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.services.sync import ServiceSync
 from mesh.naming import service_label
 from mesh.services.ports import MAX_PORTS, is_port_name
 from model.kinds import EntryKind
 from model.namespaces import spelled
-
-log = logging.getLogger("lictor.kubernetes")
 
 OPAQUE_PORTS = "config.linkerd.io/opaque-ports"
 RESYNC_INTERVAL = 60.0
@@ -91,85 +86,51 @@ class ProtocolSync:
     """Keeps the declared protocols up to date, one Kubernetes namespace at a time."""
 
     def __init__(
-        self,
-        cluster: AsyncApiClient,
-        events: EventRecorder,
-        services: Informer[Service],
-        pods: Informer[Pod],
-        namespaces: Informer[Namespace],
-        namespace_map: NamespaceMap,
-        mesh_services: MeshServices,
-        owner_of: OwnerLookup,
-        kubernetes: str,
-        on_change: Callable[[str], None],
+        self, context: ControllerContext, keeper: NamespaceKeeper, identities: ServiceOwners, services: ServiceSync
     ) -> None:
-        """`kubernetes` identifies this cluster. `on_change` gets a service whose protocols changed, or cannot."""
-        self._cluster = cluster
-        self._events = events
-        self._services = services
-        self._pods = pods
-        self._namespaces = namespaces
-        self._map = namespace_map
-        self._mesh_services = mesh_services
-        self._owner_of = owner_of
-        self._kubernetes = kubernetes
-        self._on_change = on_change
-        self._queue = WorkQueue[str]("declaring the protocols in the namespace", self.sync)
-        self._by_namespace: dict[str, dict[str, Service]] = {}
-        self._opaque_pods: dict[str, dict[str, Pod]] = {}
+        self._context = context
+        self._cluster = context.cluster
+        self._keeper = keeper
+        self._map = keeper.map
+        self._mesh_services = services.mesh_services
+        self._owner_of = identities.owner_of
+        self._services = Index[str, Service](
+            lambda service: service.metadata.namespace if service.spec.selector else None
+        )
+        self._opaque_pods = Index[str, Pod](lambda pod: pod.metadata.namespace if _opaque_ports(pod) else None)
         self.refused: set[str] = set()
         """The services whose protocols contradict other entries."""
+        self.changed = Signal[str]()
+        """Emits a service whose protocols have changed, or cannot."""
+        queue = self._queue = context.reconciler.add(
+            "declaring the protocols in", self.sync, after=[services.synced.wait]
+        )
+        queue.watch(context.informers.services, self._service_changed)
+        queue.watch(context.informers.pods, self._pod_changed)
+        queue.watch(context.informers.namespaces, lambda _, item: self._requeue(item.metadata.name) if item else None)
+        queue.watch(self._mesh_services.changed, lambda service: self._requeue(service[0]))
+        resync = context.reconciler.add_singleton("resyncing protocols", self._resync, resync=RESYNC_INTERVAL)
+        resync.trigger_on(keeper.changed)
 
-    async def run(self) -> None:
-        """Sync until cancelled."""
-        await self._mesh_services.synced.wait()
-        self._by_namespace, self._opaque_pods = {}, {}
-        with (
-            self._services.subscribe(self._service_changed),
-            self._pods.subscribe(self._pod_changed, present=False),
-            self._namespaces.subscribe(self._namespace_changed, present=False),
-        ):
-            await self._pods.replay(self._pod_changed)
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._queue.run())
-                while True:
-                    await self._resync()
-                    await asyncio.sleep(RESYNC_INTERVAL)
-
-    def trigger(self, namespace: str) -> None:
-        """Sync a Kubernetes namespace again."""
+    def _requeue(self, namespace: str) -> None:
         if self._map.is_mirrored(namespace) or self._map.is_moving(namespace):
             self._queue.add(namespace)
 
     async def _resync(self) -> None:
         """Sync all namespaces, including those whose Services were deleted while no controller was running."""
-        try:
-            listed = await self._cluster.get("/v1/namespaces") if self._map.mirroring.is_enabled else None
-        except ApiError as error:
-            if error.status != 400:  # The response while namespaces are not enabled.
-                log.warning("cannot list the namespaces: error=%s", error)
-            listed = None
-        prefix = self._map.mirroring.prefix
-        mirrors = {row["Name"].removeprefix(prefix) for row in listed or () if row["Name"].startswith(prefix)}
-        for namespace in {*self._by_namespace, *self._map.steps, *mirrors}:
-            self.trigger(namespace)
+        for namespace in {*self._services, *self._keeper.list_mirrored()}:
+            self._requeue(namespace)
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
-        namespace, _ = _index(self._by_namespace, before, after, after is not None and bool(after.spec.selector))
-        old, new = (item and (item.spec, item.metadata.annotations.get(OPAQUE_PORTS)) for item in (before, after))
-        if old != new:
-            self.trigger(namespace)
+        self._services.update(before, after)
+        old, new = (item and (item.spec, _opaque_ports(item)) for item in (before, after))
+        if old != new and (service := after or before):
+            self._requeue(service.metadata.namespace)
 
     def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
-        old, new = (item and item.metadata.annotations.get(OPAQUE_PORTS) for item in (before, after))
-        if old or new:
-            namespace, _ = _index(self._opaque_pods, before, after, bool(new))
-            if old != new:
-                self.trigger(namespace)
-
-    def _namespace_changed(self, before: Namespace | None, after: Namespace | None) -> None:
-        if after is not None:
-            self.trigger(after.metadata.name)
+        self._opaque_pods.update(before, after)
+        if _opaque_ports(before) != _opaque_ports(after) and (pod := after or before):
+            self._requeue(pod.metadata.namespace)
 
     async def sync(self, namespace: str) -> None:
         """Write the differences for one Kubernetes namespace. Raises ApiError, also if a change is refused."""
@@ -188,8 +149,8 @@ class ProtocolSync:
         for name in sorted(wanted.keys() | present.keys()):
             (service, declared), row = wanted.get(name, (None, {})), present.get(name, {})
             current = row.get("Declared") or {}
-            is_ours = current.get("Source") == self._kubernetes if current else is_in_mesh
-            declared = declared and {**declared, "Source": self._kubernetes}
+            is_ours = current.get("Source") == self._context.cluster_id if current else is_in_mesh
+            declared = declared and {**declared, "Source": self._context.cluster_id}
             label = service_label(name, target)
             if not is_ours or declared == current:
                 self.refused.discard(label)
@@ -200,24 +161,25 @@ class ProtocolSync:
                 refusals.append(error)
                 if error.status and service is not None:
                     text = f"cannot get the protocols that its ports declare: {error}"
-                    await self._events.warn("Service", "v1", service.metadata, "NotTranslated", text, is_lasting=True)
+                    await self._context.events.warn(
+                        "Service", "v1", service.metadata, "NotTranslated", text, is_lasting=True
+                    )
                 if not (error.status and current) or label in self.refused:
                     continue
                 self.refused.add(label)
             else:
                 self.refused.discard(label)
-            self._on_change(label)
+            self.changed.emit(label)
         if refusals:
             raise refusals[0]
 
     def _list_wanted(self, namespace: str) -> Mapping[str, tuple[Service, dict[str, Any]]]:
         """Return a namespace's Services and their protocols, by the names of their services."""
-        resource = self._namespaces.get(("", namespace))
-        opaque = resource.metadata.annotations.get(OPAQUE_PORTS, "") if resource is not None else ""
-        pods = self._opaque_pods.get(namespace, {}).values()
+        opaque = self._context.get_namespace(namespace).annotations.get(OPAQUE_PORTS, "")
+        pods = self._opaque_pods.get(namespace)
         is_shared = self._map.is_shared(self._map.mirror(namespace))
         wanted = {}
-        for _, service in sorted(self._by_namespace.get(namespace, {}).items()):
+        for service in sorted(self._services.get(namespace), key=lambda item: item.metadata.name):
             key = service.metadata.key
             name = self._mesh_services.name(key)
             later = [port.name for port in service.spec.ports if port.protocol == "TCP"][1:]
@@ -241,15 +203,5 @@ class ProtocolSync:
 _GENERAL_FIELDS = ("Kind", "Name", "Namespace", "Partition", "Declared", "Hash", "CreateIndex", "ModifyIndex")
 
 
-def _index(
-    index: dict[str, dict[str, Any]], before: Service | Pod | None, after: Service | Pod | None, is_kept: bool
-) -> Key:
-    """Update an index by namespace and name after a change; returns the object's key."""
-    changed = after or before
-    assert changed is not None
-    namespace, name = changed.metadata.key
-    if is_kept:
-        index.setdefault(namespace, {})[name] = after
-    elif index.get(namespace, {}).pop(name, None) is not None and not index[namespace]:
-        del index[namespace]
-    return namespace, name
+def _opaque_ports(item: Service | Pod | None) -> str | None:
+    return None if item is None else item.metadata.annotations.get(OPAQUE_PORTS)

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from eventloop.fairness import checkpoint
-from kubernetes_controller.client.events import MAX_MESSAGE, EventRecorder
-from kubernetes_controller.client.informer import Objects
-from kubernetes_controller.client.objects import Metadata, Resource, Service, timestamp
+from kubernetes_controller.client.events import MAX_MESSAGE
+from kubernetes_controller.client.objects import Metadata, Resource, timestamp
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.documents.definitions import CONDITION_GROUPS
 from kubernetes_controller.documents.watches import Documents, synced_status
 from kubernetes_controller.gateways.attachment import attach
@@ -35,20 +35,13 @@ Remarks = Callable[[Resource], Iterable[str]]
 class StatusWriter:
     """Keeps the statuses of documents up to date."""
 
-    def __init__(
-        self,
-        documents: Documents,
-        events: EventRecorder,
-        services: Objects[Service],
-        remarks: Remarks,
-        has_gateways: bool,
-    ) -> None:
-        """With `has_gateways`, the statuses of the Gateway API are written by its controller."""
+    def __init__(self, context: ControllerContext, documents: Documents, remarks: Remarks) -> None:
+        """If gateways are enabled, the statuses of the Gateway API are written by their controller."""
         self._documents = documents
-        self._events = events
-        self._services = services
+        self._events = context.events
+        self._services = context.informers.services
         self._remarks = remarks
-        self._has_gateways = has_gateways
+        self._has_gateways = context.settings.gateways
         self._observed: dict[Reference, int] = {}
         """The generation of each document's last written status; consul-k8s' CRDs do not store it there."""
 

@@ -7,24 +7,22 @@ deleting one never waits for us.
 """
 
 import asyncio
-import contextlib
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
 import msgspec
 
 from eventloop.fairness import checkpoint
-from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
-from kubernetes_controller.client.api import KubernetesError
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Namespace, Pod, Resource, Service
+from kubernetes_controller.client.informer import Index
+from kubernetes_controller.client.objects import Resource, Service
+from kubernetes_controller.client.reconciler import Singleton
+from kubernetes_controller.context import ControllerContext, Informers
 from kubernetes_controller.documents.moves import Moves, copy_intentions
-from kubernetes_controller.documents.owners import MESH_KINDS, Trust
-from kubernetes_controller.documents.statuses import Remarks, StatusWriter
+from kubernetes_controller.documents.owners import MESH_KINDS, Trust, parse_trusted
+from kubernetes_controller.documents.protocols import ProtocolSync
+from kubernetes_controller.documents.statuses import StatusWriter
 from kubernetes_controller.documents.submission import Submission, encode_submission
 from kubernetes_controller.documents.translation import (
     Cluster,
@@ -36,12 +34,12 @@ from kubernetes_controller.documents.translation import (
 from kubernetes_controller.documents.watches import Documents, may_take_over
 from kubernetes_controller.gateways.gateways import Binding, GatewayController
 from kubernetes_controller.gateways.unbound_routes import awaits_binding, list_unbound
-from kubernetes_controller.namespaces import NamespaceMap
-from kubernetes_controller.pods.identities import Grant, OwnerLookup
-from kubernetes_controller.pods.workloads import PodTemplates
+from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_in_all_namespaces
+from kubernetes_controller.other_meshes.coverage import Coverage
+from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.pods.workloads import template_key
 from kubernetes_controller.services.knative import is_exposed_route
-from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.unproxied_pods import UnproxiedPods
+from kubernetes_controller.services.sync import ServiceSync
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
 from mesh.documents.linkerd.annotations import traffic_annotations
@@ -51,7 +49,7 @@ from mesh.entries.plan import key_of
 from mesh.naming import split_label
 from model.kinds import EntryKind
 from model.names import EntryKey
-from model.namespaces import ANY_NAMESPACE, qualified, split_namespace
+from model.namespaces import qualified, split_namespace
 from model.parsers.config_entry_input import parse_entry
 
 log = logging.getLogger("lictor.kubernetes")
@@ -62,81 +60,47 @@ DEBOUNCE = 0.05
 """Seconds to wait after a change for further changes."""
 RESYNC_INTERVAL = 60.0
 """Seconds after which entries are compared even if nothing has changed."""
-RETRY_INTERVAL = 3.0
+POLL_INTERVAL = 3.0
+"""Seconds between two reads of the entries while a document is refused, or a route is not bound."""
 DELETED_GRACE_PERIOD = 60.0
 """Seconds to keep the policies for a deleted Service, which may be recreated immediately."""
 MAX_LOGGED_REASONS = 10
 """Maximum reasons to log when the servers reject all documents."""
 
 
-async def _assume_namespace(namespace: str) -> str:
-    return ""
+def list_trusted(context: ControllerContext) -> list[str]:
+    """Return the namespaces that the operator trusts with consul-k8s' documents for the whole mesh."""
+    home = context.informers.namespaces.get(("", context.home))
+    return parse_trusted(home.metadata.annotations, bool(context.injection.replaces)) if home is not None else []
 
 
 class ConfigEntrySync:
-    """Syncs documents to configuration entries."""
+    """Syncs documents to configuration entries. Those of the Gateway API are ignored unless gateways are enabled."""
 
     def __init__(
         self,
+        context: ControllerContext,
         documents: Documents,
-        cluster: AsyncApiClient,
-        events: EventRecorder,
-        services: Informer[Service],
-        owner_of: OwnerLookup,
-        kubernetes: str,
-        mesh_services: MeshServices,
-        home: str,
-        gateways: GatewayController | None = None,
-        pods: Informer[Pod] | None = None,
-        grants: Callable[[], Collection[Grant] | None] = lambda: None,
-        *,
-        has_acls: bool = True,
-        has_accounts: bool = True,
-        namespace_objects: Iterable[Namespace] = (),
-        replaced: Collection[str] = (),
-        namespaces: NamespaceMap | None = None,
-        ensure_namespace: Callable[[str], Awaitable[str]] = _assume_namespace,
-        list_trusted: Callable[[], Collection[str]] = tuple,
-        former_owner: Callable[[str], str] = lambda name: "",
-        warn_move: Callable[[str, str], Awaitable[object]] | None = None,
-        pinned: Collection[str] = (),
-        remarks: Remarks = lambda resource: (),
-        unproxied: UnproxiedPods | None = None,
+        keeper: NamespaceKeeper,
+        identities: ServiceOwners,
+        services: ServiceSync,
+        protocols: ProtocolSync,
     ) -> None:
-        """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
-        namespace `home` may configure any service; without ACLs, so may all that share its namespace of lictor.
-        Without `gateways`, Gateway API documents are ignored. Policies are resolved using `pods` and `grants`.
-        `ensure_namespace` creates lictor's namespace for one of Kubernetes, and returns why it cannot, or "".
-        `list_trusted` returns further namespaces that may have consul-k8s' documents for the whole mesh.
-        `former_owner` is `Moves.owner`, and `warn_move` reports what a namespace's move needs from the operator.
-        `pinned` is `ProtocolSync.refused`. `unproxied` is told which Services without proxies the documents need.
-        """
+        self._context = context
+        self._cluster = context.cluster
         self._documents = documents
-        self._cluster = cluster
+        self._keeper = keeper
+        self._identities = identities
         self._services = services
-        self._kubernetes = kubernetes
-        self._owner_of = owner_of
-        self._mesh_services = mesh_services
-        self._home = home
-        self._has_acls = has_acls
-        self._namespace_objects = namespace_objects
-        self._replaced = replaced
-        self._namespaces = namespaces or NamespaceMap()
-        self._ensure_namespace = ensure_namespace
-        self._moves = Moves(self._namespaces, former_owner)
-        self._warn_move = warn_move
-        self._gateways = gateways
-        self._unproxied = unproxied
-        self._pods = pods
-        self._grants = grants
-        self._has_accounts = has_accounts
-        self._templates = PodTemplates(self._pods_changed)
+        self._protocols = protocols
+        self._moves = Moves(keeper.map, identities.owner)
+        self._templates = Index(template_key)
+        self._coverage = Coverage(context.injection.replacement)
         self._depends_on_pods = False
         self._withdrawn: dict[Reference, tuple[Any, Problem]] = {}
         """Documents that are not submitted while they have this spec, and why."""
-        self._changed = asyncio.Event()
-        self._last_sync: tuple[object, float] = None, 0.0
-        """The entry versions at the last sync, and the time of that sync."""
+        self._unsettled: tuple[object, float] | None = None
+        """The triggers and entry versions at the last sync, and its time, if it left a document without effect."""
         self._submitted: tuple[object, list[Problem]] = None, []
         """A digest of the documents and entries at the last submission, and the problems that it reported."""
         self._entries: dict[bytes, Any] = {}
@@ -145,16 +109,36 @@ class ConfigEntrySync:
         """Services by namespace and name, and when they were deleted."""
         self._addresses: dict[str, str] = {}
         """The addresses assigned to services without Pods."""
-        self._statuses = StatusWriter(documents, events, services, remarks, gateways is not None)
-        self._list_trusted = list_trusted
-        self._pinned = pinned
+        self._statuses = StatusWriter(context, documents, self._coverage.describe)
         self._subjects: set[str] = set()
         """The services whose entries mattered to the last translation."""
         self._inherited: frozenset[Reference] | None = None
         """The documents for the whole mesh that were in force when this controller began."""
+        self._job = context.reconciler.add_singleton(
+            "updating the configuration entries",
+            self._sync,
+            after=[services.synced.wait],
+            debounce=DEBOUNCE,
+            resync=RESYNC_INTERVAL,
+        )
+        self._add_triggers(self._job, context.informers)
+        self._gateways = GatewayController(context, services.backends, self._job) if context.settings.gateways else None
 
-    def _service_changed(self, before: Service | None, after: Service | None) -> None:
-        """Trigger a sync if selectors, ports or annotations changed: documents may refer to all services of a
+    def _add_triggers(self, job: Singleton, informers: Informers) -> None:
+        job.trigger_on(self._documents)
+        job.trigger_on(informers.services, when=self._service_changed)
+        job.trigger_on(informers.pods, when=lambda old, new: self._templates.update(old, new) and self._depends_on_pods)
+        job.trigger_on(informers.pods, when=self._coverage.update)
+        job.trigger_on(informers.namespaces)  # Listeners may accept routes by the labels of namespaces.
+        job.trigger_on(self._keeper.changed)
+        job.trigger_on(self._identities.changed)
+        job.trigger_on(self._services.mesh_services.resolution_changed)
+        job.trigger_on(self._protocols.changed, when=lambda service: service in self._subjects)
+        if self._context.injection.replaces:
+            job.trigger_on(informers.injectors)
+
+    def _service_changed(self, before: Service | None, after: Service | None) -> bool:
+        """Return whether selectors, ports or annotations changed: documents may refer to all services of a
         namespace, to those with a label, or to a port.
         """
         if before is not None and after is None:
@@ -171,55 +155,12 @@ class ConfigEntrySync:
             )
             for service in (before, after)
         )
-        if old != new:
-            self._changed.set()
-
-    def _pods_changed(self) -> None:
-        if self._depends_on_pods:
-            self._changed.set()
-
-    async def run(self) -> None:
-        """Sync until cancelled."""
-        self._templates = PodTemplates(self._pods_changed)  # After a failure, changes have been missed.
-        with (
-            self._documents.subscribe(lambda *_: self.trigger()),
-            self._services.subscribe(self._service_changed),
-            self._pods.subscribe(self._templates.update, present=False) if self._pods else contextlib.nullcontext(),
-        ):
-            if self._pods is not None:
-                await self._pods.synced.wait()
-                await self._pods.replay(self._templates.update)
-            while True:
-                await self._services.synced.wait()
-                await self._documents.wait_until_synced()  # Otherwise entries of unseen documents would be deleted.
-                await self._mesh_services.synced.wait()
-                if self._gateways is not None:
-                    await self._gateways.wait_until_synced()
-                has_changed = self._changed.is_set()
-                self._changed.clear()
-                pause = RESYNC_INTERVAL
-                try:
-                    if not await self._sync(has_changed):
-                        pause = RETRY_INTERVAL
-                except (ApiError, KubernetesError) as error:
-                    log.warning("cannot update the configuration entries: error=%s", error)
-                    pause = RETRY_INTERVAL
-                    self._last_sync = None, 0.0  # Force a retry of the local changes.
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(pause):
-                        await self._changed.wait()
-                    await asyncio.sleep(DEBOUNCE)
+        return old != new
 
     async def _read_entries(self) -> dict[EntryKey, Any]:
         """Read all entries; those that have not changed are not parsed again."""
         entries = {}
-        try:
-            rows = await self._cluster.get_items("/v1/config/", ns=ANY_NAMESPACE)
-        except ApiError as error:
-            if error.status != 400:  # The response while namespaces are not enabled.
-                raise
-            rows = await self._cluster.get_items("/v1/config/")
-        for raw in rows:
+        for raw in await list_in_all_namespaces(self._cluster, "/v1/config/"):
             await checkpoint()
             digest = hashlib.blake2b(raw, digest_size=16).digest()
             entries[digest] = self._entries.get(digest) or parse_entry(msgspec.json.decode(raw))
@@ -235,68 +176,72 @@ class ConfigEntrySync:
             and (getattr(entry, "declared", None) is None or label_of(key) in self._subjects)
         )
 
-    def protocol_changed(self, service: str) -> None:
-        """Sync again if documents depend on the declared protocols of a service."""
-        if service in self._subjects:
-            self.trigger()
-
-    async def _sync(self, has_changed: bool) -> bool:
-        """Compare everything once; returns whether nothing has to be retried. Without `has_changed`, it stops
-        early when the entries are the same as before.
-        """
+    async def _sync(self) -> None:
+        """Compare everything once. While documents are unsettled it polls, and translates only after a change."""
+        triggers, unsettled, self._unsettled = self._job.triggers, self._unsettled, None
         entries = await self._read_entries()
-        if not self._documents.is_synced:
-            self._changed.set()  # A kind changed its version: its documents were not deleted.
-            return False
-        versions = self._list_versions(entries)
+        if not self._documents.is_synced:  # A kind changed its version: its documents were not deleted.
+            await self._documents.wait_until_synced()
+            self._job.trigger()
+            return
         now = asyncio.get_running_loop().time()
-        if not has_changed and versions == self._last_sync[0] and now < self._last_sync[1] + RESYNC_INTERVAL:
-            return False
+        if (
+            unsettled
+            and unsettled[0] == (triggers, self._list_versions(entries))
+            and now < unsettled[1] + RESYNC_INTERVAL
+        ):
+            self._unsettled = unsettled
+        elif not await self._apply(await self._compose_draft(entries, now), entries, triggers):
+            self._unsettled = (triggers, self._list_versions(entries)), now
+        if self._unsettled is not None:
+            self._job.add_after(None, POLL_INTERVAL)
+
+    async def _compose_draft(self, entries: dict[EntryKey, Any], now: float) -> "_Draft":
+        informers, settings = self._context.informers, self._context.settings
         self._deleted = {key: item for key, item in self._deleted.items() if now < item[0] + DELETED_GRACE_PERIOD}
         deleted = [service for _, service in self._deleted.values()]
         present = list(self._documents)
         # Policies select Pods, and routes may be for the callers in a namespace. Only Consul's documents do neither.
         self._depends_on_pods = any(not item.api_version.startswith(f"{GROUP}/") for _, item in present)
-        pods = list(self._templates) if self._depends_on_pods else []
+        pods = [next(iter(self._templates.get(key))) for key in self._templates] if self._depends_on_pods else []
         cluster = Cluster(
-            self._services,
-            self._mesh_services,
-            self._namespaces,
-            self._home,
-            self._owner_of,
-            self._grants(),
+            informers.services,
+            self._services.mesh_services,
+            self._keeper.map,
+            self._context.home,
+            self._identities.owner_of,
+            self._identities.grants(),
             entries,
             pods,
             deleted,
-            has_acls=self._has_acls,
-            has_accounts=self._has_accounts,
+            has_acls=bool(settings.auth_method),
+            has_accounts=settings.has_accounts,
             former_owner=self._moves.owner,
-            pinned=frozenset(self._pinned),
-            namespace_objects=list(self._namespace_objects),
-            replaced=self._replaced,
-            trust=Trust(self._list_trusted(), await self._find_inherited(entries)),
+            pinned=frozenset(self._protocols.refused),
+            namespace_objects=list(informers.namespaces),
+            replaced=settings.injection.replaces,
+            trust=Trust(list_trusted(self._context), await self._find_inherited(entries)),
         )
         draft = await asyncio.to_thread(self._translate, cluster, present)
+        self._subjects = draft.translation.subjects.union(cluster.pinned)
+        return draft
+
+    async def _apply(self, draft: "_Draft", entries: dict[EntryKey, Any], triggers: int) -> bool:
+        """Submit the documents and report on them; returns whether all are settled."""
         resources, translation, binding = draft.resources, draft.translation, draft.binding
-        self._subjects = translation.subjects.union(cluster.pinned)
-        versions = self._list_versions(entries)
-        if self._gateways is not None:
-            await self._gateways.backends.require_ports(translation.ports)
-        if self._unproxied is not None:
-            await self._unproxied.require(translation.needs)
-        obstacles = {name: await self._ensure_namespace(name) for name in sorted(translation.namespaces)}
+        await self._services.require(translation.needs)
+        obstacles = {name: await self._keeper.ensure(name) for name in sorted(translation.namespaces)}
         problems = [
             item._replace(reason=f"{item.reason}: {obstacle}")
             if item.code == NO_NAMESPACE and (obstacle := obstacles.get(item.document.namespace))
             else item
-            for item in await self._submit(draft, versions)
+            for item in await self._submit(draft, self._list_versions(entries))
         ]
         is_refused = any(problem.refused for problem in problems)
-        if is_refused and self._has_acls:
+        if is_refused and self._context.settings.auth_method:
             await self._withdraw_foreign(draft)
         await self._assign_addresses(translation.addresses)
-        if self._unproxied is not None:
-            self._unproxied.set_needs(translation.needs)
+        self._services.set_needs(translation.needs)
         problems += [*translation.foreign, *(problem for _, problem in self._withdrawn.values())]
         problems += binding.problems if binding is not None else ()
         problems += await self._statuses.list_remarks(resources)
@@ -304,11 +249,10 @@ class ConfigEntrySync:
         problems += unbound
         await self._statuses.report(resources, problems, translation.effective)
         if self._gateways is not None and binding is not None:
-            await self._gateways.apply(binding, translation.ports, problems)
-        if self._warn_move is not None and not self._changed.is_set():  # The entries are all that documents generate.
+            await self._gateways.apply(binding, problems)
+        if self._job.triggers == triggers:  # The entries are all that documents generate.
             for namespace, text in await copy_intentions(self._cluster, entries, self._moves):
-                await self._warn_move(namespace, text)
-        self._last_sync = versions, now
+                await self._keeper.warn(namespace, text)
         return not (is_refused or unbound or awaits_binding(translation.routes, entries))
 
     def _translate(self, cluster: Cluster, present: list[tuple[str, Resource]]) -> "_Draft":
@@ -330,17 +274,13 @@ class ConfigEntrySync:
         binding = None
         if self._gateways is not None:
             is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
-            binding = self._gateways.bind(live, is_experimental)
+            binding = self._gateways.binder.bind(live, is_experimental)
             cluster = cluster._replace(gateways=(binding, self._gateways.backends))
         translation = translate_cluster(cluster, live)
         migrated = {reference for reference, (_, resource) in resources.items() if may_take_over(resource)}
-        source = f"kubernetes/{self._kubernetes}"
+        source = f"kubernetes/{self._context.cluster_id}"
         submission = encode_submission(source, translation.documents, migrated, translation.names)
         return _Draft(resources, translation, submission, binding)
-
-    def trigger(self) -> None:
-        """Sync again: something that documents depend on has changed."""
-        self._changed.set()
 
     async def _submit(self, draft: "_Draft", versions: object) -> list[Problem]:
         """Send the documents to the servers, unless they and the entries' `versions` are unchanged; returns the
@@ -363,7 +303,7 @@ class ConfigEntrySync:
             log.info("%s a configuration entry: %s/%s", verb, change["Kind"], name)
         problems = submission.problems(reply["Problems"])
         if reply["Changes"]:
-            self.trigger()  # Service protocols determine where other routes may lead.
+            self._job.trigger()  # Service protocols determine where other routes may lead.
         elif all(problem.code != NO_NAMESPACE for problem in problems):
             self._submitted = digest, problems
         return problems
@@ -374,7 +314,7 @@ class ConfigEntrySync:
         for row in await self._cluster.get_items("/v1/config-documents"):
             await checkpoint()
             stored = msgspec.json.decode(row)
-            if stored["Source"] == f"kubernetes/{self._kubernetes}":
+            if stored["Source"] == f"kubernetes/{self._context.cluster_id}":
                 reference = Reference(stored["Group"], stored["Kind"], stored["Namespace"], stored["Name"])
                 documents[reference] = stored.get("Entries") or []
         return documents
@@ -383,9 +323,9 @@ class ConfigEntrySync:
         """Return the documents for the whole mesh that an earlier release accepted from any namespace."""
         if self._inherited is None:
             stored: list[Reference] = []
-            if self._has_acls and not self._namespaces.mirroring.is_enabled:
+            if self._context.settings.auth_method and not self._keeper.map.mirroring.is_enabled:
                 marks = (entry.meta or {} for entry in entries.values())  # The earliest releases stored no documents.
-                marked = {meta.get(MADE_OF) for meta in marks if meta.get(MADE_IN) == self._kubernetes}
+                marked = {meta.get(MADE_OF) for meta in marks if meta.get(MADE_IN) == self._context.cluster_id}
                 present = (reference_to(resource) for _, resource in self._documents)
                 stored = [*(item for item in present if str(item) in marked), *await self._list_stored()]
             self._inherited = frozenset(item for item in stored if item.group == GROUP and item.kind in MESH_KINDS)
@@ -400,7 +340,7 @@ class ConfigEntrySync:
                 namespace, name = split_namespace(path)
                 if problem := draft.translation.owners.check(reference, EntryKey(kind, name, namespace)):
                     self._withdrawn[reference] = draft.resources[reference][1].spec, problem
-                    self.trigger()
+                    self._job.trigger()
 
     async def _assign_addresses(self, addresses: dict[str, str]) -> None:
         """Assign cluster IPs to services that may have no Pods, for transparent proxies. Those that are no longer

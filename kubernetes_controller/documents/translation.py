@@ -17,7 +17,7 @@ from kubernetes_controller.gateways.unbound_routes import Routes
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods.identities import Grant, OwnerLookup
 from kubernetes_controller.pods.workloads import Workloads
-from kubernetes_controller.services.backends import Backends, Ports
+from kubernetes_controller.services.backends import Backends
 from kubernetes_controller.services.knative import route_documents
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.unproxied_pods import Needs
@@ -78,8 +78,6 @@ class ClusterTranslation(NamedTuple):
     """Why the other documents are left out, and remarks that only the cluster can make."""
     addresses: dict[str, str]
     """The cluster IPs of services that may have no Pods."""
-    ports: Ports
-    """The ports outside the mesh that gateways call."""
     namespaces: set[str]
     """The Kubernetes namespaces whose namespaces of lictor get entries."""
     effective: set[Reference]
@@ -90,7 +88,6 @@ class ClusterTranslation(NamedTuple):
     owners: Owners
     routes: Routes
     needs: Needs = Needs()
-    """What sidecars must know of the Services without proxies."""
 
 
 def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
@@ -184,6 +181,7 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
     needs = Needs(
         frozenset(item.metadata.key for item in routed),
         any(getattr(item, "egress", None) and item.egress.outbound_policy == REGISTRY_ONLY for item in policies),
+        destinations.ports if destinations is not None else {},
     )
     filled = {entry.key.namespace for entry in translation.entries} - {""}
     present = {item.metadata.namespace for item in cluster.pods}
@@ -192,7 +190,6 @@ def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterT
         written,
         foreign,
         _routed_addresses(translation, cluster, names),
-        destinations.ports if destinations is not None else {},
         {name for name in present if not filled.isdisjoint(cluster.namespaces.targets(name))},
         {document for entry in translation.entries for document in entry.documents},
         consulted | {label for entry in translation.entries for label in _list_services(entry)},
@@ -299,7 +296,7 @@ def is_mesh_document(resource: Resource) -> bool:
     """Return whether a document concerns the mesh.
 
     For the Gateway API, only routes between services do: the rest may be for other controllers, and
-    `GatewayController.bind` picks ours.
+    `GatewayBinder.bind` picks ours.
     """
     if not resource.api_version.startswith(GATEWAY_API):
         return resource.kind not in PEERING_KINDS and not linkerd_defaults.is_settings(resource)

@@ -1,16 +1,17 @@
 """The documents of all kinds that concern the mesh: a watch for each kind that is defined, and their statuses."""
 
-import contextlib
+import asyncio
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from msgspec.structs import force_setattr
 
 from eventloop.tasks import Tasks
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.informer import Handler, Informer
+from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Resource, timestamp
+from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import Definition
 from mesh.documents.consul import GROUP
@@ -44,19 +45,19 @@ def _is_document(resource: Resource | None) -> bool:
     return resource is not None and (bool(resource.spec) or not isinstance(resource, MeshConfigMap))
 
 
-class Documents:
-    """A local copy of all documents."""
+class Documents(Signal[Resource | None, Resource | None]):
+    """A local copy of all documents. It emits changes like an informer, and no document when a kind is removed."""
 
     def __init__(self, api: KubernetesApi, reads_revisions: bool = False) -> None:
         """With `reads_revisions` it may list all ConfigMaps, and so finds those of Istio's revisions."""
+        super().__init__()
         self._api = api
         self._istio_settings = "" if reads_revisions else mesh_config.CONFIG_MAP
         self._definitions = Informer(api, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", Definition)
         self._kinds: dict[str, Informer[Resource]] = {}
         """By the path of their collection."""
-        self._watches: dict[str, Tasks] = {}
-        self._closing = Tasks(log)
-        self._handlers: list[Handler[Resource]] = []
+        self._watches: dict[str, asyncio.Task[None]] = {}
+        self._tasks = Tasks(log)
 
     def __iter__(self) -> Iterator[tuple[str, Resource]]:
         """Yield each document with the path of its kind."""
@@ -77,14 +78,8 @@ class Documents:
         while unsynced := [informer for informer in self._kinds.values() if not informer.synced.is_set()]:
             await unsynced[0].synced.wait()
 
-    @contextlib.contextmanager
-    def subscribe(self, handler: Handler[Resource]) -> Iterator[None]:
-        """Call a handler for every change within the `with` block; it gets no document when a whole kind is removed."""
-        self._handlers.append(handler)
-        try:
-            yield
-        finally:
-            self._handlers.remove(handler)
+    def list_present(self) -> Iterable[tuple[None, Resource]]:
+        return ((None, item) for _, item in self)
 
     def annotations(self, definition: str) -> dict[str, str]:
         """Return the annotations of the definition with this name."""
@@ -93,28 +88,21 @@ class Documents:
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        try:
-            with self._definitions.subscribe(self._definition_changed):
-                await self._definitions.run()
-        finally:
-            self._definitions.synced.clear()  # Until a restart has synced, no document counts as deleted.
-            watches, self._watches, self._kinds = self._watches, {}, {}
-            for tasks in (*watches.values(), self._closing):
-                await tasks.close()
+        async with self._tasks, self._definitions.subscribe(self._definition_changed):
+            await self._tasks.keep("watching the definitions of documents", self._definitions.run)
 
     def _definition_changed(self, before: Definition | None, after: Definition | None) -> None:
         old = before.path if before is not None and before.is_watched else ""
         new = after.path if after is not None and after.is_watched else ""
         if old and old != new:
             self._kinds.pop(old).synced.set()  # Release the waiters: it will never sync.
-            self._closing.run(f"ending the watch of {old}", self._watches.pop(old).close())
-            self._notify(None, None)
+            self._watches.pop(old).cancel()
+            self.emit(None, None)
         if new and new not in self._kinds:
             informer = self._kinds[new] = Informer(self._api, new, Resource)
             if after is not None and not after.has_effect:
                 informer.synced.set()  # Nothing has to wait for them.
-            tasks = self._watches[new] = Tasks(log)
-            tasks.keep(f"watching {new}", lambda: self._watch(informer))
+            self._watches[new] = self._tasks.keep(f"watching {new}", lambda: self._watch(informer))
         if after is not None and after.spec.group.endswith(".istio.io"):
             self._watch_settings(ISTIO_ROOT, self._istio_settings)
         elif after is not None and after.spec.group == "policy.linkerd.io":
@@ -124,20 +112,16 @@ class Documents:
         selector = f"metadata.namespace={namespace}" + (f",metadata.name={name}" if name else "")
         if (path := f"{CONFIG_MAPS}?{selector}") not in self._kinds:
             settings: Informer[Resource] = Informer(self._api, CONFIG_MAPS, MeshConfigMap, fieldSelector=selector)
-            self._kinds[path], self._watches[path] = settings, Tasks(log)
-            self._watches[path].keep(f"watching the settings in {namespace}", lambda: self._watch(settings))
+            self._kinds[path] = settings
+            self._tasks.keep(f"watching the settings in {namespace}", lambda: self._watch(settings))
 
     async def _watch(self, informer: Informer[Resource]) -> None:
         def notify(before: Resource | None, after: Resource | None) -> None:
             if _is_document(before) or _is_document(after):
-                self._notify(before, after)
+                self.emit(before, after)
 
-        with informer.subscribe(notify):
+        async with informer.subscribe(notify):
             await informer.run()
-
-    def _notify(self, before: Resource | None, after: Resource | None) -> None:
-        for handler in self._handlers:
-            handler(before, after)
 
     async def update_status(self, path: str, resource: Resource, status: dict[str, Any]) -> bool:
         """Merge fields into the status of a document of the kind at `path`; returns whether that succeeded."""

@@ -1,42 +1,13 @@
 """The certificates of Gateways in Secrets, and the CAs that they trust in ConfigMaps."""
 
-import asyncio
-from collections.abc import Callable
 from typing import Any
 
-from kubernetes_controller.client.api import KubernetesApi
-from kubernetes_controller.client.informer import Informer, Objects
+from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.gateways.objects import ConfigMap, Key, Secret
 from mesh.documents.gateway_api.listeners import CA_KEY, read_certificate
 from mesh.entries.api_gateways import normalize_certificate
 from mesh.entries.direct_responses import authorities_problem
 from model.errors import RpcError
-
-
-class Certificates:
-    """Watches both kinds."""
-
-    def __init__(self, api: KubernetesApi) -> None:
-        # Only TLS Secrets are read, and only if Gateways are enabled.
-        self.secrets = Informer(api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
-        self.config_maps = Informer(api, "/api/v1/configmaps", ConfigMap)
-
-    async def run(self, on_change: Callable[[], None]) -> None:
-        """Watch until cancelled."""
-
-        def config_map_changed(before: ConfigMap | None, after: ConfigMap | None) -> None:
-            if (before and before.data.certificates) != (after and after.data.certificates):
-                on_change()
-
-        with self.secrets.subscribe(lambda *_: on_change()), self.config_maps.subscribe(config_map_changed):
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self.secrets.run())
-                group.create_task(self.config_maps.run())
-
-    async def wait_until_synced(self) -> None:
-        """Wait until both informers have synced."""
-        await self.secrets.synced.wait()
-        await self.config_maps.synced.wait()
 
 
 class CertificateChecks:

@@ -4,16 +4,17 @@
 translation sees only what is in force, and then passes back the problems that it found.
 """
 
-import datetime
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.informer import Informer, Objects
-from kubernetes_controller.client.objects import Resource, Service, ServiceAccount
+from kubernetes_controller.client.objects import Resource, Service, ServiceAccount, timestamp
+from kubernetes_controller.client.reconciler import Singleton
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments, statuses, translation
 from kubernetes_controller.gateways.attachment import (
     GATEWAY,
@@ -23,7 +24,7 @@ from kubernetes_controller.gateways.attachment import (
     attach,
     parse_gateway,
 )
-from kubernetes_controller.gateways.certificates import CertificateChecks, Certificates
+from kubernetes_controller.gateways.certificates import CertificateChecks
 from kubernetes_controller.gateways.exposure import Decision, decide_exposure
 from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
 from kubernetes_controller.gateways.objects import (
@@ -32,19 +33,19 @@ from kubernetes_controller.gateways.objects import (
     GROUP,
     ROUTES,
     BackendPolicySpec,
+    ConfigMap,
     GatewayClassSpec,
     Key,
     ListenerSetSpec,
+    Secret,
     gateway_object_name,
     plural,
 )
 from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
 from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.ownership import owned_by
-from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.pods.workloads import RunningGateway
 from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends, Ports, gateway_service_name
-from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio.services import GROUP as ISTIO_GROUP
 from mesh.documents.names import (
@@ -113,7 +114,7 @@ class Binding(NamedTuple):
 
 
 class GatewayBinder:
-    """Finds out which documents of gateways are in force; see `GatewayController` for the arguments."""
+    """Finds out which documents of gateways are in force."""
 
     def __init__(
         self,
@@ -123,6 +124,7 @@ class GatewayBinder:
         inherited_classes: Callable[[], Sequence[str]],
         home: str,
     ) -> None:
+        """`labels_of` returns a namespace's labels, and `inherited_classes` the classes that need no GatewayClass."""
         self._home = home
         self._services = services
         self._labels_of = labels_of
@@ -251,52 +253,39 @@ class GatewayBinder:
 class GatewayController:
     """Runs the Gateways of a cluster."""
 
-    def __init__(
-        self,
-        api: KubernetesApi,
-        injection: Injection,
-        services: Informer[Service],
-        accounts: Informer[ServiceAccount],
-        labels_of: Callable[[str], Mapping[str, str]],
-        mesh_services: MeshServices,
-        on_change: Callable[[], None],
-        inherited_classes: Callable[[], Sequence[str]] = tuple,
-    ) -> None:
-        """`labels_of` returns a namespace's labels; `on_change` is called when documents have to be translated
-        again. `inherited_classes` returns the classes of a replaced mesh, which need no GatewayClass.
-        """
-        self._api = api
-        self._injection = injection
-        self._services = services
-        self._accounts = accounts
-        self._on_change = on_change
-        self._home = api.access.namespace
-        self.backends = Backends(self._home, mesh_services, on_change)
-        self.certificates = Certificates(api)
-        checks = CertificateChecks(self.certificates.secrets, self.certificates.config_maps)
-        self._binder = GatewayBinder(services, labels_of, checks, inherited_classes, self._home)
+    def __init__(self, context: ControllerContext, backends: Backends, job: Singleton) -> None:
+        """`job` translates the documents, and is triggered by all else that Gateways depend on."""
+        self._api = context.api
+        self._injection = context.settings.injection
+        self._services = context.informers.services
+        self._accounts = context.informers.accounts
+        self._home = context.home
+        self.backends = backends
+        # Only TLS Secrets are read, and only if Gateways are enabled.
+        secrets = Informer(context.api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
+        config_maps = Informer(context.api, "/api/v1/configmaps", ConfigMap)
+        self.binder = GatewayBinder(
+            self._services,
+            lambda namespace: context.get_namespace(namespace).labels,
+            CertificateChecks(secrets, config_maps),
+            lambda: context.injection.replacement.gateway_classes,
+            self._home,
+        )
+        context.reconciler.keep("watching certificates", secrets.run)
+        context.reconciler.keep("watching CA certificates", config_maps.run)
+        job.trigger_on(secrets)
+        job.trigger_on(
+            config_maps, when=lambda old, new: (old and old.data.certificates) != (new and new.data.certificates)
+        )
+        job.trigger_on(self._services)
+        job.trigger_on(self._accounts, when=self._is_own_account)
+        job.trigger_on(backends.readiness_changed)
 
-    async def run(self) -> None:
-        """Watch the objects that Gateways depend on besides their documents, until cancelled."""
-        with self._services.subscribe(lambda *_: self._on_change()), self._accounts.subscribe(self._account_changed):
-            await self.certificates.run(self._on_change)
+    def _is_own_account(self, before: ServiceAccount | None, after: ServiceAccount | None) -> bool:
+        return after is not None and after.metadata.key == (self._home, deployments.ACCOUNT)
 
-    def _account_changed(self, before: ServiceAccount | None, after: ServiceAccount | None) -> None:
-        if after is not None and after.metadata.key == (self._home, deployments.ACCOUNT):
-            self._on_change()
-
-    async def wait_until_synced(self) -> None:
-        """Wait until the certificates are known."""
-        await self.certificates.wait_until_synced()
-
-    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
-        """See `GatewayBinder.bind`."""
-        return self._binder.bind(resources, is_experimental)
-
-    async def apply(self, binding: Binding, ports: Ports, problems: Sequence[Problem]) -> None:
-        """Deploy Gateways and update all statuses. `ports` are those that routes lead to."""
-        self.backends.set_required_ports(ports)
-        now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    async def apply(self, binding: Binding, problems: Sequence[Problem]) -> None:
+        """Deploy Gateways and update all statuses."""
         accepted = {gateway_object_name(*key): item for key, item in binding.gateways.items() if item.accepted.holds}
         errors = {
             name: await self._deploy(name, gateway, binding.exposures.get(Reference(GROUP, GATEWAY, *gateway.key)))
@@ -314,6 +303,10 @@ class GatewayController:
         for gateway in (gateway for name, gateway in accepted.items() if not errors[name]):
             await self._apply_alias(gateway)
         await self._remove_unused(binding.live_objects)
+        await self._update_statuses(binding, problems, errors)
+
+    async def _update_statuses(self, binding: Binding, problems: Sequence[Problem], errors: Mapping[str, str]) -> None:
+        now = timestamp()
         for document, spec in binding.classes:
             await self._update_status(
                 document, statuses.gateway_class_status(document, spec, now, binding.is_experimental)

@@ -12,7 +12,7 @@ from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
-from kubernetes_controller.on_demand_switch import SIZES
+from kubernetes_controller.on_demand.plans import SIZES
 from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP

@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from kubernetes_controller import installed_gateways as installed
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import Gateway, MeshGateway, ServicePort, TemplateValues
 from kubernetes_controller.manifests.yaml_text import (
@@ -23,6 +22,7 @@ from kubernetes_controller.pods.injection import (
     proxy_container,
     volumes,
 )
+from kubernetes_controller.services import installed_gateways as installed
 from model.kinds import ServiceKind
 
 _FILES = "/consul/userconfig"

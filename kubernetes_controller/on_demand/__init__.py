@@ -1,4 +1,4 @@
-"""Deployments that are scaled to zero while they have no calls. `on_demand_switch` imports this if there are any.
+"""Deployments that are scaled to zero while they have no calls. They are watched only once there are any.
 
 While one sleeps, the catalog has *stand-ins* for its Pods, at the addresses of the controllers.
 

@@ -2,28 +2,28 @@
 
 import math
 import zlib
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Container, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 
 from kubernetes_controller.annotation_names import STATUS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, OwnerReference, Pod, PodStatus, Service
-from kubernetes_controller.on_demand_switch import IDLE_AFTER, WAKE_TIMEOUT
 from kubernetes_controller.pods.annotations import parse_annotations
-from kubernetes_controller.pods.injection import SIDECAR
+from kubernetes_controller.pods.injection import SIDECAR, Injection, admit
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.sleep import STAND_IN, WITHDRAWN
 from model import kinds
 from model.go.durations import SECOND, DurationError, add_duration_hint, parse_duration
 
+IDLE_AFTER, WAKE_TIMEOUT = "lictor.io/idle-after", "lictor.io/wake-timeout"
+"""Annotations of a Service."""
+SIZES = "lictor-on-demand"
+"""The ConfigMap with the size that each sleeping Deployment had, by its UID."""
 PORTS = range(10_000, 20_000)
 """The ports of stand-ins. One for each Deployment: a server name does not tell which of a service's is meant."""
 MAX_PLANS = 1000
 """Maximum Deployments on demand in one namespace, and a fifth of those in the cluster."""
-
-Admit = Callable[[dict[str, Any], str], dict[str, Any] | None]
-"""Returns a Pod of a namespace as the webhook would; None if that leaves it alone."""
 
 
 class PlanError(Exception):
@@ -63,6 +63,11 @@ class Plan(NamedTuple):
     port: int = 0
 
 
+def is_on_demand(service: Service | None) -> bool:
+    """Return whether a Service has one of the annotations."""
+    return service is not None and not service.metadata.annotations.keys().isdisjoint((IDLE_AFTER, WAKE_TIMEOUT))
+
+
 def parse_plan(service: Service) -> Plan:
     """Parse the annotations of a Service. Raises PlanError."""
     if service.spec.cluster_ip in ("", "None") or not service.spec.selector:
@@ -92,12 +97,12 @@ def choose_port(uid: str, taken: Container[int]) -> int:
     return port
 
 
-def predict_pod(deployment: Deployment, admit: Admit) -> Pod:
+def predict_pod(deployment: Deployment, injection: Injection, namespace: Metadata) -> Pod:
     """Return a Pod as the Deployment would create it. Raises PlanError if calls could not wait for that."""
     template = deployment.spec.template
     spec = {"serviceAccountName": "default", **msgspec.json.decode(template.spec)}
     document = {"metadata": msgspec.to_builtins(template.metadata), "spec": spec}
-    pod = msgspec.convert(admit(document, deployment.metadata.namespace) or document, Pod)
+    pod = msgspec.convert(admit(document, injection, namespace)[0] or document, Pod)
     if pod.metadata.annotations.get(STATUS) != "injected":
         raise PlanError("its Pods get no proxy, and only calls through the mesh wake it")
     if parse_annotations(pod).additional_services:

@@ -1,6 +1,6 @@
 """The leader's part: gathers the facts for each sleeper, and applies its state to Kubernetes and the catalog."""
 
-import asyncio
+import contextlib
 import logging
 import random
 import time
@@ -9,28 +9,26 @@ from collections.abc import Iterable
 import msgspec
 
 from eventloop.change_counter import ChangeCounter
-from eventloop.tasks import Tasks
-from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.api import KubernetesError
+from kubernetes_controller.client.informer import Index, Key
 from kubernetes_controller.client.objects import Metadata, Pod
-from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.context import ControllerContext
+from kubernetes_controller.namespace_keeper import list_in_all_namespaces
 from kubernetes_controller.on_demand.activator import Refused
 from kubernetes_controller.on_demand.activity import Activity
 from kubernetes_controller.on_demand.planner import Planner
 from kubernetes_controller.on_demand.plans import (
-    Admit,
+    SIZES,
     Deployment,
     Plan,
     PlanError,
     create_stand_in,
+    is_on_demand,
     mark_registration,
     predict_pod,
 )
 from kubernetes_controller.on_demand.sleeper import Facts, Sleeper, State
-from kubernetes_controller.on_demand_switch import sizes_path
 from kubernetes_controller.pods.injection import INBOUND_PORT
 from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.pods import PodSync
@@ -39,7 +37,6 @@ from mesh.policies.conditions import REMOTE_IP, SOURCE_IP
 from mesh.policies.selection import Workload, selects
 from mesh.services.sleep import STAND_IN, WITHDRAWN
 from model.kinds import PASSING, EntryKind
-from model.namespaces import ANY_NAMESPACE
 from model.parsers.config_entry_input import parse_entry
 from model.structs.catalog import ServiceRef
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
@@ -71,118 +68,99 @@ class _Tracked:
 class Scaler:
     """Scales the Deployments of a planner, for one term of a leader."""
 
-    def __init__(
-        self,
-        api: KubernetesApi,
-        cluster: AsyncApiClient,
-        events: EventRecorder,
-        planner: Planner,
-        pod_sync: PodSync,
-        admit: Admit,
-    ) -> None:
-        self._api = api
-        self._cluster = cluster
-        self._events = events
+    def __init__(self, context: ControllerContext, planner: Planner, pod_sync: PodSync) -> None:
+        self._context = context
+        self._api = context.api
         self._planner = planner
         self._pod_sync = pod_sync
-        self._admit = admit
-        self._activity = Activity(cluster)
-        self._queue = WorkQueue[Key]("scaling the Deployment", self._step)
+        self._activity = Activity(context.cluster)
         self._tracked: dict[Key, _Tracked] = {}
-        self._pods: dict[Key, dict[str, Pod]] = {}
-        """By Deployment and name."""
+        self._pods = Index[Key, Pod](
+            lambda pod: None if pod.status.phase in ("Succeeded", "Failed") else _deployment_of(pod)
+        )
         self._sizes: dict[str, int] = {}
         """The contents of the ConfigMap."""
+        self._sizes_path = f"/api/v1/namespaces/{context.home}/configmaps/{SIZES}"
         self._address_policies: list[WorkloadPolicyConfigEntry] = []
+        reconciler = context.reconciler
+        self._queue = reconciler.add("scaling the Deployment", self._step, after=[planner.synced.wait, self._prepare])
+        self._queue.watch(context.informers.pods, self._pod_changed)
+        self._queue.watch(planner.deployments, self._deployment_changed)
+        self._queue.watch(planner.changed, self._requeue_all)
+        self._queue.watch(pod_sync.registering, self._adjust)
+        reconciler.add_singleton(
+            "finding idle Deployments", self._poll, after=[self._queue.idle.wait], resync=POLL_INTERVAL
+        )
+        reconciler.keep("waking Deployments", self._lead)
 
-    async def run(self) -> None:
-        """Run until cancelled. Raises KubernetesError or ApiError if it cannot begin."""
-        planner = self._planner
-        await planner.changes.wait(0)
-        data = (await self._api.get(sizes_path(self._api))).get("data") or {}
+    async def _lead(self) -> None:
+        services = self._context.informers.services
+        await services.synced.wait()
+        is_in_use = any(map(is_on_demand, services))
+        with contextlib.suppress(KubernetesError):  # The manifests of earlier releases have no such ConfigMap.
+            is_in_use = is_in_use or bool((await self._api.get(self._sizes_path)).get("data"))
+        try:
+            if is_in_use:
+                self._planner.enable()
+                await self._queue.idle.wait()
+            self._pod_sync.mark_stand_ins_known()
+            await self._planner.lead(self._wake)
+        finally:
+            for key in list(self._tracked):
+                self._forget(key)
+
+    async def _prepare(self) -> None:
+        data = (await self._api.get(self._sizes_path)).get("data") or {}
         self._sizes = {uid: int(text) if text.isdecimal() else 1 for uid, text in data.items()}
         await self._read_policies()
-        with (
-            planner.informers.pods.subscribe(self._pod_changed, present=False),
-            planner.deployments.subscribe(self._deployment_changed, present=False),
-        ):
-            await planner.informers.pods.replay(self._pod_changed)
-            planner.wake, self._pod_sync.adjust = self._wake, self._adjust
-            try:
-                async with Tasks(log) as tasks:
-                    tasks.keep("scaling Deployments", self._queue.run)
-                    tasks.keep("reading the calls to Deployments", self._poll)
-                    await self._follow_plans()
-            finally:
-                planner.wake = self._pod_sync.adjust = None
-                for key in list(self._tracked):
-                    self._forget(key)
-
-    async def _follow_plans(self) -> None:
-        planner = self._planner
-        while True:
-            version = planner.changes.version
-            recorded = (item.metadata.key for item in planner.deployments if item.metadata.uid in self._sizes)
-            for key in {*planner.plans, *self._tracked, *recorded}:
-                self._queue.add(key)
-            while not (self._pod_sync.knows_stand_ins.is_set() or self._queue.is_idle):
-                await asyncio.sleep(0.05)
-            self._pod_sync.knows_stand_ins.set()
-            await planner.changes.wait(version)
+        self._requeue_all()
 
     async def _poll(self) -> None:
-        while True:
-            await asyncio.sleep(POLL_INTERVAL)
-            running = {key: item for key, item in self._tracked.items() if key in self._pods}
-            problems, policies = list(self._planner.problems), self._address_policies
-            try:
-                await self._read_policies()
-                await self._activity.refresh({service for item in running.values() for service in item.workloads})
-                for uid in self._sizes.keys() - {item.metadata.uid for item in self._planner.deployments}:
-                    await self._record(uid, 0)
-            except (ApiError, KubernetesError) as error:
-                log.warning("cannot find out which Deployments are idle: error=%s", error)
-                if error.status in (403, 404, 501):
-                    problems += [(item.plan.service, f"its calls are unknown: {error}") for item in running.values()]
-            for key, tracked in self._tracked.items():
-                if key in running or not tracked.stand_ins or policies != self._address_policies:
-                    self._queue.add(key)
-                if any(map(self._activity.is_missing, tracked.workloads)):
-                    problems.append((tracked.plan.service, "a proxy does not report its calls: see `lictor stat`"))
-            for service, reason in problems:
-                await self._warn(service, f"It stays awake: {reason}")
+        running = {key: item for key, item in self._tracked.items() if self._pods.get(key)}
+        problems, policies, failure = list(self._planner.problems), self._address_policies, None
+        try:
+            await self._read_policies()
+            await self._activity.refresh({service for item in running.values() for service in item.workloads})
+            for uid in self._sizes.keys() - {item.metadata.uid for item in self._planner.deployments}:
+                await self._record(uid, 0)
+        except (ApiError, KubernetesError) as error:
+            failure = error
+            if error.status in (403, 404, 501):
+                problems += [(item.plan.service, f"its calls are unknown: {error}") for item in running.values()]
+        for key, tracked in self._tracked.items():
+            if key in running or not tracked.stand_ins or policies != self._address_policies:
+                self._queue.add(key)
+            if any(map(self._activity.is_missing, tracked.workloads)):
+                problems.append((tracked.plan.service, "a proxy does not report its calls: see `lictor stat`"))
+        for service, reason in problems:
+            await self._warn(service, f"It stays awake: {reason}")
+        if failure is not None:
+            raise failure
 
     async def _read_policies(self) -> None:
-        path = f"/v1/config/{EntryKind.WORKLOAD_POLICY}"
-        try:
-            rows = await self._cluster.get_items(path, ns=ANY_NAMESPACE)
-        except ApiError as error:
-            if error.status != 400:  # The response while namespaces are not enabled.
-                raise
-            rows = await self._cluster.get_items(path)
+        rows = await list_in_all_namespaces(self._context.cluster, f"/v1/config/{EntryKind.WORKLOAD_POLICY}")
         keys = [f'"{key}"'.encode() for key in (SOURCE_IP, REMOTE_IP)]
         texts = (text for text in map(bytes, rows) if any(key in text for key in keys))
         entries = (parse_entry(msgspec.json.decode(text)) for text in texts)
         self._address_policies = [entry for entry in entries if isinstance(entry, WorkloadPolicyConfigEntry)]
 
     async def _warn(self, service: Metadata, text: str, reason: str = "NotOnDemand") -> None:
-        await self._events.warn("Service", "v1", service, reason, text, is_lasting=True)
+        await self._context.events.warn("Service", "v1", service, reason, text, is_lasting=True)
 
     # Changes
+
+    def _requeue_all(self) -> None:
+        recorded = (item.metadata.key for item in self._planner.deployments if item.metadata.uid in self._sizes)
+        self._queue.add_all({*self._planner.plans, *self._tracked, *recorded})
 
     def _deployment_changed(self, before: Deployment | None, after: Deployment | None) -> None:
         if after is not None and (after.metadata.key in self._tracked or after.metadata.uid in self._sizes):
             self._queue.add(after.metadata.key)
 
     def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
-        if before is not None and (key := _deployment_of(before)) in self._pods:
-            self._pods[key].pop(before.metadata.name, None)
-            if not self._pods[key]:
-                del self._pods[key]
-            if key in self._tracked:
-                self._queue.add(key)
-        if after is not None and after.status.phase not in ("Succeeded", "Failed"):
-            self._pods.setdefault(_deployment_of(after), {})[after.metadata.name] = after
+        self._pods.update(before, after)
+        if before is not None and (key := _deployment_of(before)) in self._tracked:
+            self._queue.add(key)
 
     def _adjust(self, pod: Pod, registrations: Registrations) -> None:
         """Apply a Deployment's state to the registrations of a Pod or stand-in, and learn from them."""
@@ -222,7 +200,7 @@ class Scaler:
         raise ConnectionError("this controller does not scale the Deployment")
 
     def _list_live(self, key: Key) -> list[Pod]:
-        return [pod for pod in self._pods.get(key, {}).values() if pod.metadata.deletion_timestamp is None]
+        return [pod for pod in self._pods.get(key) if pod.metadata.deletion_timestamp is None]
 
     def _list_ready(self, key: Key) -> list[Pod]:
         return [pod for pod in self._list_live(key) if pod.metadata.name in self._tracked[key].ready]
@@ -253,10 +231,10 @@ class Scaler:
         if (tracked := self._tracked.get(key)) is None or tracked.plan != plan:
             tracked = self._tracked.setdefault(key, _Tracked(uid, plan, uid in self._sizes))
             tracked.plan = plan
-            self._register([*tracked.stand_ins, *self._pods.get(key, {}).values()])
+            self._register([*tracked.stand_ins, *self._pods.get(key)])
         stand_ins, obstacle = self._create_stand_ins(deployment, tracked)
         sleeper, live, ready = tracked.sleeper, self._list_live(key), self._list_ready(key)
-        tracked.ready.intersection_update(self._pods.get(key, ()))
+        tracked.ready.intersection_update(pod.metadata.name for pod in self._pods.get(key))
         awaited = ready if sleeper.state is State.STARTING else [*ready, *tracked.stand_ins]
         facts = Facts(
             deployment.spec.replicas,
@@ -273,7 +251,7 @@ class Scaler:
         self._set_stand_ins(tracked, [] if sleeper.state is State.AWAKE else stand_ins)
         if sleeper.state is not before:
             log.info("a Deployment on demand is %s: deployment=%s/%s", sleeper.state.name.lower(), *key)
-            self._register([*tracked.stand_ins, *self._pods.get(key, {}).values()])
+            self._register([*tracked.stand_ins, *self._pods.get(key)])
             self._queue.add(key)
             tracked.changes.advance()
         elif sleeper.state in (State.IDLE, State.STOPPING, State.STARTING) or not facts.is_registered:
@@ -291,7 +269,9 @@ class Scaler:
     def _create_stand_ins(self, deployment: Deployment, tracked: _Tracked) -> tuple[list[Pod], str]:
         """Return the stand-ins that a Deployment would have, or why it can have none."""
         try:
-            pod = predict_pod(deployment, self._admit)
+            pod = predict_pod(
+                deployment, self._context.injection, self._context.get_namespace(deployment.metadata.namespace)
+            )
         except PlanError as error:
             return [], str(error)
         if not all(map(is_in_mesh, self._list_live(deployment.metadata.key))):
@@ -309,18 +289,17 @@ class Scaler:
             tracked.stand_ins = stand_ins
 
     def _register(self, pods: Iterable[Pod]) -> None:
-        for pod in pods:
-            self._pod_sync.queue.add(pod.metadata.key)
+        self._pod_sync.queue.add_all(pod.metadata.key for pod in pods)
 
     def _forget(self, key: Key) -> None:
         tracked = self._tracked.pop(key)
-        self._register(self._pods.get(key, {}).values())
+        self._register(self._pods.get(key))
         self._set_stand_ins(tracked, [])
         tracked.changes.advance()
 
     async def _record(self, uid: str, size: int) -> None:
         if size != self._sizes.get(uid, 0):
-            await self._api.merge(sizes_path(self._api), {"data": {uid: str(size) if size else None}})
+            await self._api.merge(self._sizes_path, {"data": {uid: str(size) if size else None}})
             self._sizes[uid] = size
             if not size:
                 del self._sizes[uid]

@@ -1,7 +1,7 @@
 """Finds the policies that select Pods without a proxy, for which they have no effect. Pure."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kubernetes_controller.annotation_names import STATUS
@@ -18,19 +18,17 @@ _SELECTORS = {"security.istio.io": (ISTIO, "selector"), "policy.linkerd.io": (LI
 class Coverage:
     """The labels of running Pods that have no proxy of any mesh."""
 
-    def __init__(self, replacement: Replacement, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when the result of `describe` may have changed."""
+    def __init__(self, replacement: Replacement) -> None:
         self._replacement = replacement
-        self._on_change = on_change
         self._labels: dict[str, Counter[_Labels]] = {}
         """By namespace."""
         self._with_proxy = 0
         self._described: set[str] = set()
         """The namespaces that have had policies."""
 
-    def update(self, before: Pod | None, after: Pod | None) -> None:
-        """Update the counts after a Pod changed."""
-        old, new = _classify(before), _classify(after)
+    def update(self, before: Pod | None, after: Pod | None) -> bool:
+        """Update the counts after a Pod changed; returns whether the result of `describe` may have changed."""
+        old, new, has_changed = _classify(before), _classify(after), False
         for item, step in ((old, -1), (new, 1)) if old != new else ():
             if item is None:
                 continue
@@ -45,7 +43,8 @@ class Coverage:
                 if not counts:
                     del self._labels[namespace]
             if count == max(step, 0) and not self._described.isdisjoint((namespace, ISTIO_ROOT)):
-                self._on_change()
+                has_changed = True
+        return has_changed
 
     def describe(self, policy: Resource) -> Iterator[str]:
         """Yield a remark if a policy selects such Pods."""

@@ -1,7 +1,5 @@
 """Keeps the entry that gives Pods the defaults of Istio and Linkerd: calls are allowed, also without TLS."""
 
-import asyncio
-import logging
 from collections.abc import Collection
 from typing import Any
 
@@ -11,9 +9,6 @@ from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD
 from mesh.extensions.rules import ISTIO_METRICS, LINKERD_IDENTITY
 from mesh.services.labels import DEFAULTS
 
-log = logging.getLogger("lictor.kubernetes")
-
-CHECK_INTERVAL = 60.0
 _KIND = "workload-policy"
 _MARK = {"managed-by": "lictor-controller"}
 
@@ -74,13 +69,3 @@ async def _write(cluster: AsyncApiClient, entry: dict[str, Any], is_wanted: bool
         await cluster.put("/v1/config", entry)
     elif present is not None and not is_wanted:
         await cluster.call("DELETE", path)
-
-
-async def keep_defaults(cluster: AsyncApiClient, name: str, meshes: Collection[str]) -> None:
-    """Restore the entry periodically, until cancelled."""
-    while True:
-        await asyncio.sleep(CHECK_INTERVAL)
-        try:
-            await write_defaults(cluster, name, meshes)
-        except ApiError as error:
-            log.warning("cannot check the defaults of the replaced mesh: error=%s", error)

@@ -4,25 +4,26 @@ Documents get no finalizer. Peerings and Secrets record which cluster's document
 if that document was removed while no controller was running.
 """
 
-import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, TypeVar
 
 import msgspec
 
-from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, join_path
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.informer import Informer, Key
 from kubernetes_controller.client.objects import Resource, timestamp
-from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.client.reconciler import ReconcileError
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import TRUSTED
+from kubernetes_controller.documents.sync import list_trusted
 from kubernetes_controller.documents.watches import Documents, document_path, synced_status
 from kubernetes_controller.peering import plan
 from kubernetes_controller.peering.plan import Peering, Refused, Request, Secret, Step
 from mesh.documents.consul import GROUP
+from mesh.documents.names import ISTIO_ROOT
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -30,7 +31,6 @@ T = TypeVar("T")
 
 RESYNC_INTERVAL = "10s"
 """Interval between full comparisons: Secrets without the label and broken streams produce no events."""
-RETRY_INTERVAL = 3.0
 DISABLED = "lictor is installed without peering: add -peering to its manifests (Helm: global.peering.enabled)"
 UNTRUSTED = f"a peering affects all namespaces, so this one must be listed in the annotation {TRUSTED} of lictor's own"
 _PATHS = {kind: f"/apis/{GROUP}/v1alpha1/{kind.lower()}s" for kind in PEERING_KINDS}
@@ -40,41 +40,29 @@ _MESHES = f"/apis/{GROUP}/v1alpha1/meshes"
 class PeeringSync:
     """Syncs documents to peerings, one peer's name at a time."""
 
-    def __init__(
-        self,
-        api: KubernetesApi,
-        cluster: AsyncApiClient,
-        documents: Documents,
-        kubernetes: str,
-        enabled: bool,
-        is_trusted: Callable[[str], bool] = lambda namespace: True,
-    ) -> None:
-        """`kubernetes` identifies this Kubernetes cluster.
-
-        Unless `enabled`, the controller may not read Secrets, and only reports that on the documents. A peer gets
-        the exported services of all namespaces, so only one that `is_trusted` may begin a peering.
-        """
-        self._api = api
-        self._cluster = cluster
+    def __init__(self, context: ControllerContext, documents: Documents) -> None:
+        """Unless peering is enabled, the controller may not read Secrets, and only reports that on the documents."""
+        self._context = context
+        self._api = context.api
+        self._cluster = context.cluster
         self._documents = documents
-        self._kubernetes = kubernetes
-        self._enabled = enabled
-        self._is_trusted = is_trusted
-        self._secrets = Informer(api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
-        self._queue = WorkQueue[str]("peering with", self._sync)
+        self._kubernetes = context.cluster_id
+        self._enabled = context.settings.peering
+        self._secrets = Informer(context.api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
         self._in_force: set[str] = set()
         """Peers whose documents have taken effect: peerings that were taken over carry no mark of that."""
+        self._index = 0
+        self._queue = context.reconciler.add("peering with", self._sync)
+        self._queue.watch(documents, self._document_changed)
+        if self._enabled:
+            self._queue.watch(self._secrets, self._secret_changed)
+            context.reconciler.keep("watching peering tokens", self._secrets.run)
+            context.reconciler.add_singleton("reading the peerings", self._resync, resync=0)
 
-    async def run(self) -> None:
-        """Sync until cancelled."""
-        with self._documents.subscribe(self._document_changed), self._secrets.subscribe(self._secret_changed):
-            for document in self._all_documents():
-                self._queue.add(document.metadata.name)
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._queue.run())
-                if self._enabled:
-                    tasks.create_task(self._secrets.run())
-                    tasks.create_task(self._follow_peerings())
+    def _is_trusted(self, namespace: str) -> bool:
+        """Return whether a namespace may begin a peering, which gives the peer the exported services of all."""
+        context = self._context
+        return not context.settings.auth_method or namespace in (context.home, ISTIO_ROOT, *list_trusted(context))
 
     def _all_documents(self) -> Iterator[Resource]:
         for path in _PATHS.values():
@@ -101,22 +89,13 @@ class PeeringSync:
             if document.metadata.namespace == secret.metadata.namespace:
                 self._queue.add(document.metadata.name)
 
-    async def _follow_peerings(self) -> None:
-        """Compare all peers whenever a peering changes, and periodically."""
-        index = 0
-        while True:
-            try:
-                rows, index = await self._cluster.blocking_get("/v1/peerings", index, RESYNC_INTERVAL)
-            except ApiError as error:
-                log.warning("cannot read the peerings: error=%s", error)
-                await asyncio.sleep(RETRY_INTERVAL)
-                continue
-            names = {
-                row["Name"] for row in rows if plan.was_created_in(msgspec.convert(row, Peering), self._kubernetes)
-            }
-            for name in names.union(document.metadata.name for document in self._all_documents()):
-                if not self._queue.error(name):  # A failed attempt changes the peering, too.
-                    self._queue.add(name)
+    async def _resync(self) -> None:
+        """Compare all peers once a peering has changed, or `RESYNC_INTERVAL` has passed."""
+        rows, self._index = await self._cluster.blocking_get("/v1/peerings", self._index, RESYNC_INTERVAL)
+        names = {row["Name"] for row in rows if plan.was_created_in(msgspec.convert(row, Peering), self._kubernetes)}
+        for name in names.union(document.metadata.name for document in self._all_documents()):
+            if not self._queue.error(name):  # A failed attempt changes the peering, too.
+                self._queue.add(name)
 
     # Steps
 
@@ -166,7 +145,7 @@ class PeeringSync:
         except (Refused, ApiError, KubernetesError) as error:
             text = " ".join(dict.fromkeys(map(str.strip, str(error).splitlines()))).strip()  # Deduplicate retries.
             await self._report(current, text, await self._state(peer))
-            raise Refused(text) from None
+            raise ReconcileError(text) from None
         self._in_force.add(peer)
         await self._report(current, "", status | await self._state(peer))
 

@@ -14,6 +14,7 @@ from eventloop.fairness import checkpoint
 from http_client.api.client import AsyncApiClient
 from kubernetes_controller.client.informer import Informer, Key
 from kubernetes_controller.client.objects import Pod, ServiceAccount
+from kubernetes_controller.client.reconciler import ReconcileError
 from kubernetes_controller.pods.access_control import discovery_rules
 from kubernetes_controller.pods.tokens import PodTokens
 
@@ -21,10 +22,6 @@ Services = frozenset[tuple[str, str]]
 """Namespaces, in stored form, and names."""
 _DESCRIPTION = "The services of the Kubernetes service account {}/{}, kept by lictor's controller"
 _DESCRIBED = re.compile(_DESCRIPTION.format("([^/]+)", "([^/]+)"))
-
-
-class MissingAccount(LookupError):
-    """The service account of a Pod is not known."""
 
 
 class _Policy(NamedTuple):
@@ -97,13 +94,13 @@ class AccountPolicies:
             self._needs.setdefault(key, {})[pod.metadata.name] = services
 
     async def grant(self, pod: Pod) -> None:
-        """Give a Pod's account what `set_needs` recorded. Raises ApiError, MissingAccount."""
+        """Give a Pod's account what `set_needs` recorded. Raises ApiError, ReconcileError."""
         if (key := self._account_of.get(pod.metadata.key)) is None:
             return
         account, services = self._accounts.get(key), self._needs[key][pod.metadata.name]
         uids = {*self._policies.get(key, ()), *([account.metadata.uid] if account is not None else ())}
         if not uids:
-            raise MissingAccount(f"its service account {key[1]!r} does not exist")
+            raise ReconcileError(f"its service account {key[1]!r} does not exist")
         for uid in uids:
             if not self._allows(key, uid, services):
                 async with self._lock:

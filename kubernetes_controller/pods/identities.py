@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from http_client.api.client import AsyncApiClient
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Namespace, Pod
+from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.pods.access_control import account_selector
 from mesh.documents.names import ISTIO_ROOT
 
@@ -54,21 +55,11 @@ def parse_grant(rule: dict[str, Any]) -> Grant | None:
 class ServiceOwners:
     """The services that each namespace owns."""
 
-    def __init__(
-        self,
-        cluster: AsyncApiClient,
-        method: str,
-        namespaces: Informer[Namespace],
-        home: str,
-        on_claim: Callable[[], None] = lambda: None,
-    ) -> None:
+    def __init__(self, cluster: AsyncApiClient, method: str, namespaces: Informer[Namespace], home: str) -> None:
         """`method` is the auth method with which this cluster's Pods log in.
 
         If it is "", ACLs are disabled and any Pod may act as any service. Documents in the namespace `home` may
         configure any service.
-
-        `on_claim` is called when the grants change: they decide which services policies refer to, and which documents
-        are valid.
         """
         self._cluster = cluster
         self.method = method
@@ -78,7 +69,8 @@ class ServiceOwners:
         """Owning namespaces by service, including those of other clusters: equal names mean the same namespace."""
         self._users: dict[str, set[str]] = {}
         """Without ACLs, the namespaces that have used each name."""
-        self._on_claim = on_claim
+        self.changed = Signal[()]()
+        """Emitted when the grants change: they decide what policies refer to, and which documents are valid."""
         self._granted: set[Grant] = set()
         """The grants in our auth method's rules."""
         self._unwritten: set[Grant] = set()
@@ -113,7 +105,7 @@ class ServiceOwners:
         owners.add(namespace)
         self._claimed.add((namespace, name))
         self._unwritten.add(Grant(namespace, name.replace("_", "-"), name))
-        self._on_claim()
+        self.changed.emit()
         return ""
 
     def is_granted(self, pod: Pod, service: str) -> bool:
@@ -188,7 +180,7 @@ class ServiceOwners:
         self._owners, self._granted, self._known = owners, granted, frozenset(known)
         self._claimed = {(grant.namespace, grant.service) for grant in granted | self._unwritten}
         if self.grants() != before:
-            self._on_claim()
+            self.changed.emit()
         return bool(revoked)
 
     async def _withdraw(self, rules: list[dict[str, Any]], retained: set[str]) -> None:

@@ -1,6 +1,6 @@
 """The Pods of the mesh as policies see them: their labels, accounts and services."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -16,33 +16,9 @@ from mesh.naming import service_label
 from model.wildcards import matches_wildcards
 
 
-class PodTemplates:
-    """One Pod for each set of Pods that no policy can tell apart."""
-
-    def __init__(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when the first Pod of a set appears, or its last one terminates."""
-        self._on_change = on_change
-        self._pods: dict[object, dict[Key, Pod]] = {}
-
-    def __iter__(self) -> Iterator[Pod]:
-        return (next(iter(pods.values())) for pods in self._pods.values())
-
-    def update(self, before: Pod | None, after: Pod | None) -> None:
-        """Update the sets after a Pod changed."""
-        old, new = _template_key(before), _template_key(after)
-        if after is not None and new is not None:
-            if new not in self._pods:
-                self._on_change()
-            self._pods.setdefault(new, {})[after.metadata.key] = after
-        if before is not None and old != new and old in self._pods:
-            self._pods[old].pop(before.metadata.key, None)
-            if not self._pods[old]:
-                del self._pods[old]
-                self._on_change()
-
-
-def _template_key(pod: Pod | None) -> object:
-    if pod is None or not standalone.is_in_mesh(pod):
+def template_key(pod: Pod) -> Hashable | None:
+    """Return a key that is equal for Pods that no policy can tell apart; None for a Pod outside the mesh."""
+    if not standalone.is_in_mesh(pod):
         return None
     return (
         pod.metadata.namespace,

@@ -4,13 +4,12 @@ A Service whose Pods are in the mesh is in the catalog already, and gateways cal
 Service, each port that a route targets is registered as a separate service, which gateways call directly.
 """
 
-import asyncio
-import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service, ServicePort
+from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import (
     Registrations,
@@ -25,8 +24,6 @@ from model.kinds import ServiceKind
 
 GATEWAY_ANNOTATION = "lictor.io/gateway"
 """An annotation of our Services: the Gateway that they belong to, as NAMESPACE/NAME."""
-REGISTRATION_TIMEOUT = 10.0
-"""Seconds that routes wait for their backend Services to be registered."""
 
 Ports = Mapping[Key, frozenset[str]]
 """Port labels by Service."""
@@ -52,24 +49,11 @@ def port_service_name(key: Key, label: str) -> str:
 class Backends:
     """Shared by the sync of Services and the translation of routes."""
 
-    def __init__(self, home: str, mesh_services: MeshServices, on_change: Callable[[], None]) -> None:
-        """`home` is our own namespace, in which gateways run.
-
-        `on_change` is called when a route's destination may have changed, or a gateway becomes ready.
-        """
+    def __init__(self, home: str, mesh_services: MeshServices) -> None:
+        """`home` is our own namespace, in which gateways run."""
         self._home = home
         self._mesh_services = mesh_services
-        self._on_change = on_change
-        self.on_ports_change: list[Callable[[Key], None]] = []
-        """Called with each Service that has to be registered again."""
-        self._required_ports: Ports = {}
-        self.is_known = asyncio.Event()
-        """Set once the destinations of routes are known; until then, no registration counts as stale."""
-        self._in_progress: dict[Key, frozenset[str] | None] = {}
-        """The ports that are currently being registered, by Service."""
-        self._unregistered: set[Key] = set()
-        self._all_registered = asyncio.Event()
-        self._all_registered.set()
+        self.readiness_changed = Signal[()]()
         self.ready_gateways: set[Key] = set()
         """The Services of gateways with at least one Pod that accepts connections."""
 
@@ -91,52 +75,21 @@ class Backends:
         outside = port_service_name(key, port_label(target.port, transport))
         return Place(outside, True, APP_PROTOCOLS.get(target.app_protocol) or "http", section=target.name)
 
-    def set_required_ports(self, ports: Ports) -> None:
-        """Set the ports that routes lead to."""
-        before, self._required_ports = self._required_ports, ports
-        for key in before.keys() | ports.keys():
-            if before.get(key) != ports.get(key):
-                self._unregistered.add(key)
-                self._all_registered.clear()
-                for callback in self.on_ports_change:
-                    callback(key)
-        self.is_known.set()
-
-    async def require_ports(self, ports: Ports) -> None:
-        """Register ports before routes use them, in addition to the ports of current routes.
-
-        The wait is bounded, so that a port that cannot be registered now does not delay the others.
-        """
-        keys = self._required_ports.keys() | ports.keys()
-        self.set_required_ports(
-            {key: self._required_ports.get(key, frozenset()) | ports.get(key, frozenset()) for key in keys}
-        )
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(REGISTRATION_TIMEOUT):
-                await self._all_registered.wait()
-
-    def mark_registered(self, key: Key) -> None:
-        """Mark a Service's registrations as written to the catalog."""
-        if self._in_progress.pop(key, None) == self._required_ports.get(key):
-            self._unregistered.discard(key)
-        if not self._unregistered:
-            self._all_registered.set()
-
     def compose_registrations(
         self,
         service: Service,
         slices: Iterable[EndpointSlice],
         pod_of: Callable[[Key], Pod | None],
+        required: Ports,
     ) -> Registrations:
-        """Return the registrations of a Service in addition to those of the mesh."""
+        """Return the registrations of a Service in addition to those of the mesh; routes lead to `required`."""
         key, slices = service.metadata.key, list(slices)
-        self._in_progress[key] = self._required_ports.get(key)
         owner = service.metadata.annotations.get(GATEWAY_ANNOTATION, "")
         if key[0] == self._home and owner:
             return self._gateway_pods(service, owner, slices, pod_of)
         ports = {port_label(port.port, port.protocol): port for port in service.spec.ports}
         result: Registrations = {}
-        for label in self._required_ports.get(key, frozenset()) & ports.keys():
+        for label in required.get(key, frozenset()) & ports.keys():
             result |= _port_registrations(service, ports[label], slices, pod_of)
         return result
 
@@ -164,7 +117,7 @@ class Backends:
         key = service.metadata.key
         if ready != (key in self.ready_gateways):
             (self.ready_gateways.add if ready else self.ready_gateways.discard)(key)
-            self._on_change()
+            self.readiness_changed.emit()
         return result
 
 

@@ -13,6 +13,9 @@ import msgspec
 from eventloop.fairness import checkpoint
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, join_path
+from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.reconciler import WorkQueue
+from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.services.registrations import ID, SOURCE, Registrations
 from mesh.naming import service_label, split_label
 from mesh.services.labels import SYNTHETIC
@@ -39,24 +42,21 @@ class Source(NamedTuple):
 class CatalogWriter:
     """The registrations of one Kubernetes cluster. An ID belongs to the source that had it first."""
 
-    def __init__(
-        self,
-        cluster: AsyncApiClient,
-        kubernetes: str,
-        has_namespaces: Callable[[], bool],
-        requeue: Callable[[Source], None],
-    ) -> None:
-        """`kubernetes` identifies the cluster in the catalog; `requeue` is called when a source must write again."""
+    def __init__(self, cluster: AsyncApiClient, cluster_id: str, has_namespaces: Callable[[], bool]) -> None:
         self._cluster = cluster
-        self._note_prefix = f"{NOTE_PREFIX} {kubernetes} "
+        self._note_prefix = f"{NOTE_PREFIX} {cluster_id} "
         self._has_namespaces = has_namespaces
-        self._requeue = requeue
+        self._outdated = Signal[Source]()
         self._ids: dict[Source, tuple[ID, ...]] = {}
         self._owners: dict[ID, Source] = {}
         self._displaced: dict[ID, set[Source]] = {}
         """The sources that wait for an ID of another one."""
         self._written_digests: dict[ID, str] = {}
         self._desired_digests: dict[ID, str] = {}
+
+    def watch_outdated(self, kind: str, queue: WorkQueue[Key]) -> None:
+        """Have a queue reconcile the sources of one kind that must write again."""
+        queue.watch(self._outdated, lambda source: queue.add(source[1:]) if source.kind == kind else None)
 
     def has_source(self, source: Source) -> bool:
         """Return whether a source has registrations."""
@@ -93,7 +93,7 @@ class CatalogWriter:
         finally:
             for key in removed:
                 for other in self._displaced.pop(key, ()):
-                    self._requeue(other)
+                    self._outdated.emit(other)
         if rejection is not None:
             raise rejection
 
@@ -134,7 +134,7 @@ class CatalogWriter:
         for digests in (self._written_digests, self._desired_digests):
             digests.pop(registration, None)
         if (owner := self._owners.get(registration)) is not None:
-            self._requeue(owner)  # It came back meanwhile.
+            self._outdated.emit(owner)  # It came back meanwhile.
         elif not any(other == node for other, _ in itertools.chain(self._written_digests, self._owners)):
             # Others may have registered services on a node with the same name.
             remaining = await self._cluster.get(join_path("/v1/catalog/node-services", node), **self._everywhere())
@@ -173,4 +173,4 @@ class CatalogWriter:
         for source, keys in list(self._ids.items()):
             await checkpoint()
             if any(self._written_digests.get(key) != self._desired_digests.get(key) for key in keys):
-                self._requeue(source)
+                self._outdated.emit(source)

@@ -4,30 +4,19 @@ import hashlib
 import re
 from collections.abc import Callable, Mapping
 
-import msgspec
-
 from kubernetes_controller.annotation_names import IGNORE, META, PREFIX, STATUS
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
 from kubernetes_controller.pods.annotations import split_tags
 from kubernetes_controller.services import knative
 from kubernetes_controller.services.registrations import SOURCE, Registrations, external_registration
+from kubernetes_controller.settings import Options
 from mesh.naming import kubernetes_host
 from mesh.services.metadata import metadata_problem
 from model.go.booleans import FALSE, TRUE
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,128}")
 """Names with dots are reserved for the ports that gateways route to."""
-
-
-class Options(msgspec.Struct, frozen=True):
-    """The settings of the catalog sync for the whole cluster."""
-
-    sync: bool = False
-    """Whether Services outside the mesh are synced to the catalog unless they opt out; otherwise they must opt in."""
-    tag: str = "k8s"
-    prefix: str = ""
-    """The prefix for the names of Services that are not in the mesh."""
 
 
 class ExternalService:

@@ -4,23 +4,16 @@ As in consul-k8s: `db` on a VM is `db` for Pods, and resolves to `db.service.con
 itself registered are left out, and a Service that this module did not create is never touched.
 """
 
-import asyncio
 import json
-import logging
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from http_client.api.client import AsyncApiClient
-from http_client.api.protocol import ApiError
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.objects import Service
-from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.ownership import RBAC_V1, ClusterRoleOwner
 from mesh.services.labels import SYNTHETIC
-
-log = logging.getLogger("lictor.kubernetes")
 
 LABEL = "consul"
 """The label of imported Services; consul-k8s uses the same one, so its Services can be taken over."""
@@ -28,7 +21,6 @@ ROLE = "lictor-services"
 """The Role and RoleBinding by which they are written."""
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?")
 BLOCKING_WAIT = "55s"
-RETRY_INTERVAL = 3.0
 
 
 def dns_aliases(names: Iterable[str]) -> dict[str, str]:
@@ -40,54 +32,39 @@ def dns_aliases(names: Iterable[str]) -> dict[str, str]:
 class ServiceImporter:
     """Keeps the aliases in one namespace."""
 
-    def __init__(
-        self,
-        api: KubernetesApi,
-        cluster: AsyncApiClient,
-        services: Informer[Service],
-        namespace: str,
-        tag: str,
-        owner: ClusterRoleOwner,
-    ) -> None:
-        self._api = api
-        self._cluster = cluster
-        self._services = services
-        self._namespace = namespace
+    def __init__(self, context: ControllerContext, owner: ClusterRoleOwner) -> None:
+        """`owner` also adopts the Role, its binding, and aliases without an owner, such as consul-k8s'."""
+        self._api = context.api
+        self._cluster = context.cluster
+        self._services = context.informers.services
+        self._namespace = context.settings.show_in
         self._owner = owner
         # Exclude proxies, Pods, and services registered by the catalog sync.
-        tagged = f"{json.dumps(tag)} in ServiceTags"
+        tagged = f"{json.dumps(context.settings.options.tag)} in ServiceTags"
         self._filter = f'ServiceKind == "" and NodeMeta["{SYNTHETIC}"] != "true" and not {tagged}'
-        self._path = f"/api/v1/namespaces/{namespace}/services"
+        self._path = f"/api/v1/namespaces/{self._namespace}/services"
+        self._index = 0
+        context.reconciler.add_singleton(
+            "importing services", self._import, after=[self._services.synced.wait], resync=0
+        )
+        self._orphans = context.reconciler.add("setting the owner of", self._adopt)
+        self._orphans.add_all([("roles", ROLE), ("rolebindings", ROLE)])
+        self._orphans.watch(self._services, self._service_changed)
 
-    async def run(self) -> None:
-        """Sync until cancelled."""
-        await self._services.synced.wait()
-        index = 0
-        while True:
-            try:
-                catalog, index = await self._cluster.blocking_get(
-                    "/v1/catalog/services", index, BLOCKING_WAIT, filter=self._filter
-                )
-                await self._sync(dns_aliases(catalog or ()))
-            except (ApiError, KubernetesError) as error:
-                log.warning("cannot create Services for the catalog's services: error=%s", error)
-                index = 0
-                await asyncio.sleep(RETRY_INTERVAL)
+    async def _import(self) -> None:
+        index, self._index = self._index, 0  # The attempt after a failure must not wait for a change.
+        catalog, index = await self._cluster.blocking_get(
+            "/v1/catalog/services", index, BLOCKING_WAIT, filter=self._filter
+        )
+        await self._sync(dns_aliases(catalog or ()))
+        self._index = index
 
-    async def adopt_orphans(self) -> None:
-        """Set the owner of the Role, its binding, and aliases without one, such as consul-k8s', until cancelled."""
-        queue = WorkQueue[tuple[str, str]]("setting the owner of", lambda key: self._adopt(*key))
-        queue.add(("roles", ROLE))
-        queue.add(("rolebindings", ROLE))
+    def _service_changed(self, before: Service | None, after: Service | None) -> None:
+        if after is not None and self._is_orphan(after):
+            self._orphans.add(("services", after.metadata.name))
 
-        def on_change(before: Service | None, after: Service | None) -> None:
-            if after is not None and self._is_orphan(after):
-                queue.add(("services", after.metadata.name))
-
-        with self._services.subscribe(on_change):
-            await queue.run()
-
-    async def _adopt(self, plural: str, name: str) -> None:
+    async def _adopt(self, key: tuple[str, str]) -> None:
+        plural, name = key
         if plural != "services":
             await self._owner.adopt(f"/apis/{RBAC_V1}/namespaces/{self._namespace}/{plural}/{name}")
         elif self._is_orphan(self._services.get((self._namespace, name))):  # It may have been replaced meanwhile.

@@ -6,15 +6,14 @@ Their Pods are identified by consul-k8s annotations, which are honoured only in 
 
 import asyncio
 import json
-import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from http_client.api.client import AsyncApiClient
-from http_client.api.protocol import ApiError
 from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
+from kubernetes_controller.client.reconciler import Work
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.pods.access_control import grant_role
 from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.identities import ServiceOwners
@@ -28,8 +27,6 @@ from kubernetes_controller.services.registrations import (
 from mesh.naming import service_label, split_label
 from model.kinds import EntryKind, ServiceKind
 
-log = logging.getLogger("lictor.kubernetes")
-
 KIND = f"{PREFIX}gateway-kind"
 PORT = f"{PREFIX}mesh-gateway-container-port"
 WAN_SOURCE, WAN_STATIC, WAN_PORT = (
@@ -38,7 +35,6 @@ WAN_SOURCE, WAN_STATIC, WAN_PORT = (
 WAN_SOURCES = ("Service", "NodeIP", "NodeName", "Static")
 DEFAULT_PORT = 8443
 RESYNC_INTERVAL = "60s"
-RETRY_INTERVAL = 3.0
 _MESH_RULES = 'mesh = "write"\npeering = "read"\n'
 
 
@@ -51,15 +47,19 @@ class InstalledGateways:
     """The gateways in our own namespace."""
 
     def __init__(
-        self, cluster: AsyncApiClient, identities: ServiceOwners, policies: AccountPolicies, home: str
+        self, context: ControllerContext, identities: ServiceOwners, policies: AccountPolicies, registered: Work
     ) -> None:
-        self._cluster = cluster
+        """`registered` waits until all Services have been; until then, no role counts as unused."""
+        self._cluster = context.cluster
         self._identities = identities
         self._policies = policies
-        self._home = home
+        self._home = context.home
         self._gateways: dict[Key, _Gateway] = {}
         """The gateways whose roles have been written, by Service."""
         self._lock = asyncio.Lock()
+        self._index = 0
+        if identities.method:
+            context.reconciler.add_singleton("updating gateways' roles", self._sync_roles, after=[registered], resync=0)
 
     async def compose_registrations(
         self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
@@ -91,23 +91,16 @@ class InstalledGateways:
                     problems.append(Problem(pod, f"other clusters could not reach it: {error}"))
         return registrations, problems
 
-    async def run(self, registered: asyncio.Event) -> None:
-        """Keep the roles up to date until cancelled, once all Services have been `registered`."""
-        await registered.wait()
-        index = 0
-        while True:
-            try:
-                _, index = await self._cluster.blocking_get(
-                    f"/v1/config/{EntryKind.TERMINATING_GATEWAY}", index, RESYNC_INTERVAL
-                )
-                async with self._lock:
-                    for gateway in list(self._gateways.values()):
-                        await self._write_role(gateway)
-                    await self._delete_unused_roles()
-            except ApiError as error:
-                log.warning("cannot update the permissions of gateways: error=%s", error)
-                index = 0
-                await asyncio.sleep(RETRY_INTERVAL)
+    async def _sync_roles(self) -> None:
+        index, self._index = self._index, 0  # The attempt after a failure must not wait for a change.
+        _, index = await self._cluster.blocking_get(
+            f"/v1/config/{EntryKind.TERMINATING_GATEWAY}", index, RESYNC_INTERVAL
+        )
+        async with self._lock:
+            for gateway in list(self._gateways.values()):
+                await self._write_role(gateway)
+            await self._delete_unused_roles()
+        self._index = index
 
     @property
     def _description(self) -> str:

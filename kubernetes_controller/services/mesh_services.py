@@ -1,14 +1,13 @@
 """Which Services are in the mesh, and under which names."""
 
-import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
+from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.services.registrations import Registrations
 from model.kinds import CONNECT_PROXY, PASSING
-
-Key = tuple[str, str]
 
 
 class _Instance(NamedTuple):
@@ -21,9 +20,7 @@ class _Instance(NamedTuple):
 class MeshServices:
     """The names and ports of Services in the mesh, learned from their registrations."""
 
-    def __init__(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when documents may now resolve to different services."""
-        self._on_change = on_change
+    def __init__(self) -> None:
         self._pods: dict[Key, dict[str, _Instance | None]] = {}
         """None for Pods that are not ready."""
         self._ready: dict[Key, Counter[_Instance]] = {}
@@ -31,10 +28,10 @@ class MeshServices:
         self._unproxied: dict[Key, frozenset[str]] = {}
         """The named ports of the Services that have endpoints without a proxy."""
         self._routed: frozenset[Key] = frozenset()
-        self.on_update: list[Callable[[Key], None]] = []
-        """Called with a Service whose name or ports have changed."""
-        self.synced = asyncio.Event()
-        """Set once all Services have been registered."""
+        self.changed = Signal[Key]()
+        """Emits a Service whose name or ports have changed, or whether it `is_called`."""
+        self.resolution_changed = Signal[()]()
+        """Emitted when documents may now resolve to different services."""
 
     def update(self, key: Key, registrations: Registrations, pod: str = "") -> None:
         """Record the registrations of one Pod of a Service, which is in the mesh once one of them is ready there.
@@ -55,8 +52,8 @@ class MeshServices:
             del self._pods[key], self._ready[key]
             self._services.pop(key, None)
         if self._services.get(key) != before:
-            self._on_change()
-            self._notify(key)
+            self.resolution_changed.emit()
+            self.changed.emit(key)
 
     def set_unproxied(self, key: Key, ports: frozenset[str] | None) -> None:
         """Record the named ports of a Service with endpoints that have no proxy; None if it has no such endpoints."""
@@ -65,19 +62,15 @@ class MeshServices:
         if ports is not None:
             self._unproxied[key] = ports
         if key in self._routed and (before, ports_before) != (self.is_called(key), self.ports(key)):
-            self._notify(key)
+            self.changed.emit(key)
             if ports_before != self.ports(key):
-                self._on_change()
+                self.resolution_changed.emit()
 
     def set_routed(self, keys: frozenset[Key]) -> None:
         """Record the Services that documents name."""
         changed, self._routed = keys ^ self._routed, keys
         for key in changed & self._unproxied.keys():
-            self._notify(key)
-
-    def _notify(self, key: Key) -> None:
-        for callback in self.on_update:
-            callback(key)
+            self.changed.emit(key)
 
     def is_unproxied(self, key: Key) -> bool:
         """Return whether a Service is outside the mesh, and has endpoints."""

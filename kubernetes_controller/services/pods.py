@@ -1,21 +1,24 @@
 """Keeps the registrations of the Pods in the mesh, and their accounts' rights, up to date."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+import contextlib
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
 
 from kubernetes_controller.annotation_names import IGNORE
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointPort, EndpointSlice, Pod, Service, ServiceAccount
-from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.client.reconciler import ReconcileError
+from kubernetes_controller.client.signal import Signal
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.account_policies import AccountPolicies
-from kubernetes_controller.pods.annotations import Defaults, PodSettings, parse_annotations
+from kubernetes_controller.pods.annotations import PodSettings, parse_annotations
 from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import describe_exception
 from kubernetes_controller.services.catalog import CatalogWriter, Source
 from kubernetes_controller.services.memberships import (
@@ -32,15 +35,8 @@ from kubernetes_controller.services.startup_monitor import waiting_container
 from model.namespaces import spelled
 
 POD = "Pod"
-
-
-class Informers(msgspec.Struct):
-    """The informers that the sync depends on."""
-
-    services: Informer[Service]
-    slices: Informer[EndpointSlice]
-    pods: Informer[Pod]
-    accounts: Informer[ServiceAccount]
+STAND_IN_TIMEOUT = 15.0
+"""Seconds for which a new leader may postpone all registrations, until it knows the stand-ins."""
 
 
 class _Listing(NamedTuple):
@@ -51,75 +47,71 @@ class _Listing(NamedTuple):
     ports: list[EndpointPort] | None
 
 
-class _Refused(Exception):
-    """The servers refuse something that a Pod needs."""
-
-
 class PodSync:
-    """Registers each Pod under all its Services. The `…_changed` methods are handlers for the informers."""
+    """Registers each Pod under all its Services. Of several that claim a name at the start, the oldest gets it."""
 
-    def __init__(
-        self,
-        informers: Informers,
-        catalog: CatalogWriter,
-        events: EventRecorder,
-        defaults: Defaults,
-        identities: ServiceOwners,
-        policies: AccountPolicies,
-        keeper: NamespaceKeeper,
-        mesh_services: MeshServices,
-    ) -> None:
-        self._informers = informers
-        self._catalog = catalog
-        self._events = events
-        self._defaults = defaults
+    def __init__(self, context: ControllerContext, keeper: NamespaceKeeper, identities: ServiceOwners) -> None:
+        informers = self._informers = context.informers
+        self._events = context.events
+        self._defaults = context.settings.injection.defaults
         self._identities = identities
-        self._policies = policies
         self._keeper = keeper
         self._map = keeper.map
-        self._mesh_services = mesh_services
-        self.queue = WorkQueue[Key]("registering the Pod", self._register)
+        tokens = PodTokens(context.cluster, identities, informers.pods)
+        self.policies = AccountPolicies(
+            context.cluster, identities.method, informers.accounts, tokens, keeper.is_in_use
+        )
+        self.catalog = CatalogWriter(context.cluster, context.cluster_id, keeper.is_enabled)
+        self.mesh_services = MeshServices()
         self._handovers: dict[Key, tuple[str, Handover]] = {}
         """With the UID of the Pod."""
         self.problems: dict[Key, str] = {}
         """The Pods that were refused a service, which may be allowed once others have changed."""
-        self.adjust: Callable[[Pod, Registrations], None] | None = None
-        """May change the registrations of a Pod before they are written."""
+        self.registering = Signal[Pod, Registrations]()
+        """Emits the registrations of a Pod before they are written; handlers may amend them."""
         self._stand_ins: dict[Key, Pod] = {}
-        self.knows_stand_ins = asyncio.Event()
-        """The sync begins only once this is set, or it would remove them as stale."""
-        self.knows_stand_ins.set()
-        self.reset()
-
-    def reset(self) -> None:
-        """Forget what the handlers were told, before the informers replay it."""
+        self._knows_stand_ins = asyncio.Event()
         self._selectors = standalone.Selectors()
         self._listings: dict[Key, dict[str, _Listing]] = {}
         """By namespace and name of a Pod, or its address if the endpoint names none; then by slice."""
         self._pods: dict[str, dict[str, Pod]] = {}
         """The Pods in the mesh, by namespace and name."""
         self._by_address: dict[Key, str] = {}
-        for pod in self._stand_ins.values():
-            self.pod_changed(None, pod)
+        steps = self.catalog.read, self.policies.refresh, tokens.find_unlinked, self._wait_for_stand_ins
+        self.queue = context.reconciler.add("registering the Pod", self._register, after=steps)
+        self.queue.watch(informers.accounts, self._account_changed)
+        self.queue.watch(informers.services, self._service_changed)
+        self.queue.watch(informers.slices, self._slice_changed)
+        self.queue.watch(informers.pods, self._pod_changed)
+        self.queue.watch(keeper.changed, self.requeue)  # Any Pod may have a moved service as an upstream.
+        self.catalog.watch_outdated(POD, self.queue)
 
     # Changes
+
+    def mark_stand_ins_known(self) -> None:
+        """Let the sync begin. Any earlier, it would remove the stand-ins of the previous leader as stale."""
+        self._knows_stand_ins.set()
+
+    async def _wait_for_stand_ins(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STAND_IN_TIMEOUT):
+                await self._knows_stand_ins.wait()
 
     def replace_stand_ins(self, before: Iterable[Pod], after: Iterable[Pod]) -> None:
         """Change the Pods that Kubernetes does not have, and that are ready for all Services that select them."""
         for pod in before:
             del self._stand_ins[pod.metadata.key]
-            self.pod_changed(pod, None)
+            self._pod_changed(pod, None)
         for pod in after:
             self._stand_ins[pod.metadata.key] = pod
-            self.pod_changed(None, pod)
+            self._pod_changed(None, pod)
 
     def requeue(self, namespace: str = "") -> None:
         """Register the Pods of a namespace again, or all."""
         for pods in [self._pods.get(namespace, {})] if namespace else self._pods.values():
-            for pod in pods.values():
-                self.queue.add(pod.metadata.key)
+            self.queue.add_all(pod.metadata.key for pod in pods.values())
 
-    def service_changed(self, before: Service | None, after: Service | None) -> None:
+    def _service_changed(self, before: Service | None, after: Service | None) -> None:
         self._selectors.update(before, after)
         versions = [service for service in (before, after) if service is not None]
         namespace, name = versions[0].metadata.key
@@ -134,7 +126,7 @@ class PodSync:
             if is_selected or name == pod.spec.service_account_name or name in pod.metadata.annotations.values():
                 self.queue.add(pod.metadata.key)
 
-    def slice_changed(self, before: EndpointSlice | None, after: EndpointSlice | None) -> None:
+    def _slice_changed(self, before: EndpointSlice | None, after: EndpointSlice | None) -> None:
         endpoint_slice = after or before
         assert endpoint_slice is not None
         namespace, name = endpoint_slice.metadata.key
@@ -151,7 +143,7 @@ class PodSync:
             ):
                 self.queue.add((namespace, pod))
 
-    def pod_changed(self, before: Pod | None, after: Pod | None) -> None:
+    def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
         pod = after or before
         assert pod is not None
         namespace, name = key = pod.metadata.key
@@ -166,7 +158,7 @@ class PodSync:
             self._by_address[namespace, after.status.pod_ip] = name
             self.queue.add(key)
 
-    def account_changed(self, before: ServiceAccount | None, after: ServiceAccount | None) -> None:
+    def _account_changed(self, before: ServiceAccount | None, after: ServiceAccount | None) -> None:
         if after is not None and (before is None or before.metadata.uid != after.metadata.uid):
             for pod in self._pods.get(after.metadata.namespace, {}).values():
                 if pod.spec.service_account_name == after.metadata.name:
@@ -189,8 +181,8 @@ class PodSync:
         self.problems.pop(key, None)
         if pod is None or (not before and self._awaits_endpoint(pod)):
             self._report_services(key, before, [], {})
-            self._policies.release(key)
-            await self._catalog.write(source, {})
+            self.policies.release(key)
+            await self.catalog.write(source, {})
             return
         if uid != pod.metadata.uid:
             handover = Handover()
@@ -202,20 +194,19 @@ class PodSync:
         settings = msgspec.structs.replace(settings, upstreams=tuple(self._place_upstreams(key[0], settings)))
         by_membership = {item: pod_registrations(pod, settings, item) for item in handover.current}
         desired = {name: body for bodies in by_membership.values() for name, body in bodies.items()}
-        if self.adjust is not None:
-            self.adjust(pod, desired)
-        self._catalog.reserve(source, desired)
-        self._policies.set_needs(pod, frozenset((item.namespace, item.name) for item in handover.current))
+        self.registering.emit(pod, desired)
+        self.catalog.reserve(source, desired)
+        self.policies.set_needs(pod, frozenset((item.namespace, item.name) for item in handover.current))
         if problems:
             self.problems[key] = problems[0]
         try:
             if desired:
                 if reason := await self._keeper.ensure(key[0]):
                     problems.append(reason)
-                    raise _Refused(reason)
+                    raise ReconcileError(reason)
                 await self._identities.write_grants()
-                await self._policies.grant(pod)
-            await self._catalog.write(source, desired)
+                await self.policies.grant(pod)
+            await self.catalog.write(source, desired)
             self._report_services(key, before, wanted, by_membership)
         finally:
             if key not in self._stand_ins:
@@ -298,7 +289,7 @@ class PodSync:
             if reason := self._identities.claim_problem(namespace, name, self._map.is_shared(target)):
                 return reason
             registration = instance_id(pod, name, target)
-            if owner := self._catalog.other_owner(Source(POD, *pod.metadata.key), registration):
+            if owner := self.catalog.other_owner(Source(POD, *pod.metadata.key), registration):
                 return f"the {owner.kind} {owner.namespace}/{owner.name} on its node has the same ID"
         return ""
 
@@ -327,7 +318,7 @@ class PodSync:
                 by_service[item.kubernetes_service] = registrations
         for name, registrations in by_service.items():
             if name:
-                self._mesh_services.update((key[0], name), registrations, key[1])
+                self.mesh_services.update((key[0], name), registrations, key[1])
 
     # Reporting
 
@@ -341,14 +332,14 @@ class PodSync:
 
     def is_registered(self, pod: Key) -> bool:
         """Return whether the catalog has the latest registrations of a Pod."""
-        return self.queue.is_done(pod) and self._catalog.has_source(Source(POD, *pod))
+        return self.queue.is_done(pod) and self.catalog.has_source(Source(POD, *pod))
 
     def registration_obstacle(self, pod: Pod) -> str:
         """Return why a Pod is not in the catalog; "" if it is, as far as is known here."""
         key = pod.metadata.key
         if error := self.queue.error(key):
             return f"it cannot be registered: {error}"
-        if self._catalog.has_source(Source(POD, *key)):
+        if self.catalog.has_source(Source(POD, *key)):
             return ""
         if not _is_placed(pod) or self._awaits_endpoint(pod):
             return "Kubernetes has not reported its address yet, or not in the endpoints of its Services"

@@ -1,13 +1,10 @@
 """Reports on Pods that are not ready because they are waiting for their proxies."""
 
-import asyncio
-import time
 from collections.abc import Callable
 
-from eventloop.fairness import checkpoint
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Pod
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.pods.injection import JOIN, REDIRECTOR, SIDECAR, WAIT, WAIT_FOR_REDIRECTION
 
 CHECK_INTERVAL = 3.0
@@ -28,35 +25,24 @@ def waiting_container(pod: Pod) -> str:
 class StartupMonitor:
     """Records an event on each Pod that waits for longer than usual."""
 
-    def __init__(
-        self,
-        pods: Informer[Pod],
-        events: EventRecorder,
-        obstacle: Callable[[Pod], str],
-        warning_delay: float = WARNING_DELAY,
-    ) -> None:
+    def __init__(self, context: ControllerContext, obstacle: Callable[[Pod], str]) -> None:
         """`obstacle` returns why a Pod is not in the catalog, or "" if it is."""
-        self._pods = pods
-        self._events = events
+        self._context = context
         self._obstacle = obstacle
-        self._warning_delay = warning_delay
-        self._waiting_since: dict[str, float] = {}
-        """By the UID of the Pod."""
+        self._queue = context.reconciler.add("reporting on the waiting Pod", self._report)
+        self._queue.watch(context.informers.pods, self._pod_changed)
 
-    async def run(self) -> None:
-        """Watch until cancelled."""
-        while True:
-            await self.check(time.monotonic())
-            await asyncio.sleep(CHECK_INTERVAL)
+    def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
+        old, new = (pod.metadata.uid if pod and waiting_container(pod) else None for pod in (before, after))
+        if old != new and (pod := after or before):
+            self._queue.cancel_delay(pod.metadata.key)
+            if new is not None:
+                self._queue.add_after(pod.metadata.key, WARNING_DELAY)
 
-    async def check(self, now: float) -> None:
-        """Record the events that are due at `now`."""
-        waiting = {pod.metadata.uid: pod for pod in self._pods if waiting_container(pod)}
-        self._waiting_since = {uid: self._waiting_since.get(uid, now) for uid in waiting}
-        for uid, pod in waiting.items():
-            await checkpoint()
-            if now - self._waiting_since[uid] >= self._warning_delay:
-                await self._events.warn("Pod", "v1", pod.metadata, REASON, self._describe(pod))
+    async def _report(self, key: Key) -> None:
+        if (pod := self._context.informers.pods.get(key)) is not None and waiting_container(pod):
+            self._queue.add_after(key, CHECK_INTERVAL)  # The obstacle may change.
+            await self._context.events.warn("Pod", "v1", pod.metadata, REASON, self._describe(pod))
 
     def _describe(self, pod: Pod) -> str:
         waiting = waiting_container(pod)

@@ -4,14 +4,15 @@ Such Pods are instances of their service only while documents name it, or while 
 Sidecars call exactly these instances in plain text, so a service without ready Pods is never called around the mesh.
 """
 
-import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from kubernetes_controller.annotation_names import IGNORE, STATUS
-from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.informer import Index, Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
+from kubernetes_controller.pods.standalone import is_in_mesh
+from kubernetes_controller.services.backends import Ports
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import Registrations, external_registration
 from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
@@ -19,15 +20,21 @@ from mesh.services.metadata import MAX_PAIRS
 from mesh.services.ports import MAX_PORTS
 from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME, UNPROXIED
 
-REGISTRATION_TIMEOUT = 5.0
-"""Seconds that documents wait for the registrations that they need."""
-
 
 class Needs(NamedTuple):
-    """The Services that routes and rules name, and whether some proxies may call only the cluster's Services."""
+    """What the catalog must have of Services outside the mesh, because of documents."""
 
     routed: frozenset[Key] = frozenset()
+    """The Services that routes and rules name."""
     has_registry: bool = False
+    """Whether some proxies may call only the cluster's Services."""
+    ports: Ports = MappingProxyType({})
+    """The ports that gateways call."""
+
+    def union(self, other: "Needs") -> "Needs":
+        """Return what both need."""
+        ports = {**self.ports, **{key: labels.union(self.ports.get(key, ())) for key, labels in other.ports.items()}}
+        return Needs(self.routed | other.routed, self.has_registry or other.has_registry, ports)
 
 
 class Target(NamedTuple):
@@ -122,49 +129,18 @@ def registry_registrations(service: Service, targets: Sequence[Target], is_open:
 
 
 class UnproxiedPods:
-    """Shared by the sync of Services and the translation of documents."""
+    """Composes those registrations."""
 
     def __init__(self, mesh_services: MeshServices) -> None:
         self._mesh_services = mesh_services
-        self._needs = Needs()
-        self._proxied: dict[str, dict[str, Pod]] = {}
-        """The Pods with proxies by namespace and name, from their creation on: the others must be registered first."""
-        self.is_known = asyncio.Event()
-        """Set once the needs of documents are known; until then, no registration counts as stale."""
-        self.requeue: Callable[[Iterable[Key] | None], None] = lambda keys: None
-        """Registers some Services again, or all."""
-        self.wait_until_registered: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
-        """Returns when no Service is left to register."""
+        self._proxied = Index[str, Pod](lambda pod: pod.metadata.namespace if is_in_mesh(pod) else None)
+        """The Pods with proxies, from their creation on: the others must be registered first."""
 
-    def set_needs(self, needs: Needs) -> None:
-        """Set what the documents need."""
-        before, self._needs = self._needs, needs
-        self._mesh_services.set_routed(needs.routed)
-        self.requeue(None if needs.has_registry != before.has_registry else needs.routed ^ before.routed)
-
-    async def require(self, needs: Needs) -> None:
-        """Register what documents need before they take effect, in addition to what the current ones need."""
-        self.is_known.set()
-        both = Needs(needs.routed | self._needs.routed, needs.has_registry or self._needs.has_registry)
-        if both != self._needs:
-            self.set_needs(both)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REGISTRATION_TIMEOUT):
-                    await self.wait_until_registered()
-
-    def reset(self) -> None:
-        """Forget the Pods, before the informer replays them."""
-        self._proxied = {}
-
-    def pod_changed(self, key: Key, proxied: Pod | None) -> bool:
-        """Record a Pod with a proxy, or with None that there is none; returns whether Services may select others."""
-        pods = self._proxied.setdefault(key[0], {})
-        before = pods.pop(key[1], None)
-        if proxied is not None:
-            pods[key[1]] = proxied
-        elif not pods:
-            del self._proxied[key[0]]
-        return (before and before.metadata.labels) != (proxied and proxied.metadata.labels)
+    def pod_changed(self, before: Pod | None, after: Pod | None) -> bool:
+        """Record a change; returns whether Services may now select other Pods with proxies."""
+        self._proxied.update(before, after)
+        old, new = (pod.metadata.labels if pod and is_in_mesh(pod) else None for pod in (before, after))
+        return old != new
 
     def compose_registrations(
         self,
@@ -172,22 +148,23 @@ class UnproxiedPods:
         slices: Sequence[EndpointSlice],
         pod_of: Callable[[Key], Pod | None],
         namespace: str | None,
+        needs: Needs,
     ) -> tuple[Registrations, Registrations]:
         """Return a Service's instances in lictor's `namespace`, unless that is None, and its part of the registry."""
         key, selector = service.metadata.key, service.spec.selector.items()
-        pods = self._proxied.get(key[0], {}).values()
+        pods = self._proxied.get(key[0])
         proxied = set() if selector else {pod.status.pod_ip for pod in pods}
         targets = list(list_targets(service, slices, pod_of, proxied))
         name = self._mesh_services.name(key)
         is_open = not name and (bool(targets) or not (selector or slices))  # An API server may publish no endpoints.
-        registry = registry_registrations(service, targets, is_open) if self._needs.has_registry else {}
+        registry = registry_registrations(service, targets, is_open) if needs.has_registry else {}
         if not targets or service.metadata.labels.get(IGNORE) == "true":
             self._mesh_services.set_unproxied(key, None)
             return {}, registry
         later = [port.name for port in service.spec.ports if port.protocol == "TCP"][1:MAX_PORTS]
         self._mesh_services.set_unproxied(key, frozenset(later))
         is_mixed = name or (selector and any(selector <= pod.metadata.labels.items() for pod in pods))
-        if namespace is None or not (is_mixed or key in self._needs.routed):
+        if namespace is None or not (is_mixed or key in needs.routed):
             return {}, registry
         named = self._mesh_services.ports(key)
         return instance_registrations(service, targets, name or key[1], namespace, named), registry

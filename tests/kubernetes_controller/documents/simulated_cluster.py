@@ -5,24 +5,24 @@ from typing import Any, cast
 
 import msgspec
 import yaml
-from msgspec.structs import force_setattr
+from msgspec.structs import asdict, force_setattr
 
 from http_client.api.protocol import ApiError
 from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
-from kubernetes_controller.documents.sync import ConfigEntrySync
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resource, Service
+from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.watches import Documents
-from kubernetes_controller.gateways.gateways import GatewayController
-from kubernetes_controller.namespaces import Mirroring, NamespaceMap
-from kubernetes_controller.pods.identities import Grant, ServiceOwners
-from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.namespaces import Mirroring
+from kubernetes_controller.pods.identities import Grant
+from kubernetes_controller.settings import ControllerSettings
 from mesh.documents.submissions import parse_submission
 from mesh.documents.translation import TRANSLATORS
 from mesh.naming import service_label
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, metadata_key
 from model.go.json import to_json
-from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api, installed_accounts
+from tests.kubernetes_controller.gateways.fake_api import Api, create_gateway_context
+from tests.kubernetes_controller.harness import create_entry_sync
 from tests.kubernetes_controller.services.samples import proxy
 from tests.mesh.documents.fake_cluster import Written
 
@@ -34,51 +34,38 @@ _GROUPS = {
 }
 
 
+class _Settings(ControllerSettings, frozen=True):
+    has_accounts = True
+
+
 class SimulatedCluster:
     """Stands in for the API server and the servers; `servers` has the entries. Objects are named `namespace/name`."""
 
     def __init__(self, default_allow: bool = True, is_mirrored: bool = False, has_gateways: bool = False) -> None:
         self.servers = Written(default_allow)
-        self.namespaces = NamespaceMap(Mirroring(is_mirrored))
         self.trusted: list[str] = []
+        self.replaced: list[str] = []
+        self.namespace_objects: list[Namespace] = []
         self.remarks: dict[str, list[str]] = {}
-        self.pinned: set[str] = set()
         self.patches = self.submissions = 0
         self.blocked: set[str] = set()
         """The namespaces that cannot be created."""
         self.conditions: dict[str, dict[str, Any]] = {}
         self.events: dict[str, str] = {}
         fake = cast(Any, self)
-        self._services = Informer(fake, "", Service)
+        settings = {"mirroring": Mirroring(is_mirrored), "gateways": has_gateways}
+        context = create_gateway_context(Api(), fake, fake, method="kubernetes", replaces=self.replaced, **settings)
+        self._services, self._namespace_objects = context.informers.services, context.informers.namespaces
         self._documents = Documents(fake)
         self._documents._definitions.synced.set()
-        self._owners = ServiceOwners(fake, "kubernetes", fake, "lictor")
-        self._meshed, self._api = MeshServices(lambda: None), Api()
-        gateways = None
-        if has_gateways:
-            api = cast(Any, self._api)
-            gateways = GatewayController(
-                api, INJECTION, self._services, installed_accounts(api), lambda name: {}, self._meshed, lambda: None
-            )
-            cast(Any, gateways.backends).require_ports = lambda ports: asyncio.sleep(0)
-        self._sync = ConfigEntrySync(
-            self._documents,
-            fake,
-            fake,
-            self._services,
-            self._owners.owner_of,
-            "here",
-            self._meshed,
-            "lictor",
-            gateways,
-            grants=self._owners.grants,
-            namespaces=self.namespaces,
-            pinned=self.pinned,
-            list_trusted=lambda: self.trusted,
-            remarks=lambda resource: self.remarks.get("/".join(resource.metadata.key), ()),
-            ensure_namespace=self._ensure_namespace,
-            former_owner=self._owners.owner,
+        self._sync = create_entry_sync(
+            context._replace(settings=_Settings(**asdict(context.settings))), self._documents
         )
+        self._sync._keeper.ensure = self._ensure_namespace
+        self._sync._keeper.warn = lambda namespace, text: asyncio.sleep(0)
+        self._sync._statuses._remarks = lambda resource: self.remarks.get("/".join(resource.metadata.key), ())
+        self.namespaces, self.pinned = self._sync._keeper.map, self._sync._protocols.refused
+        self._owners, self._meshed = self._sync._identities, self._sync._services.mesh_services
         self._count = 0
         self._pods: dict[str, Pod] = {}
 
@@ -174,10 +161,13 @@ class SimulatedCluster:
 
     async def sync(self) -> None:
         """Let the controller work until nothing changes."""
+        home = Namespace(Metadata("lictor", annotations={TRUSTED: ",".join(self.trusted)}))
+        self._namespace_objects._objects = {item.metadata.key: item for item in (home, *self.namespace_objects)}
         for _ in range(5):
-            self._sync._changed.clear()
-            await self._sync._sync(True)
-            if not self._sync._changed.is_set():
+            self._sync._job.trigger()
+            triggers = self._sync._job.triggers
+            await self._sync._sync()
+            if self._sync._job.triggers == triggers:
                 return
         raise AssertionError("the entries keep changing")
 

@@ -10,8 +10,9 @@ import yaml
 from msgspec.structs import force_setattr
 
 from kubernetes_controller.annotation_names import STATUS
+from kubernetes_controller.client.informer import Index
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
-from kubernetes_controller.pods.workloads import PodTemplates
+from kubernetes_controller.pods.workloads import template_key
 from mesh.intentions import decide, intentions_of
 from mesh.policies.selection import Workload, mutual_tls_mode, select
 from model.structs.catalog import ServiceRef
@@ -286,7 +287,7 @@ async def test_intentions_that_overrule_a_policy_are_reported(cluster: Simulated
 
 
 async def test_a_policy_for_a_waypoint_applies_to_the_services_that_use_it(cluster: SimulatedCluster) -> None:
-    cluster._sync._namespace_objects = [Namespace(Metadata("prod", labels={"istio.io/use-waypoint": "hub"}))]
+    cluster.namespace_objects = [Namespace(Metadata("prod", labels={"istio.io/use-waypoint": "hub"}))]
     for path, target in (("prod/a", "hub"), ("team/a", "hub"), ("prod/b", "other")):
         cluster.apply("AuthorizationPolicy", path, f"{{targetRefs: [{{kind: Gateway, name: {target}}}], {NOT_TEAM}}}")
     await cluster.sync()
@@ -359,15 +360,12 @@ def test_a_gateway_calls_as_istios_only_within_its_own_namespace(namespace: str,
 
 
 def test_only_the_first_and_last_pod_of_a_template_cause_a_sync() -> None:
-    changes: list[Any] = []
-    templates = PodTemplates(lambda: changes.append(None))
+    templates = Index(template_key)
     first, second = (Pod(Metadata(name, labels={"app": "web"}, annotations={STATUS: "injected"})) for name in "ab")
     relabelled = msgspec.structs.replace(second, metadata=msgspec.structs.replace(second.metadata, labels={}))
-    counts = []
-    for before, after in ((None, first), (None, second), (first, first), (second, relabelled), (first, None)):
-        templates.update(before, after)
-        counts.append(len(changes))
-    assert counts == [1, 1, 1, 2, 3] and list(templates) == [relabelled]
+    changes = (None, first), (None, second), (first, first), (second, relabelled), (first, None)
+    assert [templates.update(*change) for change in changes] == [True, False, False, True, True]
+    assert [list(templates.get(key)) for key in templates] == [[relabelled]]
 
 
 def mutate(random: Random, value: Any) -> Any:

@@ -10,7 +10,6 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesApi, WatchEvent
 from kubernetes_controller.client.events import EventRecorder
@@ -20,7 +19,7 @@ from kubernetes_controller.documents import sync
 from kubernetes_controller.documents.definitions import Definition, DefinitionSpec, Names, Version
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import CONFIG_MAPS, Documents
-from kubernetes_controller.services.mesh_services import MeshServices
+from tests.kubernetes_controller import harness
 
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 POLICIES = "/apis/security.istio.io/%s/authorizationpolicies"
@@ -111,22 +110,14 @@ class Servers:
 async def running(kubernetes: Kubernetes, servers: Servers) -> AsyncIterator[Informer[Service]]:
     """The entries' task, with one policy that is known already; gives the Services."""
     api = cast(KubernetesApi, kubernetes)
-    services, meshed = Informer(api, "/api/v1/services", Service), MeshServices(lambda: None)
-    services.synced.set()
-    meshed.synced.set()
     kubernetes.list(DEFINITIONS, definition("v1beta1"))
     kubernetes.list(POLICIES % "v1beta1", policy("a"))
     kubernetes.list(CONFIG_MAPS)
-    cluster = cast(AsyncApiClient, servers)
-    documents = Documents(api)
-    entries = ConfigEntrySync(documents, cluster, EventRecorder(api), services, lambda *_: "", "here", meshed, "")
-    task = asyncio.gather(documents.run(), entries.run())
-    try:
-        yield services
-        assert not task.done(), "it goes on whatever the servers say"
-    finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+    context, documents = harness.create_context(api, servers, EventRecorder(api)), Documents(api)
+    harness.create_entry_sync(context, documents)
+    context.reconciler.keep("watching documents", documents.run)
+    async with harness.running(context.reconciler):
+        yield context.informers.services
 
 
 REFUSAL = {"Written": False, "Problems": [{"Position": -1, "Reason": "the documents contradict one another"}]}
@@ -134,7 +125,6 @@ REFUSAL = {"Written": False, "Problems": [{"Position": -1, "Reason": "the docume
 
 @pytest.mark.parametrize("failure", [ApiError("No cluster leader", 500), REFUSAL])
 async def test_a_failed_submission_is_retried(failure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sync, "RETRY_INTERVAL", 0.01)
     monkeypatch.setattr(sync, "RESYNC_INTERVAL", 3600.0)
     kubernetes, servers = Kubernetes(), Servers()
     async with running(kubernetes, servers):
@@ -202,8 +192,39 @@ async def test_addresses_are_assigned_once_and_released() -> None:
             sent.append(body["ManualVIPs"])
             return {"Found": True}
 
-    unused: Any = None
-    entries = ConfigEntrySync(unused, cast(AsyncApiClient, Assigning()), unused, unused, unused, "", unused, "")
+    entries = harness.create_entry_sync(harness.create_context(cluster=Assigning()), Documents(None))
     for addresses in ({"web": "10.96.0.9"}, {"web": "10.96.0.9"}, {"web": "10.96.0.8"}, {}, {}):
         await entries._assign_addresses(addresses)
     assert sent == [["10.96.0.9"], ["10.96.0.8"], []]
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_documents_are_translated_after_a_change_and_each_minute(
+    is_refused: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The entries are read more often only while a document is refused."""
+    translations: list[int] = []
+    reads: list[int] = []
+
+    async def read_entries(self: ConfigEntrySync) -> dict[Any, Any]:
+        reads.append(int(asyncio.get_running_loop().time()))
+        return {}
+
+    async def apply(self: ConfigEntrySync, *args: Any) -> bool:
+        translations.append(int(asyncio.get_running_loop().time()))
+        return not is_refused
+
+    monkeypatch.setattr(ConfigEntrySync, "_read_entries", read_entries)
+    monkeypatch.setattr(ConfigEntrySync, "_apply", apply)
+    monkeypatch.setattr(asyncio, "to_thread", lambda work, *args: asyncio.sleep(0, work(*args)))
+
+    async def story() -> None:
+        async with running(kubernetes := Kubernetes(), Servers()):
+            await asyncio.sleep(10)
+            for name in "bcd":
+                kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy(name))
+            await asyncio.sleep(70)
+
+    harness.run_in_virtual_time(story())
+    assert translations == [0, 10, 71 if is_refused else 70]
+    assert reads[:3] == ([0, 3, 6] if is_refused else [0, 10, 70])

@@ -136,8 +136,8 @@ async def test_an_invalid_document_leaves_nothing_open(
     ],
 )
 async def test_the_default_policy_of_the_cluster_comes_last(cluster, values, annotated, expected) -> None:
-    cluster._sync._replaced = ["linkerd"]
-    cluster._sync._namespace_objects = [
+    cluster.replaced[:] = ["linkerd"]
+    cluster.namespace_objects = [
         Namespace(Metadata(name, annotations={DEFAULT_INBOUND_POLICY: policy})) for name, policy in annotated.items()
     ]
     cluster.apply("core/ConfigMap", "linkerd/linkerd-config", {"values": values})
@@ -146,12 +146,10 @@ async def test_the_default_policy_of_the_cluster_comes_last(cluster, values, ann
 
 
 async def test_default_policies_hold_for_the_ports_without_a_server(cluster: SimulatedCluster) -> None:
-    cluster._sync._namespace_objects = [
-        Namespace(Metadata("prod", annotations={DEFAULT_INBOUND_POLICY: "all-authenticated"}))
-    ]
+    cluster.namespace_objects = [Namespace(Metadata("prod", annotations={DEFAULT_INBOUND_POLICY: "all-authenticated"}))]
     await cluster.sync()
     assert allowed(cluster, port=9090) == set(CALLERS), "only in Linkerd's place"
-    cluster._sync._replaced = ["linkerd"]
+    cluster.replaced[:] = ["linkerd"]
     await cluster.sync()
     assert not allowed(cluster) and allowed(cluster, port=9090) == {"shop", "cart"}
     for policy, expected in (("all-unauthenticated", set(CALLERS)), ("deny", set()), ("dney", set())):

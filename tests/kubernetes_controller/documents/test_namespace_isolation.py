@@ -74,7 +74,7 @@ def list_effects_on_prod(key: EntryKey, entry: Any, prod: str) -> Iterator[str]:
 async def check_seed(seed: int, is_mirrored: bool) -> None:
     random = Random(seed)
     alone, shared = start(is_mirrored, has_gateways=True), start(is_mirrored, has_gateways=True)
-    alone._sync._replaced = shared._sync._replaced = ["istio", "linkerd"] if seed % 2 else []
+    alone.replaced[:] = shared.replaced[:] = ["istio", "linkerd"] if seed % 2 else []
     own = [(kind, f"prod/{name}", spec) for kind, name, spec in PROD if random.random() < 0.6]
     documents = [*own, *draw_documents(random, 16)]
     random.shuffle(documents)

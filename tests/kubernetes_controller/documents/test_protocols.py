@@ -1,7 +1,7 @@
 """The ports of Services declare the protocols of their services."""
 
 from collections.abc import Iterator
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
@@ -9,18 +9,17 @@ import yaml
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, ApiError, parse_address
-from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Service
+from kubernetes_controller.client.objects import Metadata, Pod, Service
 from kubernetes_controller.documents.offline import survey
 from kubernetes_controller.documents.protocols import OPAQUE_PORTS, ProtocolSync, declare_protocols
-from kubernetes_controller.namespaces import Mirroring, NamespaceMap
-from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.namespaces import Mirroring
 from mesh.chains import protocol_of
 from mesh.lookup import bind_lookup
 from model.names import EntryKey
 from model.structs.config_entries import DeclaredProtocols, PortConfig, ServiceConfigEntry
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.kubernetes_controller.gateways.synced_cluster import document
+from tests.kubernetes_controller.harness import create_catalog_parts, create_context
 from tests.kubernetes_controller.services.samples import proxy
 from tests.support.process import Agent, dev_agent
 
@@ -127,21 +126,11 @@ async def test_declarations_follow_the_services_and_leave_the_rest_of_an_entry(a
         async def warn(self, kind: str, version: str, about: Metadata, *rest: str, is_lasting: bool) -> None:
             warnings.append(about.name)
 
-    unused, meshed = cast(Any, None), MeshServices(lambda: None)
-    informers = Informer(unused, "", Service), Informer(unused, "", Pod), Informer(unused, "", Namespace)
-    here, there = (
-        ProtocolSync(
-            client,
-            cast(Any, Events()),
-            *informers,
-            NamespaceMap(Mirroring(True)),
-            meshed,
-            lambda *_: "",
-            name,
-            lambda service: None,
-        )
-        for name in ("here", "there")
-    )
+    def create_sync(cluster_id: str) -> ProtocolSync:
+        context = create_context(None, client, Events(), cluster_id=cluster_id, mirroring=Mirroring(True))
+        return ProtocolSync(context, *create_catalog_parts(context))
+
+    here, there = map(create_sync, ("here", "there"))
 
     async def declared(web: Service | None) -> dict[str, Any]:
         here._service_changed(service("[]"), web)
@@ -151,7 +140,8 @@ async def test_declarations_follow_the_services_and_leave_the_rest_of_an_entry(a
 
     http, tcp = service("[{name: http, port: 80}]"), service("[{name: tcp, port: 80}]")
     assert await declared(http) == {}, "the namespace has no Pod in the mesh"
-    meshed.update(("prod", "web"), proxy("web"))
+    for sync in (here, there):
+        sync._mesh_services.update(("prod", "web"), proxy("web"))
     assert await declared(http) == {"web": {"Protocol": "http", "Source": "here"}}
     assert await declared(None) == {}
     await declared(http)

@@ -40,7 +40,7 @@ from tests.mesh.documents.fake_cluster import Written
 
 RESOLVER = "apiVersion: consul.hashicorp.com/v1alpha1\nkind: ServiceResolver\nmetadata: {name: web}\nspec: {%s}\n"
 DEFAULTS = "apiVersion: consul.hashicorp.com/v1alpha1\nkind: ServiceDefaults\nmetadata: {name: web}\nspec: {%s}\n"
-NOBODY = MeshServices(lambda: None)
+NOBODY = MeshServices()
 ROUTER = "apiVersion: consul.hashicorp.com/v1alpha1\nkind: ServiceRouter\nmetadata: {name: web}\nspec: {routes: %s}\n"
 DEFAULTS_HTTP = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
 WEB = Reference("consul.hashicorp.com", "ServiceRouter", "default", "web")
@@ -442,7 +442,7 @@ def test_servers_translate_documents_as_the_controller_does() -> None:
 def test_a_service_that_fails_over_has_its_address_before_its_last_pod_ends() -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)
     services._store(("default", "web"), Service(Metadata("web", "default"), ServiceSpec(cluster_ip="10.96.0.9")))
-    meshed = MeshServices(lambda: None)
+    meshed = MeshServices()
     proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
     meshed.update(("default", "web"), {("n", "web"): {"Service": proxy, "Check": {"Status": "passing"}}})
     for spec, expected in (("", {}), ("failover: {'*': {targets: [{peer: west}]}}", {"web": "10.96.0.9"})):

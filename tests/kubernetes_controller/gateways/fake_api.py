@@ -1,22 +1,27 @@
 """A Kubernetes API server for tests of Gateways."""
 
+import asyncio
+from collections.abc import AsyncIterator
 from typing import Any
 
-from kubernetes_controller.client.api import KubernetesError
-from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.api import KubernetesError, WatchEvent
 from kubernetes_controller.client.kubeconfig import Access
 from kubernetes_controller.client.objects import Metadata, ServiceAccount
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.pods.injection import Injection
+from tests.kubernetes_controller.harness import (
+    create_context,
+)
 
 INJECTION = Injection(image="lictor", servers="s")
 ACCOUNT = ServiceAccount(Metadata(name="lictor-gateway", namespace="lictor", uid="account-1"))
 
 
-def installed_accounts(api: Any) -> Informer[ServiceAccount]:
-    """The service accounts of an installation with gateways."""
-    accounts = Informer(api, "", ServiceAccount)
-    accounts._store(ACCOUNT.metadata.key, ACCOUNT)
-    return accounts
+def create_gateway_context(api: Any, *fakes: Any, **settings: Any) -> ControllerContext:
+    """The context of an installation with gateways."""
+    context = create_context(api, *fakes, **{"gateways": True, **settings})
+    context.informers.accounts._store(ACCOUNT.metadata.key, ACCOUNT)
+    return context
 
 
 class Api:
@@ -41,3 +46,7 @@ class Api:
 
     async def merge(self, path: str, body: dict[str, Any]) -> None:
         self.statuses[path.split("/")[-2]] = body["status"]
+
+    async def watch(self, path: str, kind: type[Any], **options: str) -> AsyncIterator[WatchEvent[Any]]:
+        yield WatchEvent("SYNCED", None)
+        await asyncio.Event().wait()

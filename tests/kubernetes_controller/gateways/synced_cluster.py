@@ -10,16 +10,14 @@ import yaml
 
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Resource, Service
-from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
-from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.gateways.objects import CONTROLLER, ConfigMap, Secret
-from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.state import StoredDocument, Submission
 from mesh.documents.translation import read_reference
 from mesh.identity.agent_ca import create_authority
 from model.go.json import to_json
-from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api, installed_accounts
+from tests.kubernetes_controller.gateways.fake_api import Api, create_gateway_context
+from tests.kubernetes_controller.harness import create_entry_sync
 from tests.kubernetes_controller.services.samples import proxy
 from tests.mesh.documents.fake_cluster import Written
 
@@ -63,15 +61,15 @@ class Synced:
         self.events: dict[str, str] = {}
         self._written: Written = after._written if after is not None else Written()
         api = cast(Any, self.api)
-        services, meshed = Informer(api, "", Service), MeshServices(lambda: None)
-        gateways = GatewayController(
-            api, INJECTION, services, installed_accounts(api), lambda name: {}, meshed, lambda: None, lambda: ["istio"]
-        )
+        context, known = create_gateway_context(api, self, self, method="kubernetes"), Documents(api)
+        sync = create_entry_sync(context, known)
+        services, meshed, binder = context.informers.services, sync._services.mesh_services, sync._gateways.binder
+        binder._inherited_classes = lambda: ["istio"]
         resources = Informer(api, "", Resource)
         stores: dict[str, tuple[Informer[Any], Any]] = {
             "Service": (services, Service),
-            "Secret": (gateways.certificates.secrets, Secret),
-            "ConfigMap": (gateways.certificates.config_maps, ConfigMap),
+            "Secret": (binder._certificates._secrets, Secret),
+            "ConfigMap": (binder._certificates._config_maps, ConfigMap),
         }
         gateway_class = document("GatewayClass", "ours", f"controllerName: {CONTROLLER}")
         for number, one in enumerate((gateway_class, *documents)):
@@ -83,8 +81,6 @@ class Synced:
             first = service.spec.ports[0].target_port
             ports = [{"Name": one.name, "Default": one.target_port == first} for one in service.spec.ports]
             meshed.update(service.metadata.key, proxy(service.metadata.name, ports=ports))
-        gateways.backends.on_ports_change.append(lambda key: self._register(gateways, services, key))
-        known = Documents(api)
         known._kinds["/apis/consul.hashicorp.com/v1alpha1/any"] = consul = Informer(api, "", Resource)
         known._kinds["/apis/others/v1/any"] = others = Informer(api, "", Resource)
         for number, one in enumerate(resources):
@@ -96,14 +92,8 @@ class Synced:
             owners = [one.metadata.namespace for one in services if meshed.name(one.metadata.key) == service]
             return next((owner for owner in owners if owner != namespace), "")
 
-        fake = cast(Any, self)
-        sync = ConfigEntrySync(known, fake, fake, services, owner_of, "here", meshed, "lictor", gateways)
-        asyncio.run(sync._sync(True))
-
-    def _register(self, gateways: GatewayController, services: Informer[Service], key: tuple[str, str]) -> None:
-        if (service := services.get(key)) is not None:
-            gateways.backends.compose_registrations(service, [], lambda key: None)
-        asyncio.get_running_loop().call_soon(gateways.backends.mark_registered, key)
+        sync._identities.owner_of, sync._identities.grants = owner_of, lambda: None
+        asyncio.run(sync._sync())
 
     def entry(self, kind: str, name: str) -> Any:
         """Return an entry, or None if it does not exist."""

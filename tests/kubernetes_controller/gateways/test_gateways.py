@@ -3,36 +3,37 @@
 import asyncio
 import base64
 import time
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kubernetes_controller.client.api import KubernetesApi
-from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import (
     Ingress,
     LoadBalancer,
     Metadata,
     Resource,
     Service,
-    ServiceAccount,
     ServiceStatus,
 )
+from kubernetes_controller.client.reconciler import Singleton
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments
 from kubernetes_controller.gateways.attachment import parse_gateway
 from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
 from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.other_meshes.takeover import Replacement
-from kubernetes_controller.services.backends import GATEWAY_ANNOTATION
+from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import create_authority
-from tests.kubernetes_controller.gateways.fake_api import ACCOUNT, INJECTION, Api, installed_accounts
+from tests.kubernetes_controller import harness
+from tests.kubernetes_controller.gateways.fake_api import ACCOUNT, INJECTION, Api, create_gateway_context
+from tests.kubernetes_controller.harness import create_context
 
 GROUP = "gateway.networking.k8s.io"
 
@@ -51,23 +52,26 @@ def api() -> Api:
     return Api()
 
 
-def running(api: Api, *names: str) -> GatewayController:
+def create_controller(context: ControllerContext) -> tuple[GatewayController, Singleton]:
+    job = context.reconciler.add_singleton("translating", lambda: asyncio.sleep(0))
+    return GatewayController(context, Backends("lictor", MeshServices()), job), job
+
+
+def running(api: Api, *names: str, replaces: tuple[str, ...] = ()) -> GatewayController:
     """Gateways of the namespace `shop` that run already."""
-    real = cast(KubernetesApi, api)
-    services = Informer(real, "", Service)
+    context = create_gateway_context(api, replaces=replaces)
+    services = context.informers.services
     for name in names:
         about = Metadata(
             name=gateway_object_name("shop", name), namespace="lictor", annotations={GATEWAY_ANNOTATION: f"shop/{name}"}
         )
         services._store(about.key, Service(about))
-    return GatewayController(
-        real, INJECTION, services, installed_accounts(api), lambda name: {}, MeshServices(lambda: None), lambda: None
-    )
+    return create_controller(context)[0]
 
 
 def settle(found: GatewayController, *documents: Resource) -> None:
-    bound = found.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), *documents])
-    asyncio.run(found.apply(bound, {}, []))
+    bound = found.binder.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), *documents])
+    asyncio.run(found.apply(bound, []))
 
 
 def test_a_rejected_gateway_blocks_no_other(api: Api) -> None:
@@ -156,8 +160,8 @@ def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
     }
     for namespace in ("shop", "team"):
         about = Metadata(name=namespace, namespace=namespace, resource_version="1")
-        controller.certificates.secrets._store(about.key, Secret(about, data))
-    controller._binder._labels_of = lambda name: {"edge": "yes"} if name == "team" else {}
+        controller.binder._certificates._secrets._store(about.key, Secret(about, data))
+    controller.binder._labels_of = lambda name: {"edge": "yes"} if name == "team" else {}
     allowed = {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"edge": "yes"}}}}
     route = document(
         "HTTPRoute", "web", parentRefs=[{"kind": "ListenerSet", "name": "more", "namespace": "team"}], rules=[]
@@ -170,8 +174,8 @@ def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
         listener_set("foreign", "other", "c.example"),
         msgspec.structs.replace(route, metadata=Metadata(name="web", namespace="team")),
     ]
-    bound = controller.bind(documents)
-    asyncio.run(controller.apply(bound, {}, []))
+    bound = controller.binder.bind(documents)
+    asyncio.run(controller.apply(bound, []))
     assert {name: api.statuses[name]["conditions"][0]["reason"] for name in ("more", "late", "foreign")} == {
         "more": "ListenersNotValid",  # Still accepted, because its other listener is valid.
         "late": "ListenersNotValid",
@@ -199,7 +203,7 @@ def test_a_key_of_an_unknown_type_blocks_no_other_gateway(api: Api) -> None:
     assert strange != key
     pem = f"-----BEGIN PRIVATE KEY-----\n{base64.b64encode(strange).decode()}\n-----END PRIVATE KEY-----\n"
     data = {"tls.crt": "", "tls.key": base64.b64encode(pem.encode()).decode()}
-    found.certificates.secrets._store(("shop", "odd"), Secret(Metadata(name="odd", namespace="shop"), data))
+    found.binder._certificates._secrets._store(("shop", "odd"), Secret(Metadata(name="odd", namespace="shop"), data))
     tls = {"certificateRefs": [{"name": "odd"}]}
     settle(found, gateway("a", listeners=[{"name": "s", "port": 443, "protocol": "HTTPS", "tls": tls}]), gateway("b"))
     (listener,) = api.statuses["a"]["listeners"]
@@ -209,9 +213,9 @@ def test_a_key_of_an_unknown_type_blocks_no_other_gateway(api: Api) -> None:
 
 def test_a_gateway_reports_why_the_cluster_rejected_it(api: Api) -> None:
     found = running(api)
-    bound = found.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), gateway("a")])
+    bound = found.binder.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), gateway("a")])
     about = Reference(GROUP, "Gateway", "shop", "a")
-    asyncio.run(found.apply(bound, {}, [Problem(about, "", "is refused", refused=True)]))
+    asyncio.run(found.apply(bound, [Problem(about, "", "is refused", refused=True)]))
     assert api.statuses["a"]["conditions"][1]["message"] == "is refused"
 
 
@@ -227,23 +231,21 @@ def test_every_write_of_a_gateways_objects_names_their_owner(api: Api) -> None:
     assert [metadata["ownerReferences"] for metadata in ours] == [[owner]] * 3
 
 
-async def test_a_gateway_waits_for_its_service_account(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_gateway_waits_for_its_service_account(api: Api) -> None:
     """An uninstall deletes that account, and with it the gateways, which must not come back."""
-    services, accounts, changed = Informer(api, "", Service), Informer(api, "", ServiceAccount), asyncio.Event()
-    gateways = GatewayController(api, INJECTION, services, accounts, lambda _: {}, MeshServices(list), changed.set)
-    binding = gateways.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), gateway("edge")])
-    await gateways.apply(binding, {}, [])
+    context = create_context(api)
+    gateways, job = create_controller(context)
+    binding = gateways.binder.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), gateway("edge")])
+    await gateways.apply(binding, [])
     assert not api.applied
     assert "lictor/lictor-gateway is missing" in api.statuses["edge"]["conditions"][1]["message"]
 
-    async def create_account(on_change: object) -> None:
-        changed.clear()
-        accounts._store(ACCOUNT.metadata.key, ACCOUNT)
-
-    monkeypatch.setattr(gateways.certificates, "run", create_account)  # While the controller runs.
-    await gateways.run()
-    assert changed.is_set()
-    await gateways.apply(binding, {}, [])
+    async with harness.running(context.reconciler):
+        await job.idle.wait()
+        assert not job.triggers
+        context.informers.accounts._store(ACCOUNT.metadata.key, ACCOUNT)
+        assert job.triggers
+    await gateways.apply(binding, [])
     assert api.applied
 
 
@@ -264,7 +266,6 @@ def test_a_gateways_alias_replaces_no_service_and_is_deleted_with_it(api: Api) -
 @pytest.mark.parametrize(("meshes", "is_run"), [((), False), (("istio",), True)])
 def test_the_class_of_a_replaced_mesh_is_run_once_that_is_gone(api: Api, meshes: tuple[str, ...], is_run: bool) -> None:
     assert not Replacement(meshes, running=meshes).gateway_classes
-    found = running(api)
-    found._binder._inherited_classes = lambda: Replacement(meshes).gateway_classes
+    found = running(api, replaces=meshes)
     settle(found, gateway("a", gatewayClassName="istio"))
     assert any(path.endswith("/shop/services/a-istio") for path in api.applied) == is_run

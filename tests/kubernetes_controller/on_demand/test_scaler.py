@@ -4,12 +4,10 @@ import asyncio
 import contextlib
 import json
 import time
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 
-from eventloop.tasks import Tasks
 from http_client.api.protocol import ApiResponse
 from http_client.response import Head
 from kubernetes_controller.annotation_names import PREFIX, STATUS
@@ -17,8 +15,7 @@ from kubernetes_controller.client.api import WatchEvent
 from kubernetes_controller.on_demand import planner, plans, scaler, sleeper
 from kubernetes_controller.on_demand.activator import Activator, Refused
 from kubernetes_controller.on_demand.activity import Activity
-from kubernetes_controller.on_demand_switch import IDLE_AFTER, WAKE_TIMEOUT, OnDemandSwitch
-from kubernetes_controller.pods.injection import Injection, inject
+from kubernetes_controller.on_demand.plans import IDLE_AFTER, WAKE_TIMEOUT
 from model.go.time import GoTime
 from model.structs.catalog import ServiceRef
 from tests.kubernetes_controller.services.cluster import Cluster
@@ -58,11 +55,10 @@ class Servers:
 class World(Cluster):
     """Also the API server, with the Deployment `web`."""
 
-    access = SimpleNamespace(namespace="lictor")
-
     def __init__(self):
         self.servers = Servers()
         super().__init__(self.servers)
+        self.is_watched = False
         self.sizes, self.replicas, self.becomes_ready = {}, 0, True
         self.container = {"name": "web", "readinessProbe": {"httpGet": {"port": 8080}}}
         self.annotations = {f"{PREFIX}connect-inject": "true", f"{PREFIX}transparent-proxy": "true"}
@@ -87,6 +83,7 @@ class World(Cluster):
         self.replicas = replicas
 
     async def watch(self, path, kind):
+        self.is_watched = True
         while True:
             template = {"metadata": {"labels": {"app": "web"}, "annotations": self.annotations}}
             spec = {"replicas": self.replicas, "template": template | {"spec": {"containers": [self.container]}}}
@@ -108,20 +105,24 @@ class World(Cluster):
     async def warn(self, kind, version, about, reason, text, is_lasting=False):
         self.events.append(text)
 
+    def add_parts(self, context):
+        self.planner = planner.Planner(context, "controllers", lambda: "controller")
+        scaler.Scaler(context, self.planner, self.sync.pods)
+
     @contextlib.asynccontextmanager
     async def leader(self):
-        self.switch, injection = OnDemandSwitch(self, self.informers), Injection(image="lictor", servers="s")
-        async with self.controller(), Tasks() as tasks:
-            tasks.start(self.switch.run("controllers", lambda: "controller"))
-            tasks.start(self.switch.lead(self.servers, self, self.sync.pods, lambda pod, _: inject(pod, injection)))
-            yield
+        try:
+            async with self.controller():
+                yield
+        finally:
+            await self.planner.close()
 
     async def fall_asleep(self):
         await until_async(lambda: not self.replicas and len(self.servers.rows) == 2 and STAND_IN in self.servers.rows)
         self.servers.missing = [{}]  # Once woken, it stays awake.
 
     async def call(self):
-        return await self.switch._planner.wake(KEY)
+        return await self.planner._wake(KEY)
 
     async def wait_for_event(self, text):
         await until_async(lambda: any(text in event for event in self.events))
@@ -204,11 +205,11 @@ async def test_an_event_says_why_it_stays_awake(world, change, reason):
     assert world.replicas == 2 and STAND_IN not in world.servers.rows
 
 
-async def test_nothing_is_loaded_without_an_annotation(world):
+async def test_deployments_are_not_watched_without_an_annotation(world):
     world.annotate({})
     async with world.leader():
         await world.settle()
-        assert not hasattr(world.switch, "_planner")
+        assert not world.is_watched
 
 
 async def test_calls_gaps_and_missing_proxies_end_a_quiet_period():

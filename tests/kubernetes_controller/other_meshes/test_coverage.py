@@ -14,11 +14,10 @@ def policy(namespace, **spec):
 
 
 def test_a_policy_has_a_remark_until_its_last_pod_without_a_proxy_is_gone():
-    changes = []
-    coverage = Coverage(Replacement(), lambda: changes.append(1))
+    coverage = Coverage(Replacement())
     web = {"selector": {"matchLabels": {"app": "web"}}}
     covering = [policy("shop"), policy("shop", **web), policy("istio-system"), policy("istio-system", **web)]
-    coverage.update(None, PLAIN)
+    assert not coverage.update(None, PLAIN)
     for item in covering:
         [remark] = coverage.describe(item)
         assert "-replace=istio" in remark and "istio-injection=enabled" in remark
@@ -28,13 +27,11 @@ def test_a_policy_has_a_remark_until_its_last_pod_without_a_proxy_is_gone():
         policy("shop", targetRefs=[]),
     ):
         assert not any(coverage.describe(item))
-    assert not changes
-    coverage.update(None, INJECTED)
-    coverage.update(PLAIN, None)
-    assert changes and not any(remark for item in covering for remark in coverage.describe(item))
+    assert coverage.update(None, INJECTED) and coverage.update(PLAIN, None)
+    assert not any(remark for item in covering for remark in coverage.describe(item))
 
 
 def test_a_pod_that_opts_out_causes_no_remark():
-    coverage = Coverage(Replacement(), lambda: None)
+    coverage = Coverage(Replacement())
     coverage.update(None, Pod(Metadata("job", "shop", labels={"sidecar.istio.io/inject": "false"})))
     assert not any(coverage.describe(policy("shop")))

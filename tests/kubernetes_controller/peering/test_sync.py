@@ -14,11 +14,16 @@ import pytest
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError, WatchEvent
-from kubernetes_controller.client.objects import Metadata
+from kubernetes_controller.client.objects import Metadata, Namespace
 from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.watches import FINALIZER, Documents
 from kubernetes_controller.peering.sync import PeeringSync
 from mesh.documents.consul import GROUP
+from tests.kubernetes_controller.harness import (
+    create_context,
+    running,
+)
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.waiting import until_async
 
@@ -97,16 +102,15 @@ async def controller(server: ApiServer, agent: Agent, enabled: bool = True, untr
         cast(KubernetesApi, server),
         AsyncApiClient(ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")]))),
     )
-    documents = Documents(api)
-    running = asyncio.gather(
-        documents.run(), PeeringSync(api, cluster, documents, "here", enabled, lambda name: name != untrusted).run()
-    )
+    context, documents = create_context(api, cluster, method="k", peering=enabled), Documents(api)
+    trusted = ",".join({"shop", "team", "a", "z"} - {untrusted})
+    context.informers.namespaces._store(("", "lictor"), Namespace(Metadata("lictor", annotations={TRUSTED: trusted})))
+    context.reconciler.keep("watching documents", documents.run)
+    PeeringSync(context, documents)
     try:
-        yield
-        assert not running.done()
+        async with running(context.reconciler):
+            yield
     finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
         await cluster.close()
 
 

@@ -1,6 +1,5 @@
 """A Kubernetes cluster in memory, with the parts of the controller that register its Pods."""
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Any, cast
@@ -11,24 +10,12 @@ from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import (
     SERVICE_NAME,
-    EndpointSlice,
     Metadata,
-    Namespace,
-    Pod,
-    Service,
-    ServiceAccount,
 )
-from kubernetes_controller.namespace_keeper import NamespaceKeeper
-from kubernetes_controller.namespaces import Mirroring, NamespaceMap
-from kubernetes_controller.pods.account_policies import AccountPolicies
-from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.identities import ServiceOwners
-from kubernetes_controller.pods.tokens import PodTokens
-from kubernetes_controller.services.external import Options
-from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.pods import Informers
-from kubernetes_controller.services.sync import ServiceSync
-from kubernetes_controller.services.unproxied_pods import UnproxiedPods
+from kubernetes_controller.context import ControllerContext
+from kubernetes_controller.namespaces import Mirroring
+from kubernetes_controller.settings import Options
+from tests.kubernetes_controller.harness import create_catalog_parts, create_context, running, synced_informers
 from tests.kubernetes_controller.pods.fakes import ApiServer
 from tests.support.waiting import until_async
 
@@ -37,50 +24,39 @@ class Cluster:
     """Objects are named `namespace/name`. Their namespaces, accounts and endpoint slices follow by themselves."""
 
     def __init__(self, servers: Any, method: str = "", mirroring: Mirroring = Mirroring(), sync: bool = False) -> None:
-        api = cast(Any, ApiServer("unheard"))
-        self.namespaces = Informer(api, "", Namespace)
-        self.informers = Informers(
-            *(Informer[Any](api, "", kind) for kind in (Service, EndpointSlice, Pod, ServiceAccount))
-        )
-        for informer in msgspec.structs.astuple(self.informers):
-            informer.synced.set()
+        self.informers = synced_informers(ApiServer("unheard"))
+        self.namespaces = self.informers.namespaces
         self.events: list[tuple[str, str]] = []
         self._settings = servers, method, mirroring, Options(sync=sync)
         self._unready: set[str] = set()
         self._version = 0
 
     @contextlib.asynccontextmanager
-    async def controller(self, replaces: bool = False) -> AsyncIterator[None]:
+    async def controller(self, replaces: bool = False, gateways: bool = False) -> AsyncIterator[None]:
         """Run a new controller."""
         servers, method, mirroring, options = self._settings
-        events, informers = cast(Any, self), self.informers
-        self.keeper = NamespaceKeeper(servers, NamespaceMap(mirroring), self.namespaces, events, "here", bool(method))
-        identities = ServiceOwners(servers, method, self.namespaces, "lictor")
-        tokens = PodTokens(servers, identities, informers.pods)
-        self.policies = AccountPolicies(servers, method, informers.accounts, tokens, self.keeper.is_in_use)
-        self.mesh_services = MeshServices(lambda: None)
-        self.unproxied = UnproxiedPods(self.mesh_services)
-        parts = identities, self.policies, self.keeper, self.mesh_services
-        unproxied = self.unproxied if replaces else None
-        self.sync = ServiceSync(informers, servers, events, options, Defaults(), *parts, unproxied=unproxied)
+        settings = {"method": method, "replaces": ("istio",) * replaces, "mirroring": mirroring, "options": options}
+        context = create_context(self, servers, self, self.informers, gateways=gateways, **settings)
+        self.keeper, identities, self.sync = create_catalog_parts(context)
+        self.policies, self.mesh_services = self.sync.pods.policies, self.sync.mesh_services
+        self.add_parts(context)
         await self.keeper.refresh()
         await identities.refresh()
-        tasks = [asyncio.create_task(part.run()) for part in (self.keeper, self.sync)]
-        try:
+        async with running(context.reconciler):
             yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            results = await asyncio.gather(*tasks, return_exceptions=True)
-        assert all(isinstance(result, asyncio.CancelledError) for result in results), results
+
+    def add_parts(self, context: ControllerContext) -> None:
+        """Add what a new controller has beside the sync."""
+        self.sync.pods.mark_stand_ins_known()
 
     async def settle(self) -> None:
         """Wait until the controller has tried all changes so far."""
         queues = self.keeper._queue, self.sync._queue, self.sync.pods.queue
-        await until_async(lambda: self.mesh_services.synced.is_set() and all(queue.is_idle for queue in queues))
+        await until_async(lambda: self.sync.synced.is_set() and all(queue.idle.is_set() for queue in queues))
 
     async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
-        self.events.append(("/".join(about.key), text))
+        if (event := ("/".join(about.key), text)) not in self.events:  # As `EventRecorder` does.
+            self.events.append(event)
 
     def store(self, informer: Informer[Any], path: str, metadata: dict[str, Any] | None = None, **fields: Any) -> None:
         """Add or replace an object."""

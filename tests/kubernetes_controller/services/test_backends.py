@@ -1,6 +1,6 @@
 """What is registered in the catalog for gateways."""
 
-import asyncio
+from typing import Any
 
 import pytest
 
@@ -21,6 +21,7 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.names import Place, Unresolved
+from tests.kubernetes_controller.harness import record
 from tests.kubernetes_controller.services.samples import proxy
 
 WEB = Service(
@@ -35,20 +36,17 @@ def endpoints(ready: bool = True) -> EndpointSlice:
     return EndpointSlice(Metadata(name="x"), [one], [EndpointPort("http", 8080), EndpointPort("h2", 8081)])
 
 
-def backends(meshed: MeshServices | None = None) -> tuple[Backends, list[str]]:
-    changes: list[str] = []
-    return Backends("lictor", meshed or MeshServices(lambda: None), lambda: changes.append("changed")), changes
+def backends(meshed: MeshServices | None = None) -> tuple[Backends, list[Any]]:
+    found = Backends("lictor", meshed or MeshServices())
+    return found, record(found.readiness_changed)
 
 
 def test_only_ports_that_routes_lead_to_are_registered() -> None:
     found, _ = backends()
-    noted: list[tuple[str, str]] = []
-    found.on_ports_change.append(noted.append)
     assert found.resolve(WEB, 81) == Place("web.shop.81", True, "http2", section="h2")
-    assert found.compose_registrations(WEB, [endpoints()], lambda key: None) == {}
-    found.set_required_ports({("shop", "web"): frozenset({"81"})})
-    assert noted == [("shop", "web")]
-    ((one, body),) = found.compose_registrations(WEB, [endpoints()], lambda key: None).items()
+    assert found.compose_registrations(WEB, [endpoints()], lambda key: None, {}) == {}
+    required = {("shop", "web"): frozenset({"81"})}
+    ((one, body),) = found.compose_registrations(WEB, [endpoints()], lambda key: None, required).items()
     assert (body["Service"]["Service"], body["Service"]["Address"], body["Service"]["Port"]) == (
         "web.shop.81",
         "10.1.0.1",
@@ -66,7 +64,7 @@ def test_missing_backends_are_reported(service: Service | None, port: int | None
 
 
 def test_mesh_backends_are_called_through_the_mesh_at_the_routes_port() -> None:
-    meshed = MeshServices(lambda: None)
+    meshed = MeshServices()
     found, _ = backends(meshed)
     assert found.resolve(WEB, 80).outside
     ports = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "h2", "Port": 8081, "Default": False}]
@@ -82,31 +80,9 @@ def test_the_pods_of_a_gateway_are_gateways_only_in_our_own_namespace() -> None:
     ours = Service(Metadata(name="gateway-edge", namespace="lictor", annotations=notes), ports)
     theirs = Service(Metadata(name="gateway-edge", namespace="shop", annotations=notes), ports)
     found, changes = backends()
-    assert found.compose_registrations(theirs, [endpoints()], lambda key: POD) == {}
-    ((_, body),) = found.compose_registrations(ours, [endpoints()], lambda key: POD).items()
+    assert found.compose_registrations(theirs, [endpoints()], lambda key: POD, {}) == {}
+    ((_, body),) = found.compose_registrations(ours, [endpoints()], lambda key: POD, {}).items()
     assert (body["Service"]["Kind"], body["Service"]["Service"]) == ("api-gateway", "gateway.infra.edge")
     assert found.ready_gateways == {("lictor", "gateway-edge")} and len(changes) == 1
-    found.compose_registrations(ours, [endpoints(ready=False)], lambda key: POD)
+    found.compose_registrations(ours, [endpoints(ready=False)], lambda key: POD, {})
     assert not found.ready_gateways
-
-
-def test_routes_wait_until_their_backends_are_in_the_catalog() -> None:
-    async def story() -> None:
-        found, _ = backends()
-        noted: list[tuple[str, str]] = []
-        found.on_ports_change.append(noted.append)
-        old, new = {("shop", "web"): frozenset({"80"})}, {("shop", "web"): frozenset({"81"})}
-        found.set_required_ports(old)
-        found.compose_registrations(WEB, [endpoints()], lambda key: None)
-        preparing = asyncio.ensure_future(found.require_ports(new))
-        await asyncio.sleep(0)
-        found.mark_registered(("shop", "web"))
-        await asyncio.sleep(0)
-        assert not preparing.done(), "what was registered then did not have the new port"
-        both = found.compose_registrations(WEB, [endpoints()], lambda key: None)
-        assert {body["Service"]["Service"] for body in both.values()} == {"web.shop.80", "web.shop.81"}
-        found.mark_registered(("shop", "web"))
-        await preparing
-        assert noted == [("shop", "web")] * 2 and found.is_known.is_set()
-
-    asyncio.run(story())

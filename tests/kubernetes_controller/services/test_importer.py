@@ -1,15 +1,16 @@
 """Imported Services have an owner, so that none outlives an uninstall."""
 
 import asyncio
+import contextlib
 
 import msgspec
 import pytest
 
 from kubernetes_controller.client.api import KubernetesError
-from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.ownership import ClusterRoleOwner
 from kubernetes_controller.services.importer import ServiceImporter
+from tests.kubernetes_controller.harness import create_context, running
 from tests.support.waiting import until_async
 
 ALIAS = {"namespace": "shop", "labels": {"consul": "true"}}
@@ -21,9 +22,9 @@ class Cluster:
     def __init__(self):
         self.role = "role-1"
         self.catalogs, self.created, self.adopted = asyncio.Queue(), asyncio.Queue(), {}
-        self.services = Informer(self, "", Service)
-        self.services.synced.set()
-        self.importer = ServiceImporter(self, self, self.services, "shop", "k8s", ClusterRoleOwner(self, "ours"))
+        self.context = create_context(self, self, show_in="shop")
+        self.services = self.context.informers.services
+        ServiceImporter(self.context, ClusterRoleOwner(self, "ours"))
 
     async def blocking_get(self, path, index, wait, **options):
         return await self.catalogs.get(), index + 1
@@ -56,11 +57,8 @@ def list_owners(body):
 
 @pytest.fixture
 async def start():
-    tasks = []
-    yield lambda *coroutines: tasks.extend(map(asyncio.create_task, coroutines))
-    for task in tasks:
-        task.cancel()
-    await asyncio.wait(tasks)
+    async with contextlib.AsyncExitStack() as stack:
+        yield lambda cluster: stack.enter_async_context(running(cluster.context.reconciler))
 
 
 @pytest.mark.parametrize(
@@ -68,7 +66,7 @@ async def start():
 )
 async def test_an_alias_is_created_with_the_owner_that_was_last_seen(start, role, uid):
     cluster = Cluster()
-    start(cluster.importer.run(), cluster.importer.adopt_orphans())
+    await start(cluster)
     await until_async(lambda: len(cluster.adopted) == 2)
     cluster.role = role
     assert await cluster.import_service() == [("ClusterRole", uid)]
@@ -77,7 +75,7 @@ async def test_an_alias_is_created_with_the_owner_that_was_last_seen(start, role
 async def test_services_are_imported_without_the_permission_to_read_the_role(start):
     cluster = Cluster()
     cluster.role = 403
-    start(cluster.importer.adopt_orphans(), cluster.importer.run())
+    await start(cluster)
     assert await cluster.import_service() == []
     assert not cluster.adopted
 
@@ -91,7 +89,7 @@ async def test_only_the_role_its_binding_and_aliases_without_an_owner_are_adopte
         {**ALIAS, "name": "orphan"},
     ):
         cluster.store_service(metadata)
-    start(cluster.importer.adopt_orphans())
+    await start(cluster)
     await until_async(lambda: len(cluster.adopted) >= 3)
     paths = ("shop/roles/lictor-services", "shop/rolebindings/lictor-services", "shop/services/orphan")
     assert cluster.adopted == {path: [("ClusterRole", "role-1")] for path in paths}
@@ -100,7 +98,7 @@ async def test_only_the_role_its_binding_and_aliases_without_an_owner_are_adopte
 async def test_a_service_that_replaces_a_queued_alias_is_not_adopted(start):
     """An uninstall would delete it."""
     cluster = Cluster()
-    start(cluster.importer.adopt_orphans())
+    await start(cluster)
     await until_async(lambda: len(cluster.adopted) == 2)
     cluster.store_service({**ALIAS, "name": "db"})
     cluster.store_service({**ALIAS, "name": "db", "labels": {}, "resourceVersion": "2"})

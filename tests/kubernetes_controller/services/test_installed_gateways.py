@@ -6,7 +6,7 @@ import asyncio
 import json
 import time
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -31,6 +31,9 @@ from kubernetes_controller.services import installed_gateways as installed
 from kubernetes_controller.services.installed_gateways import InstalledGateways, compose_instance
 from mesh.identity.agent_ca import create_authority
 from model.kinds import ServiceKind
+from tests.kubernetes_controller.harness import (
+    create_context,
+)
 from tests.kubernetes_controller.pods.fakes import Servers, made, no_policies
 from tests.support.process import denying
 from tests.support.waiting import until_async
@@ -78,14 +81,14 @@ def test_a_mesh_gateways_wan_address_follows_its_source(exposed: Service, source
 
 async def test_forbidden_or_invalid_gateways_are_not_registered() -> None:
     owners = made(Servers())
-    gateways = InstalledGateways(cast(AsyncApiClient, None), owners, no_policies(), "lictor")
+    gateways = InstalledGateways(create_context(), owners, no_policies(), asyncio.Event().wait)
     assert await register(gateways, service(namespace="shop"), gateway()) == ([], [])
     assert not owners.claim_problem("shop", "web")
     _, (reason,) = await register(gateways, service(), gateway(ServiceKind.INGRESS_GATEWAY, name="web"))
     assert "a service of the namespace 'shop'" in reason
     assert (await register(gateways, service(), gateway(ServiceKind.INGRESS_GATEWAY)))[0]
     assert "a service of the namespace 'lictor'" in owners.claim_problem("shop", "gw")
-    gateways = InstalledGateways(cast(AsyncApiClient, None), made(Servers(), method=""), no_policies(), "lictor")
+    gateways = InstalledGateways(create_context(), made(Servers(), method=""), no_policies(), asyncio.Event().wait)
     instances, (reason,) = await register(gateways, service("LoadBalancer"), gateway())
     assert not instances and "has no address yet" in reason
 
@@ -102,7 +105,8 @@ async def test_permissions_follow_the_entry_and_end_with_the_gateway(tmp_path: P
         cluster = AsyncApiClient(
             ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")]), token="root")
         )
-        gateways = InstalledGateways(cluster, made(Servers(), method="k"), no_policies(), "lictor")
+        context, registered = create_context(cluster=cluster), asyncio.Event()
+        gateways = InstalledGateways(context, made(Servers(), method="k"), no_policies(), registered.wait)
 
         def link(*names: str) -> None:
             services = [{"Name": name} for name in names]
@@ -116,9 +120,8 @@ async def test_permissions_follow_the_entry_and_end_with_the_gateway(tmp_path: P
 
         await register(gateways, service(), gateway(ServiceKind.TERMINATING_GATEWAY))
         assert rules() == ""
-        registered = asyncio.Event()
         registered.set()
-        task = asyncio.create_task(gateways.run(registered))
+        task = asyncio.create_task(context.reconciler.run())
         link("db", "mail")
         await until_async(lambda: "mail" in rules())
         link("db")

@@ -1,5 +1,6 @@
 """No name, label or annotation gives the Pods of one namespace a registration, an address or a right of another."""
 
+import asyncio
 import json
 import os
 from random import Random
@@ -27,6 +28,9 @@ class Servers:
 
     async def get(self, path: str, **query: str) -> Any:
         return self._bindings if path.endswith("/binding-rules") else None
+
+    async def blocking_get(self, path: str, index: int, wait: str) -> None:
+        await asyncio.Event().wait()
 
     async def put(self, path: str, body: dict[str, Any], **query: str) -> dict[str, Any]:
         if path.endswith("/register"):

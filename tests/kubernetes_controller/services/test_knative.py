@@ -5,8 +5,9 @@ import pytest
 
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.documents.offline import survey
-from kubernetes_controller.services.external import ExternalService, Options
+from kubernetes_controller.services.external import ExternalService
 from kubernetes_controller.services.knative import REVISION, ROUTE
+from kubernetes_controller.settings import Options
 from model.go.durations import SECOND
 from model.names import EntryKey
 

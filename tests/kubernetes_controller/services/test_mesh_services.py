@@ -1,12 +1,13 @@
 """Which Services are in the mesh."""
 
 from kubernetes_controller.services.mesh_services import MeshServices
+from tests.kubernetes_controller.harness import record
 from tests.kubernetes_controller.services.samples import proxy
 
 
 def test_a_service_is_in_the_mesh_once_a_pod_is_ready_there() -> None:
-    changes: list[str] = []
-    found = MeshServices(lambda: changes.append("changed"))
+    found = MeshServices()
+    changes = record(found.resolution_changed)
     key = "shop", "web"
     found.update(key, proxy("shop-web", "critical"))
     assert not found.name(key) and not changes
@@ -19,7 +20,7 @@ def test_a_service_is_in_the_mesh_once_a_pod_is_ready_there() -> None:
 
 
 def test_a_service_has_the_named_ports_of_its_ready_pods() -> None:
-    services, key = MeshServices(lambda: None), ("shop", "web")
+    services, key = MeshServices(), ("shop", "web")
     ports = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "metrics", "Port": 90, "Default": False}]
     services.update(key, proxy("web"), "old")
     services.update(key, proxy("web", ports=ports), "new")

@@ -91,7 +91,6 @@ async def test_mirrored_namespaces_share_nothing_and_are_removed_when_empty(tmp_
             await client.put("/v1/namespace/k-theirs", {})
             for namespace in ("prod", "staging"):
                 cluster.namespaces._store(("", namespace), None)
-            await cluster.keeper.refresh()
             await cluster.keeper.remove_unused()
             kept = {row["Name"] for row in await client.get("/v1/namespaces") if not row.get("DeletedAt")}
             assert kept == {"default", "k-prod", "k-theirs"}

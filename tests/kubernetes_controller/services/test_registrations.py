@@ -23,7 +23,7 @@ from kubernetes_controller.client.objects import (
 )
 from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.pods.injection import Injection, inject
-from kubernetes_controller.services.external import ExternalService, Options
+from kubernetes_controller.services.external import ExternalService
 from kubernetes_controller.services.memberships import STATEFUL_POD, Selection, assign_roles, choose_memberships
 from kubernetes_controller.services.registrations import (
     Registrations,
@@ -32,6 +32,7 @@ from kubernetes_controller.services.registrations import (
     pod_address,
     pod_registrations,
 )
+from kubernetes_controller.settings import Options
 from mesh.policies.selection import Workload
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.services.metadata import metadata_problem

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
 
-from kubernetes_controller.client.events import EventRecorder
-from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.injection import JOIN, WAIT
-from kubernetes_controller.services.startup_monitor import WARNING_DELAY, StartupMonitor, waiting_container
+from kubernetes_controller.services.startup_monitor import (
+    CHECK_INTERVAL,
+    WARNING_DELAY,
+    StartupMonitor,
+    waiting_container,
+)
+from tests.kubernetes_controller.harness import (
+    create_context,
+    run_in_virtual_time,
+    running,
+)
 
 RUNNING, ENDED = {"running": {"startedAt": "now"}}, {"terminated": {"exitCode": 0}}
 
@@ -45,22 +53,31 @@ def test_a_pod_that_waits_for_longer_than_usual_gets_an_event_with_the_reason() 
         async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
             events[about.name] = text
 
-    pods = [pod("refused", lictor_wait=RUNNING), pod("slow", lictor_join=RUNNING), pod("up", "Running")]
+    context = create_context(events=Events())
     obstacles = {"refused": "the servers refuse to register it: no leader"}
-    monitor = StartupMonitor(
-        cast(Informer[Pod], pods), cast(EventRecorder, Events()), lambda item: obstacles.get(item.metadata.name, "")
-    )
+    StartupMonitor(context, lambda item: obstacles.get(item.metadata.name, ""))
+
+    def store(item: Pod) -> None:
+        context.informers.pods._store(item.metadata.key, item)
 
     async def run() -> None:
-        await monitor.check(100)
-        pods.append(pod("new", lictor_wait=RUNNING))
-        await monitor.check(99 + WARNING_DELAY)
-        assert not events
-        await monitor.check(100 + WARNING_DELAY)
+        for item in (pod("refused", lictor_wait=RUNNING), pod("slow", lictor_join=RUNNING), pod("up", "Running")):
+            store(item)
+        store(again := pod("again", lictor_wait=RUNNING))
+        async with running(context.reconciler):
+            await asyncio.sleep(WARNING_DELAY - 1)
+            assert not events
+            store(pod("new", lictor_wait=RUNNING))
+            context.informers.pods.emit(again, pod("again", migrate=RUNNING))
+            context.informers.pods.emit(pod("again", migrate=RUNNING), again)
+            await asyncio.sleep(2)
+            assert events.keys() == {"refused", "slow"}
+            obstacles["refused"] += " yet"
+            await asyncio.sleep(CHECK_INTERVAL)
 
-    asyncio.run(run())
+    run_in_virtual_time(run())
     assert events.keys() == {"refused", "slow"}
-    assert events["refused"].endswith("no leader")
+    assert events["refused"].endswith("no leader yet")
     assert "`kubectl -n shop logs slow -c lictor-join`" in events["slow"]
 
 

@@ -6,12 +6,18 @@ import asyncio
 from typing import Any
 
 import pytest
+from msgspec.structs import force_setattr
 
 from http_client.api.protocol import ApiError
 from kubernetes_controller.client.objects import SERVICE_NAME
 from kubernetes_controller.namespaces import Mirroring
 from kubernetes_controller.services import sync
 from kubernetes_controller.services.catalog import NOTE_PREFIX
+from kubernetes_controller.services.pods import STAND_IN_TIMEOUT
+from kubernetes_controller.services.unproxied_pods import Needs
+from tests.kubernetes_controller.harness import (
+    run_in_virtual_time,
+)
 from tests.kubernetes_controller.services.cluster import Cluster
 from tests.support.waiting import until_async
 
@@ -24,8 +30,11 @@ class Catalog:
         self.reading, self.answering = asyncio.Event(), asyncio.Event()
         self.answering.set()
         self.refused = ""
+        self.registering = asyncio.Event()
+        self.registering.set()
         self.rows: dict[tuple[str, str], dict[str, Any]] = {}
         self.services: dict[str, dict[str, Any]] = {}
+        self.rules: list[dict[str, Any]] = []
         self.tokens: dict[str, str] = {}
         """Each token's login metadata, by ID, in order of creation."""
         self.rights: dict[str, dict[str, Any]] = {}
@@ -33,10 +42,13 @@ class Catalog:
 
     async def put(self, path: str, body: dict[str, Any]) -> Any:
         """Register or deregister."""
+        await self.registering.wait()
         if self.away:
             raise ApiError("nobody answers")
         if path.startswith("/v1/namespace"):
             raise ApiError("older agents are running", 400)
+        if path == "/v1/acl/binding-rule":
+            self.rules.append(body)
         if "/acl/" in path:
             return {"ID": "1", "ModifyIndex": 1}
         if path.endswith("/deregister"):
@@ -54,6 +66,8 @@ class Catalog:
         """Nodes, the services of one, its checks, or tokens."""
         if "/node-services/" in path:
             return {"Services": [service for node, service in self.rows if path.endswith(node)]}
+        if path == "/v1/acl/binding-rules":
+            return self.rules
         if path == "/v1/acl/tokens":
             return [
                 {"AccessorID": name, "Description": f"token created via login: {about}", "CreateIndex": index}
@@ -69,6 +83,9 @@ class Catalog:
         self.reading.set()
         await self.answering.wait()
         return found
+
+    async def blocking_get(self, path: str, index: int, wait: str) -> None:
+        await asyncio.Event().wait()
 
     async def call(self, method: str, path: str) -> None:
         """Delete a token."""
@@ -136,7 +153,7 @@ async def test_changes_during_a_catalog_read_are_not_lost(monkeypatch: pytest.Mo
         await until_async(lambda: catalog.pods == {"a"})
         catalog.answering.clear()
         catalog.reading.clear()
-        reading = asyncio.ensure_future(cluster.sync._catalog.read())
+        reading = asyncio.ensure_future(cluster.sync.pods.catalog.read())
         await catalog.reading.wait()
         run_pods(cluster, "a", is_ready=False)
         await until_async(lambda: catalog.instances == {"a-web": "critical"})
@@ -255,3 +272,83 @@ async def test_a_pod_says_why_its_namespace_cannot_be_created() -> None:
         await until_async(lambda: cluster.events)
         assert "cannot be created: older agents are running" in cluster.events[0][1] and not catalog.rows
         assert "-mirror-namespaces=false" in cluster.events[0][1]
+
+
+def needs_port(label: str) -> Needs:
+    return Needs(ports={("shop", "web"): frozenset({label})})
+
+
+def add_backend(cluster: Cluster) -> None:
+    """Add a Service outside the mesh, with the ports 80 and 81."""
+    ports = [{"name": f"p{port}", "port": port} for port in (80, 81)]
+    cluster.store(cluster.informers.services, "shop/web", spec={"ports": ports})
+    about, endpoints = {"labels": {SERVICE_NAME: "web"}}, [{"addresses": ["10.1.0.1"]}]
+    cluster.store(cluster.informers.slices, "shop/web", about, endpoints=endpoints, ports=ports)
+
+
+def test_routes_wait_until_their_backends_are_in_the_catalog() -> None:
+    async def story() -> None:
+        cluster = Cluster(catalog := Catalog())
+        add_backend(cluster)
+        async with cluster.controller(gateways=True):
+            await cluster.settle()
+            catalog.registering.clear()
+            cluster.sync.set_needs(needs_port("80"))
+            await asyncio.sleep(1)
+            asyncio.get_running_loop().call_later(1, catalog.registering.set)
+            await cluster.sync.require(needs_port("81"))  # The write in progress does not have the new port.
+            assert catalog.instances.keys() == {"web.shop.80-10.1.0.1", "web.shop.81-10.1.0.1"}
+            cluster.sync.set_needs(needs_port("81"))
+            await cluster.settle()
+            assert catalog.instances.keys() == {"web.shop.81-10.1.0.1"}
+            catalog.refused, before = "web.shop.80", asyncio.get_running_loop().time()
+            await cluster.sync.require(needs_port("80"))
+            assert asyncio.get_running_loop().time() - before == pytest.approx(sync.REGISTRATION_TIMEOUT)
+
+    run_in_virtual_time(story())
+
+
+@pytest.mark.parametrize("unknown", ["pods", "services", "slices", "accounts", "routes", "stand-ins"])
+def test_nothing_is_removed_as_stale_while_something_is_unknown(unknown: str) -> None:
+    async def story() -> None:
+        cluster = Cluster(catalog := Catalog())
+        catalog.rows["x-virtual", "x-web"] = {"ServiceID": "x-web", "Notes": f"{NOTE_PREFIX} here 0123"}
+        listed = getattr(cluster.informers, unknown, cluster.informers.injectors).synced
+        listed.clear()
+        if unknown == "stand-ins":
+            cluster.add_parts = lambda context: None
+        async with cluster.controller(gateways=unknown == "routes"):
+            await asyncio.sleep(STAND_IN_TIMEOUT - 1 if unknown == "stand-ins" else 3600)
+            assert catalog.rows
+            listed.set()
+            cluster.sync.set_needs(Needs())
+            await asyncio.sleep(2)
+            assert not catalog.rows
+
+    run_in_virtual_time(story())
+
+
+async def test_the_oldest_pod_gets_a_name_that_several_claim_at_the_start() -> None:
+    cluster = Cluster(catalog := Catalog(), "pods")
+    for namespace, created in (("a", "2"), ("b", "1"), ("c", "3")):
+        cluster.add_pod(f"{namespace}/{namespace}", "web")
+        force_setattr(cluster.informers.pods.get((namespace, namespace)).metadata, "creation_timestamp", created)
+    async with cluster.controller():
+        await cluster.settle()
+    assert catalog.instances.keys() == {"a-web-a", "b-web", "c-web-c"}
+
+
+def test_a_leader_stops_at_any_moment_of_its_start() -> None:
+    async def story(iterations: int) -> None:
+        cluster = Cluster(Catalog())
+        run_pods(cluster, "a")
+        cluster.add_parts = lambda context: None
+        async with cluster.controller():
+            await asyncio.sleep(1)
+            cluster.sync.pods.mark_stand_ins_known()
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+        assert (len(asyncio.all_tasks()), asyncio.get_running_loop().time()) == (1, 1)
+
+    for iterations in range(20):
+        run_in_virtual_time(story(iterations))

@@ -29,9 +29,9 @@ async def test_pods_without_a_proxy_are_registered_only_while_sidecars_need_them
         cluster.add_pod("default/old", has_proxy=False, app="web", version="old")
         async with cluster.controller(replaces=True):
             assert not await registered()
-            await cluster.unproxied.require(Needs(frozenset({("default", "web")})))
+            await cluster.sync.require(Needs(frozenset({("default", "web")})))
             assert await registered() == {"old"}
-            cluster.unproxied.set_needs(Needs(has_registry=True))
+            cluster.sync.set_needs(Needs(has_registry=True))
             assert await registered() == {"10.96.0.5"}
             cluster.add_pod("default/new", is_ready=False, app="web", version="new")
             assert await registered() == {"old", "10.96.0.5"}

@@ -447,7 +447,7 @@ class Kubelet:
                 self.pods[uid].begin()
 
     async def _watch(self, watched: Informer[Any]) -> None:
-        with watched.subscribe(lambda before, after: self._changed.set()):
+        async with watched.subscribe(lambda before, after: self._changed.set()):
             await watched.run()
 
     async def _bind(self, pod: dict[str, Any], node: str) -> None:

@@ -125,11 +125,10 @@ def controller(flags: Flags) -> int:
     from agent.telemetry.logs import configure_logging
     from http_client.request import Tls
     from kubernetes_controller.client.kubeconfig import AccessError, find_access
-    from kubernetes_controller.controller import Settings
     from kubernetes_controller.manifests.values import mirroring_problem
     from kubernetes_controller.namespaces import Mirroring
     from kubernetes_controller.pods.access_control import load_reviewer
-    from kubernetes_controller.services.external import Options
+    from kubernetes_controller.settings import ControllerSettings, Options
 
     limit_arguments(flags)
     prefix, destination = flags["mirror-prefix"], flags["destination-namespace"]
@@ -149,7 +148,7 @@ def controller(flags: Flags) -> int:
         return fail(f"Error: {error}")
     if flags["namespace"]:
         access = access._replace(namespace=flags["namespace"])
-    settings = Settings(
+    settings = ControllerSettings(
         injection=_create_injection(flags, ca),
         options=Options(sync=flags["sync"], tag=flags["sync-tag"], prefix=flags["sync-prefix"]),
         auto_transparency=flags["transparent"] is None,
@@ -175,9 +174,9 @@ def controller(flags: Flags) -> int:
 async def _run_controller(access: Any, config: ApiConfig, settings: Any) -> None:
     from http_client.api.client import AsyncApiClient
     from kubernetes_controller.client.api import KubernetesApi
-    from kubernetes_controller.controller import Controller
+    from kubernetes_controller.controller import run_controller
 
-    await Controller(KubernetesApi(access), AsyncApiClient(config), settings).run()
+    await run_controller(KubernetesApi(access), AsyncApiClient(config), settings)
 
 
 def server(flags: Flags) -> int:
