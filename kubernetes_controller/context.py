@@ -1,6 +1,7 @@
 """What all parts of the controller share."""
 
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -17,7 +18,7 @@ from kubernetes_controller.client.objects import (
     ServiceAccount,
     WebhookConfiguration,
 )
-from kubernetes_controller.client.reconciler import KubernetesReconciler
+from kubernetes_controller.client.reconciler import KubernetesReconciler, Work
 from kubernetes_controller.other_meshes.switches import running_meshes
 from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.settings import ControllerSettings
@@ -65,3 +66,18 @@ class ControllerContext(NamedTuple):
         """Return the metadata of a namespace; only its name if it is not known."""
         namespace = self.informers.namespaces.get(("", name))
         return namespace.metadata if namespace is not None else Metadata(name)
+
+    def watch_query(
+        self, path: str, apply: Callable[[Any], Awaitable[None]], wait: str, after: Sequence[Work] = (), **params: str
+    ) -> None:
+        """Add work that gets the result of a blocking query: at the start, after each change, and after `wait`."""
+        applied = 0
+
+        async def work() -> None:
+            nonlocal applied
+            known, applied = applied, 0  # The attempt after a failure must not wait for a change.
+            result, index = await self.cluster.blocking_get(path, known, wait, **params)
+            await apply(result)
+            applied = index
+
+        self.reconciler.add_singleton(f"following {path}", work, after=after, resync=0)

@@ -158,11 +158,11 @@ async def _lead(context: ControllerContext, planner: Planner) -> None:
     if settings.show_in:
         ServiceImporter(context, ClusterRoleOwner(context.api, NAME))
     if settings.injection.replaces:
-        reconciler.add_singleton("restoring the defaults", partial(_write_defaults, context), resync=RESTORE_INTERVAL)
+        restore = partial(write_defaults, context.cluster, settings.injection.replacement)
+        reconciler.add_singleton("restoring the defaults", restore, resync=RESTORE_INTERVAL)
     if settings.auth_method:
-        reconciler.add_singleton("extending rights", partial(_extend_rights, context, keeper)).trigger_on(
-            keeper.changed
-        )
+        rights = reconciler.add_singleton("extending rights", partial(_extend_rights, context, keeper))
+        rights.trigger_on(keeper.changed)
     await retry("preparing the servers", partial(_prepare_servers, context, keeper, identities))
     await reconciler.run()
 
@@ -172,16 +172,11 @@ async def _prepare_servers(context: ControllerContext, keeper: NamespaceKeeper, 
     settings, method = context.settings, context.settings.auth_method
     if method and settings.reviewer is not None:
         await allow_logins(context.cluster, method, context.cluster_id, settings.reviewer, settings.has_accounts)
-    await _write_defaults(context)
+    await write_defaults(context.cluster, settings.injection.replacement)
     await keeper.refresh()
     if method and settings.gateways:
         await allow_gateways(context.cluster, method, context.home, keeper.is_in_use())
     await identities.refresh()
-
-
-async def _write_defaults(context: ControllerContext) -> None:
-    replacement = context.injection.replacement
-    await write_defaults(context.cluster, replacement.entry, replacement.meshes)
 
 
 async def _extend_rights(context: ControllerContext, keeper: NamespaceKeeper) -> None:

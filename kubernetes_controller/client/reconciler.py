@@ -231,10 +231,7 @@ class KubernetesReconciler:
         resync: float | None = None,
         max_backoff: float = MAX_BACKOFF,
     ) -> Singleton:
-        """Add work that is done as a whole, `debounce` seconds after a trigger and `resync` seconds after a success.
-
-        Work that begins with a blocking query has a `resync` of 0.
-        """
+        """Add work without keys, which runs `debounce` seconds after a trigger, and `resync` after a success."""
         singleton = Singleton(name, work, after, max_backoff, debounce, resync)
         self.keep(name, singleton.run)
         return singleton

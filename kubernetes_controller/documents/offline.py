@@ -119,9 +119,6 @@ class _AssumedServices(MeshServices):
     def ports(self, key: Key) -> frozenset[str]:
         return frozenset(port.name for port in self._declared.get(key, [])[1:])
 
-    def port(self, key: Key, number: int) -> str:
-        return next((port.name for port in self._declared.get(key, [])[1:] if port.port == number), "")
-
 
 def _decode(value: Mapping[str, Any], kind: type[Any], problems: list[Problem]) -> Iterator[Any]:
     metadata = value.get("metadata")

@@ -94,17 +94,13 @@ class ProtocolSync:
         self._map = keeper.map
         self._mesh_services = services.mesh_services
         self._owner_of = identities.owner_of
-        self._services = Index[str, Service](
-            lambda service: service.metadata.namespace if service.spec.selector else None
-        )
+        self._services = Index[str, Service](lambda item: item.metadata.namespace if item.spec.selector else None)
         self._opaque_pods = Index[str, Pod](lambda pod: pod.metadata.namespace if _opaque_ports(pod) else None)
         self.refused: set[str] = set()
         """The services whose protocols contradict other entries."""
         self.changed = Signal[str]()
         """Emits a service whose protocols have changed, or cannot."""
-        queue = self._queue = context.reconciler.add(
-            "declaring the protocols in", self.sync, after=[services.synced.wait]
-        )
+        queue = self._queue = context.reconciler.add("declaring protocols in", self.sync, after=[services.synced.wait])
         queue.watch(context.informers.services, self._service_changed)
         queue.watch(context.informers.pods, self._pod_changed)
         queue.watch(context.informers.namespaces, lambda _, item: self._requeue(item.metadata.name) if item else None)

@@ -99,8 +99,9 @@ class ConfigEntrySync:
         self._depends_on_pods = False
         self._withdrawn: dict[Reference, tuple[Any, Problem]] = {}
         """Documents that are not submitted while they have this spec, and why."""
-        self._unsettled: tuple[object, float] | None = None
-        """The triggers and entry versions at the last sync, and its time, if it left a document without effect."""
+        self._unsettled: object = None
+        """The triggers and entry versions at the last sync, if that left a document refused or a route unbound."""
+        self._translated_at = 0.0
         self._submitted: tuple[object, list[Problem]] = None, []
         """A digest of the documents and entries at the last submission, and the problems that it reported."""
         self._entries: dict[bytes, Any] = {}
@@ -185,14 +186,11 @@ class ConfigEntrySync:
             self._job.trigger()
             return
         now = asyncio.get_running_loop().time()
-        if (
-            unsettled
-            and unsettled[0] == (triggers, self._list_versions(entries))
-            and now < unsettled[1] + RESYNC_INTERVAL
-        ):
+        is_recent = now < self._translated_at + RESYNC_INTERVAL
+        if unsettled is not None and is_recent and unsettled == (triggers, self._list_versions(entries)):
             self._unsettled = unsettled
         elif not await self._apply(await self._compose_draft(entries, now), entries, triggers):
-            self._unsettled = (triggers, self._list_versions(entries)), now
+            self._unsettled, self._translated_at = (triggers, self._list_versions(entries)), now
         if self._unsettled is not None:
             self._job.add_after(None, POLL_INTERVAL)
 

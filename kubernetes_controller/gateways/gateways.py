@@ -274,9 +274,7 @@ class GatewayController:
         context.reconciler.keep("watching certificates", secrets.run)
         context.reconciler.keep("watching CA certificates", config_maps.run)
         job.trigger_on(secrets)
-        job.trigger_on(
-            config_maps, when=lambda old, new: (old and old.data.certificates) != (new and new.data.certificates)
-        )
+        job.trigger_on(config_maps, when=_has_other_authorities)
         job.trigger_on(self._services)
         job.trigger_on(self._accounts, when=self._is_own_account)
         job.trigger_on(backends.readiness_changed)
@@ -423,6 +421,10 @@ class GatewayController:
                     name,
                     error,
                 )
+
+
+def _has_other_authorities(before: ConfigMap | None, after: ConfigMap | None) -> bool:
+    return (before and before.data.certificates) != (after and after.data.certificates)
 
 
 def _parse_or_skip(resource: Resource, parse: Callable[[Resource], T]) -> Iterator[T]:

@@ -88,7 +88,7 @@ def check_rules() -> None:
 
 
 def load_rules(network: Path, request: RedirectRequest) -> None:
-    """Load the rules unless the namespace already has them. Raises Refused, OSError, subprocess.TimeoutExpired."""
+    """Load the rules unless the namespace has them. Raises Refused, OSError, subprocess.TimeoutExpired."""
     with network.open("rb") as file:
         _refuse_own_network(os.fstat(file.fileno()))
 

@@ -6,6 +6,7 @@ from typing import Any
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
 from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD
+from kubernetes_controller.other_meshes.takeover import Replacement
 from mesh.extensions.rules import ISTIO_METRICS, LINKERD_IDENTITY
 from mesh.services.labels import DEFAULTS
 
@@ -48,8 +49,9 @@ def _compose_extension(name: str, kind: str) -> dict[str, Any]:
     }
 
 
-async def write_defaults(cluster: AsyncApiClient, name: str, meshes: Collection[str]) -> None:
-    """Write the entries unless they are up to date, and delete those that `meshes` do not need. Raises ApiError."""
+async def write_defaults(cluster: AsyncApiClient, replacement: Replacement) -> None:
+    """Write the entries unless they are up to date, and delete those that are not needed. Raises ApiError."""
+    name, meshes = replacement.entry, replacement.meshes
     await _write(cluster, compose_defaults(name, meshes), is_wanted=bool(meshes))
     await _write(cluster, compose_metrics(name), is_wanted=ISTIO in meshes)
     await _write(cluster, compose_identity(name), is_wanted=LINKERD in meshes)

@@ -51,13 +51,12 @@ class PeeringSync:
         self._secrets = Informer(context.api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
         self._in_force: set[str] = set()
         """Peers whose documents have taken effect: peerings that were taken over carry no mark of that."""
-        self._index = 0
         self._queue = context.reconciler.add("peering with", self._sync)
         self._queue.watch(documents, self._document_changed)
         if self._enabled:
             self._queue.watch(self._secrets, self._secret_changed)
             context.reconciler.keep("watching peering tokens", self._secrets.run)
-            context.reconciler.add_singleton("reading the peerings", self._resync, resync=0)
+            context.watch_query("/v1/peerings", self._resync, RESYNC_INTERVAL)
 
     def _is_trusted(self, namespace: str) -> bool:
         """Return whether a namespace may begin a peering, which gives the peer the exported services of all."""
@@ -89,9 +88,7 @@ class PeeringSync:
             if document.metadata.namespace == secret.metadata.namespace:
                 self._queue.add(document.metadata.name)
 
-    async def _resync(self) -> None:
-        """Compare all peers once a peering has changed, or `RESYNC_INTERVAL` has passed."""
-        rows, self._index = await self._cluster.blocking_get("/v1/peerings", self._index, RESYNC_INTERVAL)
+    async def _resync(self, rows: list[dict[str, Any]]) -> None:
         names = {row["Name"] for row in rows if plan.was_created_in(msgspec.convert(row, Peering), self._kubernetes)}
         for name in names.union(document.metadata.name for document in self._all_documents()):
             if not self._queue.error(name):  # A failed attempt changes the peering, too.

@@ -6,7 +6,7 @@ itself registered are left out, and a Service that this module did not create is
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from kubernetes_controller.client.api import KubernetesError
@@ -20,6 +20,7 @@ LABEL = "consul"
 ROLE = "lictor-services"
 """The Role and RoleBinding by which they are written."""
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?")
+_CATALOG = "/v1/catalog/services"
 BLOCKING_WAIT = "55s"
 
 
@@ -35,29 +36,17 @@ class ServiceImporter:
     def __init__(self, context: ControllerContext, owner: ClusterRoleOwner) -> None:
         """`owner` also adopts the Role, its binding, and aliases without an owner, such as consul-k8s'."""
         self._api = context.api
-        self._cluster = context.cluster
         self._services = context.informers.services
         self._namespace = context.settings.show_in
         self._owner = owner
         # Exclude proxies, Pods, and services registered by the catalog sync.
         tagged = f"{json.dumps(context.settings.options.tag)} in ServiceTags"
-        self._filter = f'ServiceKind == "" and NodeMeta["{SYNTHETIC}"] != "true" and not {tagged}'
+        query = f'ServiceKind == "" and NodeMeta["{SYNTHETIC}"] != "true" and not {tagged}'
         self._path = f"/api/v1/namespaces/{self._namespace}/services"
-        self._index = 0
-        context.reconciler.add_singleton(
-            "importing services", self._import, after=[self._services.synced.wait], resync=0
-        )
+        context.watch_query(_CATALOG, self._sync, BLOCKING_WAIT, [self._services.synced.wait], filter=query)
         self._orphans = context.reconciler.add("setting the owner of", self._adopt)
         self._orphans.add_all([("roles", ROLE), ("rolebindings", ROLE)])
         self._orphans.watch(self._services, self._service_changed)
-
-    async def _import(self) -> None:
-        index, self._index = self._index, 0  # The attempt after a failure must not wait for a change.
-        catalog, index = await self._cluster.blocking_get(
-            "/v1/catalog/services", index, BLOCKING_WAIT, filter=self._filter
-        )
-        await self._sync(dns_aliases(catalog or ()))
-        self._index = index
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
         if after is not None and self._is_orphan(after):
@@ -76,7 +65,8 @@ class ServiceImporter:
     def _is_alias(self, service: Service) -> bool:
         return service.metadata.namespace == self._namespace and service.metadata.labels.get(LABEL) == "true"
 
-    async def _sync(self, hosts: Mapping[str, str]) -> None:
+    async def _sync(self, catalog: Iterable[str] | None) -> None:
+        hosts = dns_aliases(catalog or ())
         present = {
             service.metadata.name: service
             for service in self._services

@@ -35,6 +35,7 @@ WAN_SOURCE, WAN_STATIC, WAN_PORT = (
 WAN_SOURCES = ("Service", "NodeIP", "NodeName", "Static")
 DEFAULT_PORT = 8443
 RESYNC_INTERVAL = "60s"
+_ENTRIES = f"/v1/config/{EntryKind.TERMINATING_GATEWAY}"
 _MESH_RULES = 'mesh = "write"\npeering = "read"\n'
 
 
@@ -57,9 +58,8 @@ class InstalledGateways:
         self._gateways: dict[Key, _Gateway] = {}
         """The gateways whose roles have been written, by Service."""
         self._lock = asyncio.Lock()
-        self._index = 0
         if identities.method:
-            context.reconciler.add_singleton("updating gateways' roles", self._sync_roles, after=[registered], resync=0)
+            context.watch_query(_ENTRIES, lambda _: self._sync_roles(), RESYNC_INTERVAL, after=[registered])
 
     async def compose_registrations(
         self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
@@ -92,15 +92,10 @@ class InstalledGateways:
         return registrations, problems
 
     async def _sync_roles(self) -> None:
-        index, self._index = self._index, 0  # The attempt after a failure must not wait for a change.
-        _, index = await self._cluster.blocking_get(
-            f"/v1/config/{EntryKind.TERMINATING_GATEWAY}", index, RESYNC_INTERVAL
-        )
         async with self._lock:
             for gateway in list(self._gateways.values()):
                 await self._write_role(gateway)
             await self._delete_unused_roles()
-        self._index = index
 
     @property
     def _description(self) -> str:
@@ -115,7 +110,7 @@ class InstalledGateways:
             return
         rules = _MESH_RULES
         if gateway.kind == ServiceKind.TERMINATING_GATEWAY:
-            entry = await self._cluster.get(f"/v1/config/{EntryKind.TERMINATING_GATEWAY}/{gateway.name}") or {}
+            entry = await self._cluster.get(f"{_ENTRIES}/{gateway.name}") or {}
             rules = terminating_rules(
                 service_label(link["Name"], link.get("Namespace", "")) for link in entry.get("Services") or ()
             )

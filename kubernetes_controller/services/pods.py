@@ -57,11 +57,9 @@ class PodSync:
         self._identities = identities
         self._keeper = keeper
         self._map = keeper.map
-        tokens = PodTokens(context.cluster, identities, informers.pods)
-        self.policies = AccountPolicies(
-            context.cluster, identities.method, informers.accounts, tokens, keeper.is_in_use
-        )
-        self.catalog = CatalogWriter(context.cluster, context.cluster_id, keeper.is_enabled)
+        cluster, tokens = context.cluster, PodTokens(context.cluster, identities, informers.pods)
+        self.policies = AccountPolicies(cluster, identities.method, informers.accounts, tokens, keeper.is_in_use)
+        self.catalog = CatalogWriter(cluster, context.cluster_id, keeper.is_enabled)
         self.mesh_services = MeshServices()
         self._handovers: dict[Key, tuple[str, Handover]] = {}
         """With the UID of the Pod."""
@@ -311,7 +309,7 @@ class PodSync:
     def _report_services(
         self, key: Key, before: list[Membership], wanted: list[Membership], written: dict[Membership, Registrations]
     ) -> None:
-        """Tell `mesh_services` what the Pod is for each Service, including those that it has left."""
+        """Record in `mesh_services` what the Pod is for each Service, including those that it has left."""
         by_service: dict[str, Registrations] = {item.kubernetes_service: {} for item in (*before, *wanted)}
         for item, registrations in reversed(written.items()):
             if item.has_addresses:

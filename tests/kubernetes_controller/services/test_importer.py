@@ -20,13 +20,14 @@ class Cluster:
     """The API server and the catalog. `role` is the UID of the ClusterRole, or the status with which a read fails."""
 
     def __init__(self):
-        self.role = "role-1"
+        self.role, self.indexes = "role-1", []
         self.catalogs, self.created, self.adopted = asyncio.Queue(), asyncio.Queue(), {}
         self.context = create_context(self, self, show_in="shop")
         self.services = self.context.informers.services
         ServiceImporter(self.context, ClusterRoleOwner(self, "ours"))
 
     async def blocking_get(self, path, index, wait, **options):
+        self.indexes.append(index)
         return await self.catalogs.get(), index + 1
 
     async def get(self, path):
@@ -105,3 +106,13 @@ async def test_a_service_that_replaces_a_queued_alias_is_not_adopted(start):
     cluster.store_service({**ALIAS, "name": "later"})
     await until_async(lambda: "shop/services/later" in cluster.adopted)
     assert "shop/services/db" not in cluster.adopted
+
+
+async def test_the_attempt_after_a_failure_does_not_wait_for_a_change_of_the_catalog(start):
+    cluster = Cluster()
+    await start(cluster)
+    await cluster.import_service()
+    cluster.role = 500
+    cluster.catalogs.put_nowait({"db": []})
+    await until_async(lambda: len(cluster.indexes) == 3)
+    assert cluster.indexes == [0, 1, 0]
