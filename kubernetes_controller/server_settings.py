@@ -26,7 +26,7 @@ def generate_secrets() -> dict[str, str]:
     }
 
 
-class PodIdentity(NamedTuple):
+class ServerPod(NamedTuple):
     """The Pod that a server runs in."""
 
     name: str
@@ -34,7 +34,7 @@ class PodIdentity(NamedTuple):
     address: str
 
 
-def create_server_certificate(secrets: dict[str, str], pod: PodIdentity, datacenter: str) -> CertificateAndKey:
+def create_server_certificate(secrets: dict[str, str], pod: ServerPod, datacenter: str) -> CertificateAndKey:
     """Issue a server's certificate for all names at which it is reached; reissued at each start."""
     names = (f"{SERVER}.{pod.namespace}.svc", f"{SERVER}.{pod.namespace}", SERVER)
     request = CertificateSpec("server", datacenter, dns_names=names, addresses=(pod.address,), days=VALIDITY_DAYS - 1)
@@ -42,7 +42,7 @@ def create_server_certificate(secrets: dict[str, str], pod: PodIdentity, datacen
 
 
 def agent_config(
-    secrets: dict[str, str], pod: PodIdentity, expect: int, datacenter: str, directory: str, data: str
+    secrets: dict[str, str], pod: ServerPod, expect: int, datacenter: str, directory: str, data: str
 ) -> dict[str, Any]:
     """Return the agent's configuration; its certificate is in the directory as `ca.pem`, `server.pem` and
     `server-key.pem`.

@@ -24,7 +24,7 @@ from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resou
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.other_meshes.takeover import find_second_proxy
-from kubernetes_controller.peering.plan import Refused, parse_request
+from kubernetes_controller.peering.plan import PeeringError, parse_request
 from kubernetes_controller.pods.injection import Injection, admit, json_patch
 from mesh.documents.names import Names
 from mesh.documents.translation import translate
@@ -50,7 +50,7 @@ class AdmissionRequest(msgspec.Struct):
     object: dict[str, Any] = {}
 
 
-class Review(msgspec.Struct):
+class AdmissionReview(msgspec.Struct):
     """An AdmissionReview."""
 
     request: AdmissionRequest
@@ -106,7 +106,7 @@ def _document_problems(document: dict[str, Any]) -> str:
     if document.get("kind") in PEERING_KINDS:
         try:
             parse_request(msgspec.convert(document, Resource))
-        except (Refused, msgspec.ValidationError) as error:
+        except (PeeringError, msgspec.ValidationError) as error:
             return str(error)
         return ""
     problems = (problem for problem in translate([document], _LenientNames()).problems if problem.refused)
@@ -160,7 +160,7 @@ class WebhookServer:
 async def _read_review(request: web.Request) -> AdmissionRequest:
     """Decode in a thread, like the review itself: a large object is slow, and the lease has to be renewed meanwhile."""
     try:
-        return (await asyncio.to_thread(msgspec.json.decode, await request.read(), type=Review)).request
+        return (await asyncio.to_thread(msgspec.json.decode, await request.read(), type=AdmissionReview)).request
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise web.HTTPBadRequest(text=f"not an AdmissionReview: {error}") from None
 

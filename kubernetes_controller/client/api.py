@@ -50,7 +50,7 @@ class KubernetesError(Exception):
         self.reason = reason
 
 
-class Status(msgspec.Struct, rename="camel"):
+class ErrorStatus(msgspec.Struct, rename="camel"):
     """The API server's error response."""
 
     message: str = ""
@@ -225,7 +225,7 @@ class KubernetesApi:
                     return
                 event = await _decode(decoders.event, line)
                 if event.type == "ERROR":
-                    status = msgspec.json.decode(event.object, type=Status)
+                    status = msgspec.json.decode(event.object, type=ErrorStatus)
                     raise (
                         _Expired if status.code == 410 else KubernetesError(status.code, status.reason, status.message)
                     )
@@ -281,7 +281,7 @@ def _decode_object(body: bytes) -> dict[str, Any]:
 
 def _error_from(status: int, body: bytes) -> KubernetesError:
     try:
-        details = msgspec.json.decode(body, type=Status)
+        details = msgspec.json.decode(body, type=ErrorStatus)
     except (msgspec.DecodeError, msgspec.ValidationError):
-        details = Status(message=body[:300].decode(errors="replace"))
+        details = ErrorStatus(message=body[:300].decode(errors="replace"))
     return KubernetesError(status, details.reason, details.message or f"the API server responded with {status}")

@@ -173,7 +173,7 @@ class Ingress(_ApiStruct, frozen=True):
     hostname: str = ""
 
 
-class LoadBalancer(_ApiStruct, frozen=True):
+class LoadBalancerStatus(_ApiStruct, frozen=True):
     """A Service's load balancer."""
 
     ingress: list[Ingress] = []
@@ -182,7 +182,7 @@ class LoadBalancer(_ApiStruct, frozen=True):
 class ServiceStatus(_ApiStruct, frozen=True):
     """The status of a Service."""
 
-    load_balancer: LoadBalancer = LoadBalancer()
+    load_balancer: LoadBalancerStatus = LoadBalancerStatus()
 
 
 class Service(_ApiStruct, frozen=True):
@@ -193,7 +193,7 @@ class Service(_ApiStruct, frozen=True):
     status: ServiceStatus = ServiceStatus()
 
 
-class Reference(_ApiStruct, frozen=True):
+class ObjectReference(_ApiStruct, frozen=True):
     """The object behind an endpoint."""
 
     kind: str = ""
@@ -215,7 +215,7 @@ class Endpoint(_ApiStruct, frozen=True):
     addresses: list[str] = []
     conditions: Conditions = Conditions()
     node_name: str = ""
-    target_ref: Reference | None = None
+    target_ref: ObjectReference | None = None
     zone: str | None = None
 
     @property

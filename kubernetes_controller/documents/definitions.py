@@ -20,7 +20,7 @@ class _ApiStruct(msgspec.Struct, rename="camel", frozen=True):
     pass
 
 
-class Names(_ApiStruct, frozen=True):
+class KindNames(_ApiStruct, frozen=True):
     """The names of a kind."""
 
     kind: str
@@ -39,7 +39,7 @@ class DefinitionSpec(_ApiStruct, frozen=True):
     """The fields of a definition's spec that are read."""
 
     group: str
-    names: Names
+    names: KindNames
     versions: list[Version]
 
 

@@ -10,10 +10,10 @@ from kubernetes_controller.client.objects import Namespace, Pod, Resource, Servi
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.owners import Trust, parse_trusted
 from kubernetes_controller.documents.submission import encode_submission
-from kubernetes_controller.documents.translation import Cluster, reference_to, translate_cluster
+from kubernetes_controller.documents.translation import ClusterState, reference_to, translate_cluster
 from kubernetes_controller.documents.watches import MeshConfigMap
 from kubernetes_controller.gateways.certificates import CertificateChecks
-from kubernetes_controller.gateways.gateways import Binding, GatewayBinder
+from kubernetes_controller.gateways.gateways import GatewayBinder, GatewayBinding
 from kubernetes_controller.gateways.objects import ConfigMap, Secret
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
 from kubernetes_controller.services.backends import Backends
@@ -29,7 +29,7 @@ from model.namespaces import ANY_NAMESPACE
 T = TypeVar("T", Namespace, Pod, Service, Secret, ConfigMap)
 
 
-class Survey(NamedTuple):
+class OfflineResult(NamedTuple):
     """The problems of documents, and the entries that they generate."""
 
     problems: list[Problem]
@@ -41,7 +41,7 @@ def survey(
     mirroring: Mirroring = Mirroring(is_enabled=True),
     inherited_classes: Sequence[str] = (),
     home: str = "lictor",
-) -> Survey:
+) -> OfflineResult:
     """Translate and compile objects as parsed from YAML, for a new installation with gateways in the namespace `home`.
 
     Every Service with a selector counts as in the mesh, and so do the Pods that are marked as injected. Gateways of
@@ -61,7 +61,7 @@ def survey(
     meshed, namespace_map = _AssumedServices(services), NamespaceMap(mirroring)
     gateways = binding, Backends(home, meshed)
     own = namespaces.get(("", home))
-    cluster = Cluster(
+    cluster = ClusterState(
         services,
         meshed,
         namespace_map,
@@ -83,7 +83,7 @@ def survey(
         if item.document is not None
     ]
     problems += [*translation.foreign, *binding.problems, *_list_unattached(binding)]
-    return Survey(problems, {change.key: change.after for change in outcome.changes})
+    return OfflineResult(problems, {change.key: change.after for change in outcome.changes})
 
 
 class _Index(Generic[T]):
@@ -145,7 +145,7 @@ def _read_documents(objects: Iterable[Mapping[str, Any]], problems: list[Problem
             yield from (found for found in _decode(item, MeshConfigMap, []) if found.spec)
 
 
-def _list_unattached(binding: Binding) -> Iterator[Problem]:
+def _list_unattached(binding: GatewayBinding) -> Iterator[Problem]:
     """Yield the problems that only the statuses of the Gateway API would show."""
     conditions = [
         *((route, item.accepted) for route, attachments in binding.routes for item in attachments),

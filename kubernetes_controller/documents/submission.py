@@ -30,7 +30,7 @@ _SCOPE_FIELDS = ("action", "destination", "selector", "targetRef", "targetRefs")
 _MAX_SCOPE_BYTES = 1 << 12
 
 
-class Submission(NamedTuple):
+class EncodedSubmission(NamedTuple):
     """A request's body, and the documents at its positions."""
 
     body: bytes
@@ -58,7 +58,7 @@ class Submission(NamedTuple):
 
 def encode_submission(
     source: str, written: Sequence[SourceDocument], migrated: Container[Reference], names: Names | None = None
-) -> Submission:
+) -> EncodedSubmission:
     """Encode translated documents, whose references `names` resolves.
 
     Oversized documents, and if necessary the largest ones in the largest namespace, are withheld so that they do not
@@ -87,7 +87,7 @@ def encode_submission(
                 else f"is among the largest documents, which together may have {MAX_BYTES} bytes"
             )
     body = msgspec.json.encode({"Source": source, "Prune": True, "Documents": list(map(msgspec.Raw, parts))})
-    return Submission(body, hashlib.blake2b(body).digest(), references, withheld)
+    return EncodedSubmission(body, hashlib.blake2b(body).digest(), references, withheld)
 
 
 def _encode(document: SourceDocument, migrates: bool) -> bytes:

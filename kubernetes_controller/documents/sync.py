@@ -23,16 +23,16 @@ from kubernetes_controller.documents.moves import Moves, copy_intentions
 from kubernetes_controller.documents.owners import MESH_KINDS, Trust, parse_trusted
 from kubernetes_controller.documents.protocols import ProtocolSync
 from kubernetes_controller.documents.statuses import StatusWriter
-from kubernetes_controller.documents.submission import Submission, encode_submission
+from kubernetes_controller.documents.submission import EncodedSubmission, encode_submission
 from kubernetes_controller.documents.translation import (
-    Cluster,
+    ClusterState,
     ClusterTranslation,
     is_mesh_document,
     reference_to,
     translate_cluster,
 )
 from kubernetes_controller.documents.watches import Documents, may_take_over
-from kubernetes_controller.gateways.gateways import Binding, GatewayController
+from kubernetes_controller.gateways.gateways import GatewayBinding, GatewaySync
 from kubernetes_controller.gateways.unbound_routes import awaits_binding, list_unbound
 from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_in_all_namespaces
 from kubernetes_controller.other_meshes.coverage import Coverage
@@ -123,7 +123,7 @@ class ConfigEntrySync:
             resync=RESYNC_INTERVAL,
         )
         self._add_triggers(self._job, context.informers)
-        self._gateways = GatewayController(context, services.backends, self._job) if context.settings.gateways else None
+        self._gateways = GatewaySync(context, services.backends, self._job) if context.settings.gateways else None
 
     def _add_triggers(self, job: Singleton, informers: Informers) -> None:
         job.trigger_on(self._documents)
@@ -202,7 +202,7 @@ class ConfigEntrySync:
         # Policies select Pods, and routes may be for the callers in a namespace. Only Consul's documents do neither.
         self._depends_on_pods = any(not item.api_version.startswith(f"{GROUP}/") for _, item in present)
         pods = [next(iter(self._templates.get(key))) for key in self._templates] if self._depends_on_pods else []
-        cluster = Cluster(
+        cluster = ClusterState(
             informers.services,
             self._services.mesh_services,
             self._keeper.map,
@@ -253,7 +253,7 @@ class ConfigEntrySync:
                 await self._keeper.warn(namespace, text)
         return not (is_refused or unbound or awaits_binding(translation.routes, entries))
 
-    def _translate(self, cluster: Cluster, present: list[tuple[str, Resource]]) -> "_Draft":
+    def _translate(self, cluster: ClusterState, present: list[tuple[str, Resource]]) -> "_Draft":
         """Translate all documents, the oldest first. This is slow: call it in a thread."""
         present.sort(key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key))
         resources = {
@@ -366,5 +366,5 @@ class _Draft(NamedTuple):
     resources: dict[Reference, tuple[str, Resource]]
     """The documents that are about the mesh, with the paths of their kinds."""
     translation: ClusterTranslation
-    submission: Submission
-    binding: Binding | None
+    submission: EncodedSubmission
+    binding: GatewayBinding | None

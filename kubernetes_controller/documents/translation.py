@@ -10,12 +10,12 @@ from kubernetes_controller.documents.aliases import alias_document, is_alias, li
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
-from kubernetes_controller.gateways.gateways import Binding, Destinations
+from kubernetes_controller.gateways.gateways import Destinations, GatewayBinding
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.gateways.service_ports import service_documents
 from kubernetes_controller.gateways.unbound_routes import Routes
 from kubernetes_controller.namespaces import NamespaceMap
-from kubernetes_controller.pods.identities import Grant, OwnerLookup
+from kubernetes_controller.pods.identities import OwnerLookup, ServiceGrant
 from kubernetes_controller.pods.workloads import Workloads
 from kubernetes_controller.services.backends import Backends
 from kubernetes_controller.services.knative import route_documents
@@ -43,7 +43,7 @@ from model.namespaces import qualified
 from model.structs.api_gateway import Route
 
 
-class Cluster(NamedTuple):
+class ClusterState(NamedTuple):
     """What the translation of documents depends on; see `ConfigEntrySync`."""
 
     services: Objects[Service]
@@ -51,12 +51,12 @@ class Cluster(NamedTuple):
     namespaces: NamespaceMap
     home: str = ""
     owner_of: OwnerLookup = lambda service, namespace: ""
-    grants: Collection[Grant] | None = None
+    grants: Collection[ServiceGrant] | None = None
     entries: Mapping[EntryKey, Any] = {}
     pods: Sequence[Pod] = ()
     deleted: Sequence[Service] = ()
     """Services that may be recreated; policies keep applying to them in the meantime."""
-    gateways: tuple[Binding, Backends] | None = None
+    gateways: tuple[GatewayBinding, Backends] | None = None
     has_acls: bool = True
     has_accounts: bool = True
     """Whether the certificates of new Pods name their accounts, given ACLs."""
@@ -90,7 +90,7 @@ class ClusterTranslation(NamedTuple):
     needs: Needs = Needs()
 
 
-def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
+def translate_cluster(cluster: ClusterState, resources: Sequence[Resource]) -> ClusterTranslation:
     """Translate documents, which are given oldest first. This is slow: call it in a thread.
 
     While a namespace is being moved, both of its names must work, so each document gets the names of both sides.
@@ -107,7 +107,7 @@ def translate_cluster(cluster: Cluster, resources: Sequence[Resource]) -> Cluste
     return result
 
 
-def _translate_side(cluster: Cluster, resources: Sequence[Resource]) -> ClusterTranslation:
+def _translate_side(cluster: ClusterState, resources: Sequence[Resource]) -> ClusterTranslation:
     documents = [content_of(item) for item in resources if is_mesh_document(item)]
     destinations, running = None, []
     if cluster.gateways is not None:
@@ -205,7 +205,7 @@ def _service_key(document: Mapping[str, Any]) -> tuple[str, str] | None:
     return (about["namespace"], about["name"]) if document["kind"] == "Service" else None
 
 
-def _list_routed(translation: Translation, cluster: Cluster, names: Names) -> list[Service]:
+def _list_routed(translation: Translation, cluster: ClusterState, names: Names) -> list[Service]:
     """Return the Services that routes and rules for callers name, if lictor replaces another mesh."""
     labels = {
         label
@@ -218,7 +218,7 @@ def _list_routed(translation: Translation, cluster: Cluster, names: Names) -> li
 
 
 def _list_unreachable(
-    translation: Translation, cluster: Cluster, names: Names, routed: Sequence[Service]
+    translation: Translation, cluster: ClusterState, names: Names, routed: Sequence[Service]
 ) -> Iterator[Problem]:
     """Yield a remark for each document that names a Service without proxies whose name other namespaces may use."""
     keys = {
@@ -249,7 +249,7 @@ def _list_services(entry: Entry) -> list[str]:
     return [label_of(entry.key), *(service_label(item.name, item.namespace) for item in chained_services(entry.entry))]
 
 
-def _find_pinning(translation: Translation, cluster: Cluster) -> Iterator[tuple[int, Problem]]:
+def _find_pinning(translation: Translation, cluster: ClusterState) -> Iterator[tuple[int, Problem]]:
     """Yield the documents whose routes may keep another namespace's service from changing its protocol."""
     for entry in translation.entries if cluster.pinned else ():
         for name, namespace in (split_label(label) for label in _list_services(entry)[1:] if label in cluster.pinned):
@@ -259,7 +259,7 @@ def _find_pinning(translation: Translation, cluster: Cluster) -> Iterator[tuple[
                     yield position, Problem(document, "", reason, refused=True)
 
 
-def _routed_addresses(translation: Translation, cluster: Cluster, names: Names) -> dict[str, str]:
+def _routed_addresses(translation: Translation, cluster: ClusterState, names: Names) -> dict[str, str]:
     """Return the cluster IPs of the services that documents describe and that have no Pods.
 
     Services that fail over are included too: their callers must not lose the address when the last Pod goes away.

@@ -12,9 +12,9 @@ from kubernetes_controller.client.objects import Metadata, Resource
 from kubernetes_controller.gateways import objects
 from kubernetes_controller.gateways.references import (
     NO_AUTHORITY,
-    Condition,
     ProblemOf,
     ReferenceGrants,
+    StatusCondition,
     resolve_authorities,
     resolve_certificate,
 )
@@ -46,10 +46,10 @@ class AttachedListener(NamedTuple):
     which it validates clients.
     """
 
-    spec: objects.Listener
+    spec: objects.ListenerSpec
     source: Resource
     kinds: tuple[str, ...]
-    conditions: tuple[Condition, ...]
+    conditions: tuple[StatusCondition, ...]
     certificates: tuple[objects.Key, ...]
     routes: list[tuple[str, objects.Key]]
     authorities: tuple[objects.Key, ...] = ()
@@ -81,7 +81,7 @@ class AttachedListenerSet(NamedTuple):
     """A ListenerSet of one of our Gateways."""
 
     document: Resource
-    accepted: Condition
+    accepted: StatusCondition
 
 
 class AttachedGateway(NamedTuple):
@@ -93,10 +93,10 @@ class AttachedGateway(NamedTuple):
     document: Resource
     spec: objects.GatewaySpec
     listeners: tuple[AttachedListener, ...]
-    accepted: Condition
+    accepted: StatusCondition
     listener_sets: tuple[AttachedListenerSet, ...] = ()
     client_certificate: objects.Key | None = None
-    certificate_problem: Condition | None = None
+    certificate_problem: StatusCondition | None = None
 
     @property
     def key(self) -> objects.Key:
@@ -113,7 +113,7 @@ class ParentAttachment(NamedTuple):
     """The result for one parent of a route; `listeners` are those of `gateway` that the route is attached to."""
 
     parent: objects.ParentReference
-    accepted: Condition
+    accepted: StatusCondition
     place: objects.Key
     listeners: tuple[str, ...]
     gateway: objects.Key = ("", "")
@@ -153,11 +153,11 @@ def parse_gateway(
             hosts.add((port, listener.hostname))
         kinds, kind_problem = _allowed_kinds(listener)
         certificates, certificate_condition = _certificates(listener, source, grants, certificate_problem)
-        resolved = kind_problem or certificate_condition or Condition("ResolvedRefs", True, "ResolvedRefs")
+        resolved = kind_problem or certificate_condition or StatusCondition("ResolvedRefs", True, "ResolvedRefs")
         conditions = (
             _listener_accepted_condition(listener, conflict),
             resolved,
-            Condition("Conflicted", bool(conflict), conflict or "NoConflicts"),
+            StatusCondition("Conflicted", bool(conflict), conflict or "NoConflicts"),
         )
         attached = AttachedListener(listener, source, kinds, conditions, certificates, [])
         if listener.protocol == "HTTPS" and (validation := spec.tls.frontend.validation_at(listener.port)) is not None:
@@ -166,7 +166,7 @@ def parse_gateway(
     accepted = _gateway_accepted_condition(spec, [item for item in listeners if item.source is document])
     attached_sets = []
     for source, _, is_allowed in sets:
-        set_accepted = Condition(
+        set_accepted = StatusCondition(
             "Accepted", False, "NotAllowed", "the Gateway does not accept ListenerSets from this namespace"
         )
         if is_allowed:
@@ -176,26 +176,26 @@ def parse_gateway(
     return AttachedGateway(document, spec, tuple(listeners), accepted, tuple(attached_sets), *own_certificate)
 
 
-def _listener_accepted_condition(listener: objects.Listener, conflict: str) -> Condition:
+def _listener_accepted_condition(listener: objects.ListenerSpec, conflict: str) -> StatusCondition:
     if listener.protocol not in KINDS:
-        return Condition(
+        return StatusCondition(
             "Accepted", False, "UnsupportedProtocol", f"{listener.protocol} is not one of {', '.join(KINDS)}"
         )
     if conflict:
         conflicting_part = "another protocol" if conflict == "ProtocolConflict" else "the same host"
-        return Condition("Accepted", False, conflict, f"another listener of this port has {conflicting_part}")
+        return StatusCondition("Accepted", False, conflict, f"another listener of this port has {conflicting_part}")
     if listener.port in RESERVED_PORTS:
-        return Condition("Accepted", False, "PortUnavailable", "the gateway itself uses this port")
+        return StatusCondition("Accepted", False, "PortUnavailable", "the gateway itself uses this port")
     if listener.protocol == "HTTPS" and not listener.terminates_tls:
-        return Condition("Accepted", False, "UnsupportedValue", "HTTP routes need a listener that terminates TLS")
+        return StatusCondition("Accepted", False, "UnsupportedValue", "HTTP routes need a listener that terminates TLS")
     if listener.tls and (problem := client_validation_problem(listener.tls.frontend_validation, listener.tls.options)):
-        return Condition("Accepted", False, "UnsupportedValue", problem)
+        return StatusCondition("Accepted", False, "UnsupportedValue", problem)
     if listener.tls is not None and listener.tls.options:
-        return Condition("Accepted", True, "Accepted", "tls.options have no effect")
-    return Condition("Accepted", True, "Accepted")
+        return StatusCondition("Accepted", True, "Accepted", "tls.options have no effect")
+    return StatusCondition("Accepted", True, "Accepted")
 
 
-def _allowed_kinds(listener: objects.Listener) -> tuple[tuple[str, ...], Condition | None]:
+def _allowed_kinds(listener: objects.ListenerSpec) -> tuple[tuple[str, ...], StatusCondition | None]:
     """Return the route kinds that a listener accepts, and a condition if it also requests unsupported ones."""
     possible = KINDS.get(listener.protocol, ())
     requested = listener.allowed_routes.kinds
@@ -205,7 +205,9 @@ def _allowed_kinds(listener: objects.Listener) -> tuple[tuple[str, ...], Conditi
     kinds = tuple(kind.kind for kind in requested if kind not in invalid)
     if not invalid:
         return kinds, None
-    return kinds, Condition("ResolvedRefs", False, "InvalidRouteKinds", f"{_kind_names(invalid)} cannot be bound here")
+    return kinds, StatusCondition(
+        "ResolvedRefs", False, "InvalidRouteKinds", f"{_kind_names(invalid)} cannot be bound here"
+    )
 
 
 def _kind_names(kinds: Iterable[objects.RouteKind]) -> str:
@@ -213,18 +215,18 @@ def _kind_names(kinds: Iterable[objects.RouteKind]) -> str:
 
 
 def _certificates(
-    listener: objects.Listener, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
-) -> tuple[tuple[objects.Key, ...], Condition | None]:
+    listener: objects.ListenerSpec, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
+) -> tuple[tuple[objects.Key, ...], StatusCondition | None]:
     """Return the valid certificates of a listener, and a condition if some are not valid."""
     valid: list[objects.Key] = []
-    problem: Condition | None = None
+    problem: StatusCondition | None = None
     for reference in listener.tls.certificate_refs if listener.tls is not None and listener.terminates_tls else ():
         key, invalid = resolve_certificate(reference, source, grants, problem_of)
         problem = invalid or problem
         if invalid is None:
             valid.append(key)
     if listener.terminates_tls and not valid and problem is None:
-        problem = Condition("ResolvedRefs", False, "InvalidCertificateRef", "the certificate does not exist")
+        problem = StatusCondition("ResolvedRefs", False, "InvalidCertificateRef", "the certificate does not exist")
     return tuple(valid), problem
 
 
@@ -248,7 +250,7 @@ def _with_clients(
 
 def _client_certificate(
     spec: objects.GatewaySpec, document: Resource, grants: ReferenceGrants, problem_of: ProblemOf
-) -> tuple[objects.Key | None, Condition | None]:
+) -> tuple[objects.Key | None, StatusCondition | None]:
     """Return the certificate that a Gateway presents to Services, or else the problem of its reference."""
     reference = spec.tls.backend.client_certificate_ref
     if reference is None:
@@ -259,16 +261,16 @@ def _client_certificate(
     return None if problem else key, problem
 
 
-def _gateway_accepted_condition(spec: objects.GatewaySpec, listeners: Iterable[AttachedListener]) -> Condition:
+def _gateway_accepted_condition(spec: objects.GatewaySpec, listeners: Iterable[AttachedListener]) -> StatusCondition:
     if unsupported := [item.type for item in spec.addresses if item.type != "IPAddress"]:
         text = f"only an IPAddress can be requested, not a {unsupported[0]}"
-        return Condition("Accepted", False, "UnsupportedAddress", text)
+        return StatusCondition("Accepted", False, "UnsupportedAddress", text)
     if spec.infrastructure.parameters_ref is not None:
-        return Condition("Accepted", False, "InvalidParameters", "separate parameter objects are not supported")
+        return StatusCondition("Accepted", False, "InvalidParameters", "separate parameter objects are not supported")
     return _listeners_condition(listeners)
 
 
-def _listeners_condition(listeners: Iterable[AttachedListener], is_set: bool = False) -> Condition:
+def _listeners_condition(listeners: Iterable[AttachedListener], is_set: bool = False) -> StatusCondition:
     """Return whether a document with these listeners is accepted: at least one must be valid.
 
     In a ListenerSet, a listener without its certificate is invalid.
@@ -276,9 +278,9 @@ def _listeners_condition(listeners: Iterable[AttachedListener], is_set: bool = F
     valid = {item.spec.name: item.is_working if is_set else item.is_accepted for item in listeners}
     rejected = [name for name, is_valid in valid.items() if not is_valid]
     if not rejected:
-        return Condition("Accepted", True, "Accepted")
+        return StatusCondition("Accepted", True, "Accepted")
     text = f"not valid: {', '.join(rejected)}"
-    return Condition("Accepted", any(valid.values()), "ListenersNotValid", text)
+    return StatusCondition("Accepted", any(valid.values()), "ListenersNotValid", text)
 
 
 def attach(
@@ -298,12 +300,12 @@ def attach(
     for parent in spec.parent_refs:
         key = parent.namespace or metadata.namespace, parent.name
         if parent.kind == "Service" and parent.group in ("", "core"):  # Linkerd has its own name for that group.
-            accepted_parent = Condition("Accepted", True, "Accepted")
-            missing_parent = Condition("Accepted", False, "NoMatchingParent", "the Service does not exist")
+            accepted_parent = StatusCondition("Accepted", True, "Accepted")
+            missing_parent = StatusCondition("Accepted", False, "NoMatchingParent", "the Service does not exist")
             yield ParentAttachment(parent, accepted_parent if is_service(key) else missing_parent, key, ())
             continue
         if (parent.group, parent.kind) == (LINKERD, "Server"):  # The message has what its translation finds.
-            yield ParentAttachment(parent, Condition("Accepted", True, "Accepted"), key, ())
+            yield ParentAttachment(parent, StatusCondition("Accepted", True, "Accepted"), key, ())
             continue
         gateway, source = gateways.get(key), None
         if parent.kind == LISTENER_SET and key in sets:
@@ -317,15 +319,15 @@ def attach(
             if parent.section_name in ("", listener.spec.name)
         ]
         listeners = [listener for listener in listeners if parent.port in (0, listener.spec.port)]
-        accepted = Condition("Accepted", True, "Accepted")
+        accepted = StatusCondition("Accepted", True, "Accepted")
         if not listeners:
-            accepted = Condition("Accepted", False, "NoMatchingParent", f"the {parent.kind} has no such listener")
+            accepted = StatusCondition("Accepted", False, "NoMatchingParent", f"the {parent.kind} has no such listener")
         elif not (listeners := [item for item in listeners if _accepts(item, route.kind, metadata, labels_of)]):
-            accepted = Condition(
+            accepted = StatusCondition(
                 "Accepted", False, "NotAllowedByListeners", "no listener accepts this kind of route from this namespace"
             )
         elif not (listeners := [listener for listener in listeners if _has_common_host(listener, spec)]):
-            accepted = Condition(
+            accepted = StatusCondition(
                 "Accepted", False, "NoMatchingListenerHostname", "no listener has a matching host name"
             )
         for listener in listeners:

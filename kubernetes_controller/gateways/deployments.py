@@ -14,7 +14,7 @@ import msgspec
 from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.gateways.attachment import AttachedGateway
-from kubernetes_controller.gateways.exposure import CLUSTER_IP, COPIED, LOAD_BALANCER, Decision, Exposure
+from kubernetes_controller.gateways.exposure import CLUSTER_IP, COPIED, LOAD_BALANCER, Exposure, ExposureDecision
 from kubernetes_controller.gateways.istio import is_istio_gateway
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
 from kubernetes_controller.ownership import Owners
@@ -42,7 +42,11 @@ DRAIN = 5
 
 
 def compose_objects(
-    gateway: AttachedGateway, injection: Injection, home: str, owners: Owners, decision: Decision = Decision()
+    gateway: AttachedGateway,
+    injection: Injection,
+    home: str,
+    owners: Owners,
+    decision: ExposureDecision = ExposureDecision(),
 ) -> list[dict[str, Any]]:
     """Return the Deployment and the Service of a Gateway; the Service comes last and has the digest of both."""
     namespace, name = gateway.key

@@ -50,7 +50,7 @@ class Exposure(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     """Why it could not be copied."""
 
 
-class Decision(NamedTuple):
+class ExposureDecision(NamedTuple):
     """The exposure of a gateway, the value for `COPIED`, and a problem for the Gateway's status."""
 
     exposure: Exposure = Exposure()
@@ -58,7 +58,7 @@ class Decision(NamedTuple):
     problem: str = ""
 
 
-def decide_exposure(gateway: AttachedGateway, services: Sequence[Service], present: Service | None) -> Decision:
+def decide_exposure(gateway: AttachedGateway, services: Sequence[Service], present: Service | None) -> ExposureDecision:
     """Decide for a Gateway of Istio or of its class.
 
     `services` are those of its namespace and of `INGRESS_NAMESPACES`; `present` is the one that we run for it.
@@ -81,10 +81,12 @@ def decide_exposure(gateway: AttachedGateway, services: Sequence[Service], prese
     if present is not None and is_outdated and not is_explicit and (closed or not _matches(present, exposure)):
         return _keep_load_balancer(present, exposure, has_selector)
     if exposure.obstacle:
-        return Decision(exposure, copied, f"gets no load balancer, as {exposure.obstacle}: {_ASK}")
+        return ExposureDecision(exposure, copied, f"gets no load balancer, as {exposure.obstacle}: {_ASK}")
     if closed:
-        return Decision(exposure, copied, f"does not publish the port {closed[0]}, which {copied.origin} lacks: {_ASK}")
-    return Decision(exposure, copied)
+        return ExposureDecision(
+            exposure, copied, f"does not publish the port {closed[0]}, which {copied.origin} lacks: {_ASK}"
+        )
+    return ExposureDecision(exposure, copied)
 
 
 def _matches(service: Service, exposure: Exposure) -> bool:
@@ -93,14 +95,16 @@ def _matches(service: Service, exposure: Exposure) -> bool:
     return is_same and exposure.annotations.items() <= service.metadata.annotations.items()
 
 
-def _keep_load_balancer(present: Service, exposure: Exposure, has_selector: bool) -> Decision:
+def _keep_load_balancer(present: Service, exposure: Exposure, has_selector: bool) -> ExposureDecision:
     """Only restrict the sources of a load balancer from before 0.8: DNS may lead to its address."""
     ranges = present.spec.load_balancer_source_ranges or exposure.source_ranges
     problem = (
         "keeps a load balancer from before lictor 0.8, which may be more open than Istio's: "
         f"to replace it, delete the Service {_name(present)}"
     )
-    return Decision(Exposure(source_ranges=ranges), None, f"{problem}; to keep it, {_ASK}" if has_selector else problem)
+    return ExposureDecision(
+        Exposure(source_ranges=ranges), None, f"{problem}; to keep it, {_ASK}" if has_selector else problem
+    )
 
 
 def _read_record(present: Service | None) -> Exposure | None:

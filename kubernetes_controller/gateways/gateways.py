@@ -25,7 +25,7 @@ from kubernetes_controller.gateways.attachment import (
     parse_gateway,
 )
 from kubernetes_controller.gateways.certificates import CertificateChecks
-from kubernetes_controller.gateways.exposure import Decision, decide_exposure
+from kubernetes_controller.gateways.exposure import ExposureDecision, decide_exposure
 from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
 from kubernetes_controller.gateways.objects import (
     BACKEND_POLICY,
@@ -41,7 +41,7 @@ from kubernetes_controller.gateways.objects import (
     gateway_object_name,
     plural,
 )
-from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
+from kubernetes_controller.gateways.policies import AttachedPolicy, attach_policies, gateways_by_backend
 from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.ownership import owned_by
 from kubernetes_controller.pods.workloads import RunningGateway
@@ -62,19 +62,19 @@ T = TypeVar("T")
 _ISTIO_GATEWAY = ISTIO_GROUP, GATEWAY
 
 
-class Binding(NamedTuple):
+class GatewayBinding(NamedTuple):
     """Our documents of the Gateway API, and those that are to be translated."""
 
     classes: tuple[tuple[Resource, GatewayClassSpec], ...]
     gateways: Mapping[Key, AttachedGateway]
     routes: tuple[tuple[Resource, tuple[ParentAttachment, ...]], ...]
-    policies: tuple[BackendPolicy, ...]
+    policies: tuple[AttachedPolicy, ...]
     istio: Mapping[Key, IstioGateway]
     documents: tuple[dict[str, Any], ...]
     live_objects: frozenset[str]
     """The objects of all Gateways, including currently invalid ones: these keep running."""
     is_experimental: bool
-    exposures: Mapping[Reference, Decision]
+    exposures: Mapping[Reference, ExposureDecision]
     """For the Gateways that are taken over from Istio."""
 
     @property
@@ -131,7 +131,7 @@ class GatewayBinder:
         self._certificates = certificates
         self._inherited_classes = inherited_classes
 
-    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
+    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> GatewayBinding:
         """Attach routes to Gateways. Invalid documents are left out, and so are those of other controllers.
 
         It verifies certificates, which takes a while: call it in a thread. `is_experimental` is the channel of the
@@ -196,7 +196,7 @@ class GatewayBinder:
             for key, gateway in gateways.items()
             if gateway.spec.gateway_class_name not in classes
         }
-        binding = Binding(
+        binding = GatewayBinding(
             tuple(classes.values()),
             gateways,
             # Routes that have lost all their parents must no longer report being accepted by one.
@@ -217,7 +217,9 @@ class GatewayBinder:
         )
         return binding._replace(documents=(*binding.documents, *self._list_documents(binding)))
 
-    def _decide_exposures(self, gateways: Mapping[Reference, AttachedGateway]) -> Iterator[tuple[Reference, Decision]]:
+    def _decide_exposures(
+        self, gateways: Mapping[Reference, AttachedGateway]
+    ) -> Iterator[tuple[Reference, ExposureDecision]]:
         by_namespace: dict[str, list[Service]] = {}
         for service in self._services if gateways else ():
             by_namespace.setdefault(service.metadata.namespace, []).append(service)
@@ -230,7 +232,7 @@ class GatewayBinder:
     def _is_service(self, key: Key) -> bool:
         return self._services.get(key) is not None
 
-    def _list_documents(self, binding: Binding) -> Iterator[dict[str, Any]]:
+    def _list_documents(self, binding: GatewayBinding) -> Iterator[dict[str, Any]]:
         """Yield the effective Gateways, routes and policies, with the certificates that these need."""
         secrets = {key: source for item in binding.istio.values() for key, source in item.certificates.items()}
         authorities = set[Key]()
@@ -250,7 +252,7 @@ class GatewayBinder:
                 yield translation.route_document(resource, attachments)
 
 
-class GatewayController:
+class GatewaySync:
     """Runs the Gateways of a cluster."""
 
     def __init__(self, context: ControllerContext, backends: Backends, job: Singleton) -> None:
@@ -282,7 +284,7 @@ class GatewayController:
     def _is_own_account(self, before: ServiceAccount | None, after: ServiceAccount | None) -> bool:
         return after is not None and after.metadata.key == (self._home, deployments.ACCOUNT)
 
-    async def apply(self, binding: Binding, problems: Sequence[Problem]) -> None:
+    async def apply(self, binding: GatewayBinding, problems: Sequence[Problem]) -> None:
         """Deploy Gateways and update all statuses."""
         accepted = {gateway_object_name(*key): item for key, item in binding.gateways.items() if item.accepted.holds}
         errors = {
@@ -303,7 +305,9 @@ class GatewayController:
         await self._remove_unused(binding.live_objects)
         await self._update_statuses(binding, problems, errors)
 
-    async def _update_statuses(self, binding: Binding, problems: Sequence[Problem], errors: Mapping[str, str]) -> None:
+    async def _update_statuses(
+        self, binding: GatewayBinding, problems: Sequence[Problem], errors: Mapping[str, str]
+    ) -> None:
         now = timestamp()
         for document, spec in binding.classes:
             await self._update_status(
@@ -368,12 +372,14 @@ class GatewayController:
                 raise
             log.warning("cannot apply the alias of a gateway: name=%s/%s error=%s", *gateway.key, error)
 
-    async def _deploy(self, name: str, gateway: AttachedGateway, decision: Decision | None) -> str:
+    async def _deploy(self, name: str, gateway: AttachedGateway, decision: ExposureDecision | None) -> str:
         """Apply the Deployment and the Service of a Gateway; returns the reason if they cannot be applied."""
         owners = owned_by(self._accounts.get((self._home, deployments.ACCOUNT)))
         if not owners:
             return f"the service account {self._home}/{deployments.ACCOUNT} is missing: apply lictor's manifests again"
-        documents = deployments.compose_objects(gateway, self._injection, self._home, owners, decision or Decision())
+        documents = deployments.compose_objects(
+            gateway, self._injection, self._home, owners, decision or ExposureDecision()
+        )
         present = self._services.get((self._home, name))
         digest = documents[-1]["metadata"]["annotations"][deployments.APPLIED]
         if present is not None and present.metadata.annotations.get(deployments.APPLIED) == digest:

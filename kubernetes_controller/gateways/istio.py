@@ -10,12 +10,12 @@ import msgspec
 
 from kubernetes_controller.client.objects import Resource
 from kubernetes_controller.gateways.attachment import RESERVED_PORTS, AttachedGateway, AttachedListener
-from kubernetes_controller.gateways.objects import GatewaySpec, Key, Listener
-from kubernetes_controller.gateways.references import Condition, ProblemOf
+from kubernetes_controller.gateways.objects import GatewaySpec, Key, ListenerSpec
+from kubernetes_controller.gateways.references import ProblemOf, StatusCondition
 from mesh.documents.istio import services
 from mesh.documents.names import INGRESS_LABELS, ISTIO_ROOT
 
-_ACCEPTED = Condition("Accepted", True, "Accepted")
+_ACCEPTED = StatusCondition("Accepted", True, "Accepted")
 
 
 class _Port(msgspec.Struct, frozen=True):
@@ -76,7 +76,7 @@ def parse_istio_gateway(document: Resource, certificate_problem: ProblemOf) -> I
     ]
     renamed = msgspec.structs.replace(document, metadata=msgspec.structs.replace(document.metadata, name=name))
     listeners = tuple(
-        AttachedListener(Listener(str(port), port, "TCP"), renamed, (), (_ACCEPTED,), (), [])
+        AttachedListener(ListenerSpec(str(port), port, "TCP"), renamed, (), (_ACCEPTED,), (), [])
         for port in ports
         if port not in RESERVED_PORTS
     )

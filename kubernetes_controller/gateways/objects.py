@@ -64,7 +64,7 @@ class ClientValidation(_ApiStruct, frozen=True):
     mode: str = "AllowValidOnly"
 
 
-class ClientTls(_ApiStruct, frozen=True):
+class GatewayBackendTls(_ApiStruct, frozen=True):
     """The requirements for clients of HTTPS listeners."""
 
     validation: ClientValidation | None = None
@@ -74,13 +74,13 @@ class PortTls(_ApiStruct, frozen=True):
     """The client requirements for one port."""
 
     port: int
-    tls: ClientTls = ClientTls()
+    tls: GatewayBackendTls = GatewayBackendTls()
 
 
 class FrontendTls(_ApiStruct, frozen=True):
     """TLS between clients and a Gateway."""
 
-    default: ClientTls = ClientTls()
+    default: GatewayBackendTls = GatewayBackendTls()
     per_port: list[PortTls] = []
 
     def validation_at(self, port: int) -> ClientValidation | None:
@@ -110,7 +110,7 @@ class ListenerTls(_ApiStruct, frozen=True):
     frontend_validation: dict[str, Any] = {}
 
 
-class Requirement(_ApiStruct, frozen=True):
+class SelectorRequirement(_ApiStruct, frozen=True):
     """A condition on a label."""
 
     key: str
@@ -122,7 +122,7 @@ class Selector(_ApiStruct, frozen=True):
     """Conditions on labels, which must all hold."""
 
     match_labels: dict[str, str] = {}
-    match_expressions: list[Requirement] = []
+    match_expressions: list[SelectorRequirement] = []
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Return whether labels match all conditions."""
@@ -131,7 +131,7 @@ class Selector(_ApiStruct, frozen=True):
         )
 
 
-def _matches(condition: Requirement, labels: Mapping[str, str]) -> bool:
+def _matches(condition: SelectorRequirement, labels: Mapping[str, str]) -> bool:
     value = labels.get(condition.key)
     if condition.operator == "Exists":
         return value is not None
@@ -169,7 +169,7 @@ class AllowedRoutes(_ApiStruct, frozen=True):
     kinds: list[RouteKind] = []
 
 
-class Listener(_ApiStruct, frozen=True):
+class ListenerSpec(_ApiStruct, frozen=True):
     """A port of a Gateway, or a share of it."""
 
     name: str
@@ -185,7 +185,7 @@ class Listener(_ApiStruct, frozen=True):
         return self.protocol in ("HTTPS", "TLS") and (self.tls is None or self.tls.mode == "Terminate")
 
 
-class Address(_ApiStruct, frozen=True):
+class GatewayAddress(_ApiStruct, frozen=True):
     """A requested address of a Gateway."""
 
     type: str = "IPAddress"
@@ -210,8 +210,8 @@ class GatewaySpec(_ApiStruct, frozen=True):
     """The spec of a Gateway."""
 
     gateway_class_name: str
-    listeners: list[Listener] = []
-    addresses: list[Address] = []
+    listeners: list[ListenerSpec] = []
+    addresses: list[GatewayAddress] = []
     infrastructure: Infrastructure = Infrastructure()
     allowed_listeners: AllowedListeners = AllowedListeners()
     tls: GatewayTls = GatewayTls()
@@ -237,7 +237,7 @@ class ListenerSetSpec(_ApiStruct, frozen=True):
     """The spec of a ListenerSet: further listeners of a Gateway."""
 
     parent_ref: ParentReference
-    listeners: list[Listener] = []
+    listeners: list[ListenerSpec] = []
 
 
 class RouteSpec(_ApiStruct, frozen=True):

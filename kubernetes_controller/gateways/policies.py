@@ -8,14 +8,14 @@ from kubernetes_controller.gateways.attachment import ParentAttachment
 from kubernetes_controller.gateways.objects import BackendPolicySpec, Key, PolicyTarget, list_objects
 from kubernetes_controller.gateways.references import (
     NO_AUTHORITY,
-    Condition,
     ProblemOf,
     ReferenceGrants,
+    StatusCondition,
     resolve_authorities,
 )
 
 
-class BackendPolicy(NamedTuple):
+class AttachedPolicy(NamedTuple):
     """A policy with the `targets` that no older policy covers, and its valid `authorities`.
 
     `gateways` are those that have a route to one of its Services.
@@ -24,8 +24,8 @@ class BackendPolicy(NamedTuple):
     document: Resource
     targets: tuple[PolicyTarget, ...]
     authorities: tuple[Key, ...]
-    accepted: Condition
-    resolved: Condition
+    accepted: StatusCondition
+    resolved: StatusCondition
     gateways: tuple[Key, ...]
 
 
@@ -55,18 +55,18 @@ def attach_policies(
     gateways_of: Mapping[Key, set[Key]],
     service_of: Callable[[Key], Service | None],
     authority_problem: ProblemOf,
-) -> Iterator[BackendPolicy]:
+) -> Iterator[AttachedPolicy]:
     """Yield the policies, which must be given oldest first, with their conditions."""
     winners: dict[tuple[Key, str], Resource] = {}
     for document, spec in policies:
         namespace, validation = document.metadata.namespace, spec.validation
         references = validation.ca_certificate_refs
         authorities, problem = resolve_authorities(references, document, ReferenceGrants(()), authority_problem)
-        accepted = Condition("Accepted", True, "Accepted")
+        accepted = StatusCondition("Accepted", True, "Accepted")
         if references and not authorities:
             accepted = NO_AUTHORITY
         elif not references and validation.well_known != "System":
-            accepted = Condition("Accepted", False, "Invalid", "wellKnownCACertificates must be System")
+            accepted = StatusCondition("Accepted", False, "Invalid", "wellKnownCACertificates must be System")
         targets, gateways = [], set[Key]()
         for target in (item for item in spec.target_refs if (item.group, item.kind) == ("", "Service")):
             key = namespace, target.name
@@ -74,10 +74,12 @@ def attach_policies(
             gateways |= gateways_of.get(key, set())
             if (winner := winners.setdefault((key, target.section_name), document)) is not document:
                 text = f"the older BackendTLSPolicy {winner.metadata.name} also applies to {target.name}"
-                accepted = Condition("Accepted", False, "Conflicted", text)
+                accepted = StatusCondition("Accepted", False, "Conflicted", text)
                 continue
             if service is None or target.section_name not in ("", *(port.name for port in service.spec.ports)):
-                accepted = Condition("Accepted", False, "TargetNotFound", f"{target.name} has no such Service or port")
+                accepted = StatusCondition(
+                    "Accepted", False, "TargetNotFound", f"{target.name} has no such Service or port"
+                )
             targets.append(target)
-        resolved = problem or Condition("ResolvedRefs", True, "ResolvedRefs")
-        yield BackendPolicy(document, tuple(targets), authorities, accepted, resolved, tuple(sorted(gateways)))
+        resolved = problem or StatusCondition("ResolvedRefs", True, "ResolvedRefs")
+        yield AttachedPolicy(document, tuple(targets), authorities, accepted, resolved, tuple(sorted(gateways)))

@@ -11,7 +11,7 @@ ProblemOf = Callable[[Key], str]
 """Returns the problem of a Secret or a ConfigMap; "" for a valid one."""
 
 
-class Condition(NamedTuple):
+class StatusCondition(NamedTuple):
     """A condition of a status: whether it holds, and why."""
 
     type: str
@@ -20,7 +20,7 @@ class Condition(NamedTuple):
     message: str = ""
 
 
-NO_AUTHORITY = Condition("Accepted", False, "NoValidCACertificate", "none of its CA certificates is valid")
+NO_AUTHORITY = StatusCondition("Accepted", False, "NoValidCACertificate", "none of its CA certificates is valid")
 
 
 class ReferenceGrants:
@@ -50,7 +50,7 @@ class ReferenceGrants:
 
 def resolve_certificate(
     reference: SecretReference, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
-) -> tuple[Key, Condition | None]:
+) -> tuple[Key, StatusCondition | None]:
     """Return the Secret of a document's reference, and a condition if that is not valid."""
     key = reference.namespace or source.metadata.namespace, reference.name
     reason = "InvalidCertificateRef"
@@ -60,15 +60,15 @@ def resolve_certificate(
         reason, text = NOT_PERMITTED, "no ReferenceGrant allows it"
     else:
         text = problem_of(key)
-    return key, Condition("ResolvedRefs", False, reason, f"certificate {'/'.join(key)}: {text}") if text else None
+    return key, StatusCondition("ResolvedRefs", False, reason, f"certificate {'/'.join(key)}: {text}") if text else None
 
 
 def resolve_authorities(
     references: Iterable[AuthorityReference], source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
-) -> tuple[tuple[Key, ...], Condition | None]:
+) -> tuple[tuple[Key, ...], StatusCondition | None]:
     """Return the valid ConfigMaps of a document's references, and a condition if some are not valid."""
     valid: list[Key] = []
-    problem: Condition | None = None
+    problem: StatusCondition | None = None
     for reference in references:
         key = reference.namespace or source.metadata.namespace, reference.name
         if (reference.group, reference.kind) != ("", "ConfigMap"):
@@ -78,7 +78,7 @@ def resolve_authorities(
         else:
             reason, text = "InvalidCACertificateRef", problem_of(key)
         if text:
-            problem = Condition("ResolvedRefs", False, reason, f"authority {'/'.join(key)}: {text}")
+            problem = StatusCondition("ResolvedRefs", False, reason, f"authority {'/'.join(key)}: {text}")
         else:
             valid.append(key)
     return tuple(valid), problem

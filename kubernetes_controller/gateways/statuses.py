@@ -15,8 +15,8 @@ from kubernetes_controller.gateways.attachment import (
     ParentAttachment,
 )
 from kubernetes_controller.gateways.objects import CONTROLLER, GROUP, GatewayClassSpec
-from kubernetes_controller.gateways.policies import BackendPolicy
-from kubernetes_controller.gateways.references import Condition
+from kubernetes_controller.gateways.policies import AttachedPolicy
+from kubernetes_controller.gateways.references import StatusCondition
 from mesh.documents.document import Problem
 
 MAX_MESSAGE = 1000
@@ -77,7 +77,7 @@ EXPERIMENTAL_FEATURES = ("HTTPRouteRetry", "HTTPRouteRetryBackendTimeout", "HTTP
 
 
 def merge_conditions(
-    before: Iterable[Mapping[str, Any]], current: Iterable[Condition], generation: int, now: str
+    before: Iterable[Mapping[str, Any]], current: Iterable[StatusCondition], generation: int, now: str
 ) -> list[dict[str, Any]]:
     """Return the updated conditions of a document; `before` are the existing ones."""
     merged = {condition.get("type"): dict(condition) for condition in before}
@@ -98,9 +98,11 @@ def merge_conditions(
 def gateway_class_status(document: Resource, spec: GatewayClassSpec, now: str, is_experimental: bool) -> dict[str, Any]:
     """Return the status of a GatewayClass; `is_experimental` refers to the installed definitions."""
     features = sorted((*SUPPORTED_FEATURES, *(EXPERIMENTAL_FEATURES if is_experimental else ())))
-    accepted = Condition("Accepted", True, "Accepted")
+    accepted = StatusCondition("Accepted", True, "Accepted")
     if spec.parameters_ref is not None:
-        accepted = Condition("Accepted", False, "InvalidParameters", "separate parameter objects are not supported")
+        accepted = StatusCondition(
+            "Accepted", False, "InvalidParameters", "separate parameter objects are not supported"
+        )
     merged = merge_conditions(document.status.get("conditions") or (), [accepted], document.metadata.generation, now)
     return {"conditions": merged, "supportedFeatures": [{"name": name} for name in features]}
 
@@ -115,7 +117,7 @@ def gateway_status(
     document = gateway.document
     before, generation = document.status, document.metadata.generation
     programmed = (
-        Condition("Programmed", False, "Invalid", problem)
+        StatusCondition("Programmed", False, "Invalid", problem)
         if problem
         else _programmed_condition(gateway, addresses, ready)
     )
@@ -135,26 +137,30 @@ def gateway_status(
     }
 
 
-def _tls_conditions(gateway: AttachedGateway) -> Iterable[Condition]:
+def _tls_conditions(gateway: AttachedGateway) -> Iterable[StatusCondition]:
     """Yield a condition on a Gateway's references, and a warning if it admits unverified clients."""
     listeners = gateway.listeners_of(gateway.document)
     unresolved = ", ".join(item.spec.name for item in listeners if not item.conditions[1].holds)
     reason = "ListenersNotResolved" if unresolved else "ResolvedRefs"
-    yield gateway.certificate_problem or Condition("ResolvedRefs", not unresolved, reason, unresolved)
+    yield gateway.certificate_problem or StatusCondition("ResolvedRefs", not unresolved, reason, unresolved)
     frontend = gateway.spec.tls.frontend
     validations = (item.validation for item in (frontend.default, *(port.tls for port in frontend.per_port)))
     if any(item is not None and item.mode == "AllowInsecureFallback" for item in validations):
-        yield Condition(_INSECURE, True, "ConfigurationChanged", "clients without a valid certificate are accepted")
+        yield StatusCondition(
+            _INSECURE, True, "ConfigurationChanged", "clients without a valid certificate are accepted"
+        )
 
 
-def policy_status(policy: BackendPolicy, problems: Sequence[Problem], now: str) -> dict[str, Any]:
+def policy_status(policy: AttachedPolicy, problems: Sequence[Problem], now: str) -> dict[str, Any]:
     """Return the status of a BackendTLSPolicy: a part for each Gateway, and the parts of other controllers."""
     ancestors = policy.document.status.get("ancestors") or []
     parts = [item for item in ancestors if not _is_own(item)]
     accepted = policy.accepted
     if accepted.holds and problems:
         is_void = any(problem.refused or problem.code for problem in problems)
-        accepted = Condition("Accepted", not is_void, "Invalid" if is_void else "Accepted", _join_problems(problems))
+        accepted = StatusCondition(
+            "Accepted", not is_void, "Invalid" if is_void else "Accepted", _join_problems(problems)
+        )
     for namespace, name in policy.gateways[: max(0, MAX_ANCESTORS - len(parts))]:
         reference = {"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name}
         own = (
@@ -171,7 +177,7 @@ def listener_set_status(
     """Return the status of a ListenerSet; `served`: whether its Gateway is programmed."""
     document, accepted = listener_set.document, listener_set.accepted
     is_programmed = accepted.holds and served
-    programmed = Condition("Programmed", is_programmed, "Programmed" if is_programmed else "Pending")
+    programmed = StatusCondition("Programmed", is_programmed, "Programmed" if is_programmed else "Pending")
     if not accepted.holds:
         programmed = accepted._replace(type="Programmed")
     before = document.status.get("conditions") or ()
@@ -201,27 +207,27 @@ def _is_ip(address: str) -> bool:
     return ":" in address or address.replace(".", "").isdigit()
 
 
-def _programmed_condition(gateway: AttachedGateway, addresses: Sequence[str], ready: bool) -> Condition:
+def _programmed_condition(gateway: AttachedGateway, addresses: Sequence[str], ready: bool) -> StatusCondition:
     if not gateway.accepted.holds or not any(listener.is_working for listener in gateway.listeners):
-        return Condition("Programmed", False, "Invalid", "no listener works")
+        return StatusCondition("Programmed", False, "Invalid", "no listener works")
     if missing := [item for item in gateway.spec.requested_addresses if item not in addresses]:
         text = f"the cluster's load balancer has not assigned {', '.join(missing)}"
-        return Condition("Programmed", False, "AddressNotUsable", text)
+        return StatusCondition("Programmed", False, "AddressNotUsable", text)
     if not addresses:
         text = "the cluster's load balancer has not assigned an address yet"
-        return Condition("Programmed", False, "AddressNotAssigned", text)
+        return StatusCondition("Programmed", False, "AddressNotAssigned", text)
     if not ready:
-        return Condition("Programmed", False, "Pending", "no Pod of the gateway is ready yet")
-    return Condition("Programmed", True, "Programmed")
+        return StatusCondition("Programmed", False, "Pending", "no Pod of the gateway is ready yet")
+    return StatusCondition("Programmed", True, "Programmed")
 
 
-def _listener_conditions(attached_listener: AttachedListener, served: bool) -> Iterable[Condition]:
+def _listener_conditions(attached_listener: AttachedListener, served: bool) -> Iterable[StatusCondition]:
     reason = "Programmed" if served else "Pending"
     if not attached_listener.is_working:
         accepted = attached_listener.conditions[0]
         is_conflicted = attached_listener.source.kind == LISTENER_SET and not accepted.holds
         reason = accepted.reason if is_conflicted else "Invalid"
-    return *attached_listener.conditions, Condition("Programmed", attached_listener.is_working and served, reason)
+    return *attached_listener.conditions, StatusCondition("Programmed", attached_listener.is_working and served, reason)
 
 
 def route_status(
@@ -255,20 +261,20 @@ def _parent_reference(attachment: ParentAttachment) -> dict[str, Any]:
     return reference | {key: value for key, value in optional_fields.items() if value}
 
 
-def _attachment_conditions(attachment: ParentAttachment, problems: Sequence[Problem]) -> Iterable[Condition]:
+def _attachment_conditions(attachment: ParentAttachment, problems: Sequence[Problem]) -> Iterable[StatusCondition]:
     rejections = [problem for problem in problems if problem.refused]
     unresolved = [problem for problem in problems if problem.code]
     others = [problem for problem in problems if not problem.refused and not problem.code]
     accepted = attachment.accepted
     if accepted.holds and rejections:
-        accepted = Condition("Accepted", False, "UnsupportedValue", _join_problems(rejections))
+        accepted = StatusCondition("Accepted", False, "UnsupportedValue", _join_problems(rejections))
     elif accepted.holds and others:
         accepted = accepted._replace(message=_join_problems(others))
     yield accepted
     if unresolved:
-        yield Condition("ResolvedRefs", False, unresolved[0].code, _join_problems(unresolved))
+        yield StatusCondition("ResolvedRefs", False, unresolved[0].code, _join_problems(unresolved))
     else:
-        yield Condition("ResolvedRefs", True, "ResolvedRefs")
+        yield StatusCondition("ResolvedRefs", True, "ResolvedRefs")
 
 
 def _join_problems(problems: Iterable[Problem]) -> str:

@@ -6,7 +6,7 @@ from typing import Any
 from kubernetes_controller.client.objects import Resource
 from kubernetes_controller.gateways.attachment import GATEWAY, LISTENER_SET, AttachedGateway, ParentAttachment
 from kubernetes_controller.gateways.objects import GROUP, Key
-from kubernetes_controller.gateways.policies import BackendPolicy
+from kubernetes_controller.gateways.policies import AttachedPolicy
 from mesh.documents.istio.topology import PROXY_CONFIG
 
 
@@ -56,7 +56,7 @@ def _gateway_tls(gateway: AttachedGateway) -> dict[str, Any]:
     return tls
 
 
-def policy_document(policy: BackendPolicy) -> dict[str, Any]:
+def policy_document(policy: AttachedPolicy) -> dict[str, Any]:
     """Return a BackendTLSPolicy with the targets at which it wins, and with its valid CAs."""
     resource = policy.document
     validation = {**(resource.spec.get("validation") or {}), "caCertificateRefs": _references(policy.authorities)}

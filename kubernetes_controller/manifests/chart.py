@@ -11,9 +11,9 @@ from kubernetes_controller.manifests.chart_values import known_values, values_sc
 from kubernetes_controller.manifests.values import (
     OWN_API,
     SERVER,
-    Gateway,
+    GatewayPort,
+    GatewayValues,
     MeshGateway,
-    ServicePort,
     TemplateValues,
     Volume,
 )
@@ -68,19 +68,19 @@ def _service_fields(gateway: str) -> dict[str, Any]:
     }
 
 
-def _port(port: str) -> ServicePort:
-    return ServicePort(
+def _port(port: str) -> GatewayPort:
+    return GatewayPort(
         Expression(f"int {port}.port"), Expression(f"{port}.nodePort"), Expression(f"int {port}.nodePort")
     )
 
 
-def _each_gateway(section: str, **fields: Any) -> Loop[Gateway]:
+def _each_gateway(section: str, **fields: Any) -> Loop[GatewayValues]:
     """Return the loop over the gateways of a section, whose values are in `$gateway`."""
     actions = (
         f"range ternary {section}.gateways list {section}.enabled",
         f"$gateway := mergeOverwrite (deepCopy {section}.defaults) .",
     )
-    return Loop(actions, Gateway(**_gateway_fields("$gateway", "name"), **fields))
+    return Loop(actions, GatewayValues(**_gateway_fields("$gateway", "name"), **fields))
 
 
 _CHOICES = TemplateValues(

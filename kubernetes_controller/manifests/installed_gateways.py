@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from kubernetes_controller.manifests import parts
-from kubernetes_controller.manifests.values import Gateway, MeshGateway, ServicePort, TemplateValues
+from kubernetes_controller.manifests.values import GatewayPort, GatewayValues, MeshGateway, TemplateValues
 from kubernetes_controller.manifests.yaml_text import (
     Commented,
     Conditional,
@@ -48,28 +48,30 @@ def _mesh_gateway(values: TemplateValues, gateway: MeshGateway) -> Iterator[str]
     yield _service("Where other clusters reach the services of this one.", values, gateway, gateway.container_port)
 
 
-def _ingress_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
+def _ingress_gateway(values: TemplateValues, gateway: GatewayValues) -> Iterator[str]:
     yield from _workload(values, ServiceKind.INGRESS_GATEWAY, gateway, {})
     yield _service("The IngressGateway of the same name defines what these ports serve.", values, gateway)
 
 
-def _terminating_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
+def _terminating_gateway(values: TemplateValues, gateway: GatewayValues) -> Iterator[str]:
     yield from _workload(values, ServiceKind.TERMINATING_GATEWAY, gateway, {})
     spec = {"clusterIP": "None", "selector": _selector(gateway)}
     service = {"apiVersion": "v1", "kind": "Service", "metadata": _metadata(values, gateway), "spec": spec}
     yield document("The controller finds the gateway's Pods through this Service.", service)
 
 
-def _selector(gateway: Gateway) -> dict[str, str]:
+def _selector(gateway: GatewayValues) -> dict[str, str]:
     return parts.labels(gateway.name)
 
 
-def _metadata(values: TemplateValues, gateway: Gateway) -> dict[str, Any]:
+def _metadata(values: TemplateValues, gateway: GatewayValues) -> dict[str, Any]:
     return parts.metadata(f"lictor-{gateway.name}", values.namespace, gateway.name)
 
 
-def _service(comment: str, values: TemplateValues, gateway: Gateway, target: int | Expression | None = None) -> str:
-    def port(item: ServicePort) -> dict[str, Any]:
+def _service(
+    comment: str, values: TemplateValues, gateway: GatewayValues, target: int | Expression | None = None
+) -> str:
+    def port(item: GatewayPort) -> dict[str, Any]:
         node_port = Conditional(item.has_node_port, item.node_port)
         return {
             "name": f"port-{item.port}",
@@ -84,7 +86,7 @@ def _service(comment: str, values: TemplateValues, gateway: Gateway, target: int
 
 
 def _workload(
-    values: TemplateValues, kind: str, gateway: Gateway, annotations: dict[str, str], ports: Sequence[Any] = ()
+    values: TemplateValues, kind: str, gateway: GatewayValues, annotations: dict[str, str], ports: Sequence[Any] = ()
 ) -> Iterator[str]:
     yield parts.account(
         f"The {kind} logs in with it. It has no permissions in Kubernetes.", gateway.name, values.namespace

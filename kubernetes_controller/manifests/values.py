@@ -157,7 +157,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     def template_values(self) -> "TemplateValues":
         """Return the values that the documents are made of."""
         host, _, port = self.mesh_gateway_address.rpartition(":")
-        ports = tuple(ServicePort(port) for port in dict.fromkeys(map(int, self.ingress_ports)) or INGRESS_PORTS)
+        ports = tuple(GatewayPort(port) for port in dict.fromkeys(map(int, self.ingress_ports)) or INGRESS_PORTS)
         secrets = tuple(Volume(name) for name in dict.fromkeys(self.terminating_secrets))
         replicas = self.gateway_replicas
         return TemplateValues(
@@ -167,17 +167,17 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
                 name=ServiceKind.MESH_GATEWAY,
                 replicas=replicas,
                 service_type=self.mesh_gateway_service,
-                ports=(ServicePort(WAN_PORT),),
+                ports=(GatewayPort(WAN_PORT),),
                 wan_source="Static" if host else "Service",
                 wan_static=host.strip("[]"),
                 wan_port=int(port or WAN_PORT),
             ),
             ingress_gateways=tuple(
-                Gateway(name=name, replicas=replicas, service_type=self.ingress_service, ports=ports)
+                GatewayValues(name=name, replicas=replicas, service_type=self.ingress_service, ports=ports)
                 for name in self.ingress_gateways
             ),
             terminating_gateways=tuple(
-                Gateway(name=name, replicas=replicas, volumes=secrets) for name in self.terminating_gateways
+                GatewayValues(name=name, replicas=replicas, volumes=secrets) for name in self.terminating_gateways
             ),
             image=self.image,
             namespace=self.namespace,
@@ -230,7 +230,7 @@ def _is_port(text: str) -> bool:
     return re.fullmatch("[1-9][0-9]{0,4}", text) is not None and int(text) < 1 << 16
 
 
-class ServicePort(msgspec.Struct, frozen=True):
+class GatewayPort(msgspec.Struct, frozen=True):
     """A port of a gateway's Service."""
 
     port: int | Expression
@@ -246,7 +246,7 @@ class Volume(msgspec.Struct, frozen=True):
     is_config_map: Condition = False
 
 
-class Gateway(msgspec.Struct, frozen=True, kw_only=True):
+class GatewayValues(msgspec.Struct, frozen=True, kw_only=True):
     """The values of a mesh, ingress or terminating gateway."""
 
     name: str
@@ -254,11 +254,11 @@ class Gateway(msgspec.Struct, frozen=True, kw_only=True):
     resources: dict[str, Any] | Expression = msgspec.field(default_factory=GATEWAY_RESOURCES.copy)
     service_type: str = ""
     service_annotations: dict[str, str] | Expression = {}
-    ports: tuple[ServicePort, ...] | Loop[ServicePort] = ()
+    ports: tuple[GatewayPort, ...] | Loop[GatewayPort] = ()
     volumes: tuple[Volume, ...] | Loop[Volume] = ()
 
 
-class MeshGateway(Gateway, frozen=True, kw_only=True):
+class MeshGateway(GatewayValues, frozen=True, kw_only=True):
     """The values of the mesh gateway; those of `wan` say where other clusters reach it."""
 
     wan_source: str
@@ -313,5 +313,5 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     peering: Condition
     has_mesh_gateway: Condition
     mesh_gateway: MeshGateway
-    ingress_gateways: tuple[Gateway, ...] | Loop[Gateway]
-    terminating_gateways: tuple[Gateway, ...] | Loop[Gateway]
+    ingress_gateways: tuple[GatewayValues, ...] | Loop[GatewayValues]
+    terminating_gateways: tuple[GatewayValues, ...] | Loop[GatewayValues]

@@ -28,7 +28,7 @@ _Name = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9.-]{1,253}\Z")]
 """A name in Kubernetes. It is written to logs and into a filter expression."""
 
 
-class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
+class PodJoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The request that a Pod sends to join."""
 
     namespace: _Name
@@ -52,14 +52,14 @@ class ProxyIdentity(NamedTuple):
 class PodRecord(msgspec.Struct, frozen=True):
     """A Pod, and its proxy once that is known."""
 
-    visitor: JoinRequest
+    visitor: PodJoinRequest
     proxy_id: str = ""
     token: str = ""
     namespace: str = ""
     pod: str = ""
 
 
-class Login(Protocol):
+class LoginFunction(Protocol):
     """The login of one Pod to the mesh. Called in a thread."""
 
     def __call__(self) -> ProxyIdentity | str:
@@ -70,7 +70,12 @@ class PodRegistry:
     """The Pods of a node, by their network namespaces."""
 
     def __init__(
-        self, directory: Path, netns_directory: Path, node: str, ipv6: bool, login: Callable[[JoinRequest], Login]
+        self,
+        directory: Path,
+        netns_directory: Path,
+        node: str,
+        ipv6: bool,
+        login: Callable[[PodJoinRequest], LoginFunction],
     ) -> None:
         """`directory` keeps the records; `node` is the node's name in the catalog, `login` logs a Pod in."""
         self._directory = directory
@@ -83,7 +88,7 @@ class PodRegistry:
         self._tasks = Tasks(log)
         self._join_tasks: dict[str, asyncio.Task[None]] = {}
 
-    def register(self, network: str, request: JoinRequest) -> None:
+    def register(self, network: str, request: PodJoinRequest) -> None:
         """Register the Pod of a network namespace. Raises OSError when its record cannot be written."""
         record = self.get(network)
         if record is None or record.visitor.uid != request.uid or not record.proxy_id:
@@ -131,7 +136,7 @@ class PodRegistry:
             if entry.proxy_id
         ]
 
-    async def _join(self, network: str, request: JoinRequest) -> None:
+    async def _join(self, network: str, request: PodJoinRequest) -> None:
         try:
             identity = await self._wait_for_login(request)
             # Its credential is no longer needed.
@@ -143,7 +148,7 @@ class PodRegistry:
             if self._join_tasks.get(network) is asyncio.current_task():
                 del self._join_tasks[network]
 
-    async def _wait_for_login(self, request: JoinRequest) -> ProxyIdentity:
+    async def _wait_for_login(self, request: PodJoinRequest) -> ProxyIdentity:
         login, last_reason = self._login(request), ""
         backoff = Backoff(MIN_PAUSE, MAX_PAUSE, growth=exponential(1.5))
         while isinstance(result := await run_detached(login), str):

@@ -20,7 +20,7 @@ from http_client.client import send
 from http_client.request import Request
 from http_client.response import ExchangeError
 from kubernetes_controller.nodes.netns_listeners import NetnsListeners
-from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry
+from kubernetes_controller.nodes.pod_registry import PodJoinRequest, PodRegistry
 from kubernetes_controller.nodes.relay import XdsRelay
 from mesh import naming
 
@@ -116,7 +116,7 @@ class NodeProxy:
     async def _serve_pod(self, network: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Register a Pod, and respond once its proxy is running."""
         async with asyncio.timeout(REQUEST_TIMEOUT):
-            request = msgspec.json.decode(await reader.readline(), type=JoinRequest)
+            request = msgspec.json.decode(await reader.readline(), type=PodJoinRequest)
         try:
             self._registry.register(network, request)
         except OSError as error:

@@ -32,7 +32,7 @@ _IDS_PER_POD = 65536
 """With `hostUsers: false`, the kubelet shifts a Pod's user IDs by a multiple of this."""
 
 
-class Refused(Exception):
+class RedirectError(Exception):
     """No rules were loaded; the message says why."""
 
 
@@ -61,13 +61,13 @@ class Redirector:
         uid = peer_uid(writer.get_extra_info("socket"))
         try:
             if uid is None or uid % _IDS_PER_POD != USER:
-                raise Refused(f"only the proxy's user ({USER}) may ask")
+                raise RedirectError(f"only the proxy's user ({USER}) may ask")
             async with self._loads:
                 await run_detached(
                     lambda: load_rules(self._networks / network, msgspec.json.decode(line, type=RedirectRequest))
                 )
             writer.write(REDIRECTED)
-        except (Refused, OSError, msgspec.DecodeError, subprocess.TimeoutExpired) as error:
+        except (RedirectError, OSError, msgspec.DecodeError, subprocess.TimeoutExpired) as error:
             reason = " ".join(str(error)[:300].split())
             if network not in self._warned:
                 self._warned.add(network)
@@ -77,18 +77,18 @@ class Redirector:
 
 
 def check_rules() -> None:
-    """Load rules into a temporary network namespace. Raises Refused if this node cannot do that."""
+    """Load rules into a temporary network namespace. Raises RedirectError if this node cannot do that."""
     command, script = ["unshare", "--net", "nft", "-f", "-"], _compose_script(RedirectRequest(), "")
     try:
         result = subprocess.run(command, input=script, capture_output=True, text=True, timeout=60, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise Refused(str(error)) from None
+        raise RedirectError(str(error)) from None
     if result.returncode:
-        raise Refused(result.stderr.partition("\n")[0])
+        raise RedirectError(result.stderr.partition("\n")[0])
 
 
 def load_rules(network: Path, request: RedirectRequest) -> None:
-    """Load the rules unless the namespace has them. Raises Refused, OSError, subprocess.TimeoutExpired."""
+    """Load the rules unless the namespace has them. Raises RedirectError, OSError, subprocess.TimeoutExpired."""
     with network.open("rb") as file:
         _refuse_own_network(os.fstat(file.fileno()))
 
@@ -105,11 +105,11 @@ def load_rules(network: Path, request: RedirectRequest) -> None:
 
         if existing := run("nft", "list", "table", "inet", TABLE).stdout:
             if request.digest not in existing:
-                raise Refused("this Pod already has other rules, which stay until it is replaced")
+                raise RedirectError("this Pod already has other rules, which stay until it is replaced")
             return
         result = run("nft", "-f", "-", text=_compose_script(request, run(*LIST_SOCKETS).stdout))
         if result.returncode:
-            raise Refused(f"nft refused the rules: {result.stderr}")
+            raise RedirectError(f"nft refused the rules: {result.stderr}")
     log.info("redirected a Pod's connections: network=%s", network.name)
 
 

@@ -25,11 +25,11 @@ _CHUNK = 65_536
 Locate = Callable[[int, str], Awaitable[tuple[str, int] | None]]
 """Waits for the address that takes a connection to a port from a host; None if the connection is to be closed.
 
-Raises OSError if the activator should ask again, and `Refused`.
+Raises OSError if the activator should ask again, and `CallRefused`.
 """
 
 
-class Refused(Exception):
+class CallRefused(Exception):
     """A call cannot be passed on, at any controller."""
 
 
@@ -87,7 +87,7 @@ class Activator:
                 hello += await reader.readexactly(int.from_bytes(hello[3:]))
             async with asyncio.timeout(self._timeouts.get(port, 0)):
                 upstream = await self._pass_on(hello, writer, port, host)
-        except (Refused, TimeoutError):
+        except (CallRefused, TimeoutError):
             if not writer.is_closing():
                 writer.write(_ALERT)
         except (OSError, EOFError):

@@ -14,8 +14,8 @@ from kubernetes_controller.on_demand.activator import Activator
 from kubernetes_controller.on_demand.plans import (
     MAX_PLANS,
     Deployment,
-    Plan,
-    PlanError,
+    SleepError,
+    SleepPlan,
     choose_port,
     is_on_demand,
     parse_plan,
@@ -41,7 +41,7 @@ class Planner:
         self._informers = context.informers
         self.deployments = Informer(context.api, "/apis/apps/v1/deployments", Deployment)
         self.activator = Activator(self._locate)
-        self.plans: dict[Key, Plan] = {}
+        self.plans: dict[Key, SleepPlan] = {}
         """By Deployment."""
         self.problems: list[tuple[Metadata, str]] = []
         """The Services whose annotations have no effect, and why."""
@@ -105,15 +105,15 @@ class Planner:
         return True
 
     async def _update_plans(self) -> None:
-        selectors, by_service, problems = Selectors(), dict[Key, Plan](), list[tuple[Metadata, str]]()
+        selectors, by_service, problems = Selectors(), dict[Key, SleepPlan](), list[tuple[Metadata, str]]()
         for service in filter(is_on_demand, self._informers.services):
             await checkpoint()
             try:
                 by_service[service.metadata.key] = parse_plan(service)
                 selectors.update(None, service)
-            except PlanError as error:
+            except SleepError as error:
                 problems.append((service.metadata, str(error)))
-        plans, by_port, unused, counts = dict[Key, Plan](), dict[int, Key](), set(by_service), Counter[str]()
+        plans, by_port, unused, counts = dict[Key, SleepPlan](), dict[int, Key](), set(by_service), Counter[str]()
         for item in sorted(self.deployments, key=lambda item: (item.metadata.creation_timestamp, item.metadata.uid)):
             await checkpoint()
             namespace = item.metadata.namespace

@@ -26,11 +26,11 @@ MAX_PLANS = 1000
 """Maximum Deployments on demand in one namespace, and a fifth of those in the cluster."""
 
 
-class PlanError(Exception):
+class SleepError(Exception):
     """A Deployment cannot sleep; the text says why."""
 
 
-class Template(msgspec.Struct):
+class PodTemplate(msgspec.Struct):
     """A Pod template. Few are needed, so the spec is not decoded."""
 
     metadata: Metadata = Metadata()
@@ -43,7 +43,7 @@ class Template(msgspec.Struct):
 class DeploymentSpec(msgspec.Struct, frozen=True):
     """The spec of a Deployment."""
 
-    template: Template
+    template: PodTemplate
     replicas: int = 1
 
 
@@ -54,7 +54,7 @@ class Deployment(msgspec.Struct, frozen=True):
     spec: DeploymentSpec
 
 
-class Plan(NamedTuple):
+class SleepPlan(NamedTuple):
     """The settings of a Deployment, in seconds, with the Service that has them and the port of its stand-ins."""
 
     idle_after: float
@@ -68,14 +68,16 @@ def is_on_demand(service: Service | None) -> bool:
     return service is not None and not service.metadata.annotations.keys().isdisjoint((IDLE_AFTER, WAKE_TIMEOUT))
 
 
-def parse_plan(service: Service) -> Plan:
-    """Parse the annotations of a Service. Raises PlanError."""
+def parse_plan(service: Service) -> SleepPlan:
+    """Parse the annotations of a Service. Raises SleepError."""
     if service.spec.cluster_ip in ("", "None") or not service.spec.selector:
-        raise PlanError("it needs a selector and a cluster IP, which callers dial while it has no Pods")
+        raise SleepError("it needs a selector and a cluster IP, which callers dial while it has no Pods")
     annotations = {IDLE_AFTER: "5m", WAKE_TIMEOUT: "60s"} | service.metadata.annotations
-    plan = Plan(_parse_seconds(annotations, IDLE_AFTER), _parse_seconds(annotations, WAKE_TIMEOUT), service.metadata)
+    plan = SleepPlan(
+        _parse_seconds(annotations, IDLE_AFTER), _parse_seconds(annotations, WAKE_TIMEOUT), service.metadata
+    )
     if plan.wake_timeout > kinds.MAX_WAKE_TIMEOUT:
-        raise PlanError(f"{WAKE_TIMEOUT} must be at most {kinds.MAX_WAKE_TIMEOUT}s")
+        raise SleepError(f"{WAKE_TIMEOUT} must be at most {kinds.MAX_WAKE_TIMEOUT}s")
     return plan
 
 
@@ -83,9 +85,9 @@ def _parse_seconds(annotations: Mapping[str, str], key: str) -> float:
     try:
         seconds = parse_duration(annotations[key][:64]) / SECOND
     except DurationError as error:
-        raise PlanError(f"{key}: {add_duration_hint(str(error))}") from None
+        raise SleepError(f"{key}: {add_duration_hint(str(error))}") from None
     if seconds <= 0:
-        raise PlanError(f"{key} must be positive")
+        raise SleepError(f"{key} must be positive")
     return seconds
 
 
@@ -98,22 +100,22 @@ def choose_port(uid: str, taken: Container[int]) -> int:
 
 
 def predict_pod(deployment: Deployment, injection: Injection, namespace: Metadata) -> Pod:
-    """Return a Pod as the Deployment would create it. Raises PlanError if calls could not wait for that."""
+    """Return a Pod as the Deployment would create it. Raises SleepError if calls could not wait for that."""
     template = deployment.spec.template
     spec = {"serviceAccountName": "default", **msgspec.json.decode(template.spec)}
     document = {"metadata": msgspec.to_builtins(template.metadata), "spec": spec}
     pod = msgspec.convert(admit(document, injection, namespace)[0] or document, Pod)
     if pod.metadata.annotations.get(STATUS) != "injected":
-        raise PlanError("its Pods get no proxy, and only calls through the mesh wake it")
+        raise SleepError("its Pods get no proxy, and only calls through the mesh wake it")
     if parse_annotations(pod).additional_services:
-        raise PlanError("its Pods have several proxies")
+        raise SleepError("its Pods have several proxies")
     is_transparent = pod.metadata.annotations.get(TRANSPARENT_STATUS) == "enabled"
     containers = [item for item in spec.get("containers", ()) if item["name"] != SIDECAR]
     probes = [item[name] for item in containers for name in ("readinessProbe", "startupProbe") if item.get(name)]
     if not probes:
-        raise PlanError("its Pods have no readinessProbe, so the first calls would arrive before the program listens")
+        raise SleepError("its Pods have no readinessProbe, so the first calls would arrive before the program listens")
     if is_transparent and all("tcpSocket" in probe for probe in probes):
-        raise PlanError("a tcpSocket probe only reaches the Pod's proxy: use httpGet, grpc or exec")
+        raise SleepError("a tcpSocket probe only reaches the Pod's proxy: use httpGet, grpc or exec")
     return pod
 
 
@@ -132,7 +134,7 @@ def create_stand_in(deployment: Metadata, pod: Pod, controller: Pod) -> Pod:
     return Pod(metadata, spec, PodStatus("Running", controller.status.host_ip, controller.status.pod_ip))
 
 
-def mark_registration(body: dict[str, Any], plan: Plan, mark: str = "", failure: str = "") -> None:
+def mark_registration(body: dict[str, Any], plan: SleepPlan, mark: str = "", failure: str = "") -> None:
     """Change a registration of a Deployment's Pod; `mark` is `STAND_IN` or `WITHDRAWN` unless the Pod gets calls."""
     service = body["Service"]
     if len(service["Meta"]) < MAX_PAIRS or mark == STAND_IN:

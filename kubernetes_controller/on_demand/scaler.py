@@ -15,20 +15,20 @@ from kubernetes_controller.client.informer import Index, Key
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.namespace_keeper import list_in_all_namespaces
-from kubernetes_controller.on_demand.activator import Refused
+from kubernetes_controller.on_demand.activator import CallRefused
 from kubernetes_controller.on_demand.activity import Activity
 from kubernetes_controller.on_demand.planner import Planner
 from kubernetes_controller.on_demand.plans import (
     SIZES,
     Deployment,
-    Plan,
-    PlanError,
+    SleepError,
+    SleepPlan,
     create_stand_in,
     is_on_demand,
     mark_registration,
     predict_pod,
 )
-from kubernetes_controller.on_demand.sleeper import Facts, Sleeper, State
+from kubernetes_controller.on_demand.sleeper import DeploymentFacts, Sleeper, SleepState
 from kubernetes_controller.pods.injection import INBOUND_PORT
 from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.pods import PodSync
@@ -52,7 +52,7 @@ STEP_INTERVAL = 0.5
 class _Tracked:
     """A Deployment with a plan."""
 
-    def __init__(self, uid: str, plan: Plan, is_recorded: bool) -> None:
+    def __init__(self, uid: str, plan: SleepPlan, is_recorded: bool) -> None:
         self.uid = uid
         self.plan = plan
         self.sleeper = Sleeper(is_recorded, time.time())
@@ -169,7 +169,7 @@ class Scaler:
         sleeper, mark, failure = tracked.sleeper, "", ""
         is_ready = any(body["Check"]["Status"] == PASSING for body in registrations.values())
         if pod in tracked.stand_ins:
-            mark, failure = STAND_IN, _describe_failure(key, tracked) if sleeper.state is State.FAILED else ""
+            mark, failure = STAND_IN, _describe_failure(key, tracked) if sleeper.state is SleepState.FAILED else ""
         else:
             (tracked.ready.add if is_ready else tracked.ready.discard)(pod.metadata.name)
             mark = WITHDRAWN if sleeper.is_withdrawn else ""
@@ -191,8 +191,10 @@ class Scaler:
             try:
                 while self._tracked.get(key) is tracked:
                     if tracked.sleeper.refuses_calls(time.time()) or self._find_address_policy(tracked):
-                        raise Refused
-                    if tracked.sleeper.state in (State.STARTING, State.AWAKE) and (pods := self._list_ready(key)):
+                        raise CallRefused
+                    if tracked.sleeper.state in (SleepState.STARTING, SleepState.AWAKE) and (
+                        pods := self._list_ready(key)
+                    ):
                         return random.choice(pods).status.pod_ip, INBOUND_PORT
                     await tracked.changes.wait()
             finally:
@@ -226,7 +228,7 @@ class Scaler:
         elif uid in self._sizes:
             await self._scale(deployment, self._sizes[uid])
 
-    async def _advance(self, deployment: Deployment, plan: Plan) -> None:
+    async def _advance(self, deployment: Deployment, plan: SleepPlan) -> None:
         key, uid = deployment.metadata.key, deployment.metadata.uid
         if (tracked := self._tracked.get(key)) is None or tracked.plan != plan:
             tracked = self._tracked.setdefault(key, _Tracked(uid, plan, uid in self._sizes))
@@ -235,8 +237,8 @@ class Scaler:
         stand_ins, obstacle = self._create_stand_ins(deployment, tracked)
         sleeper, live, ready = tracked.sleeper, self._list_live(key), self._list_ready(key)
         tracked.ready.intersection_update(pod.metadata.name for pod in self._pods.get(key))
-        awaited = ready if sleeper.state is State.STARTING else [*ready, *tracked.stand_ins]
-        facts = Facts(
+        awaited = ready if sleeper.state is SleepState.STARTING else [*ready, *tracked.stand_ins]
+        facts = DeploymentFacts(
             deployment.spec.replicas,
             len(live),
             len(ready),
@@ -248,22 +250,22 @@ class Scaler:
         )
         before = sleeper.state
         size = sleeper.advance(facts, plan.idle_after, plan.wake_timeout, time.time())
-        self._set_stand_ins(tracked, [] if sleeper.state is State.AWAKE else stand_ins)
+        self._set_stand_ins(tracked, [] if sleeper.state is SleepState.AWAKE else stand_ins)
         if sleeper.state is not before:
             log.info("a Deployment on demand is %s: deployment=%s/%s", sleeper.state.name.lower(), *key)
             self._register([*tracked.stand_ins, *self._pods.get(key)])
             self._queue.add(key)
             tracked.changes.advance()
-        elif sleeper.state in (State.IDLE, State.STOPPING, State.STARTING) or not facts.is_registered:
+        elif sleeper.state in (SleepState.IDLE, SleepState.STOPPING, SleepState.STARTING) or not facts.is_registered:
             self._queue.add_after(key, STEP_INTERVAL)
-        if sleeper.state is State.STOPPING:
+        if sleeper.state is SleepState.STOPPING:
             await self._record(uid, facts.replicas)  # First, so that the next leader knows it.
-        elif sleeper.state is State.AWAKE:
+        elif sleeper.state is SleepState.AWAKE:
             await self._drop_record(deployment)
         await self._scale(deployment, size)
         if obstacle:
             await self._warn(plan.service, f"The Deployment {key[1]} stays awake: {obstacle}")
-        elif sleeper.state is State.FAILED:
+        elif sleeper.state is SleepState.FAILED:
             await self._warn(plan.service, _describe_failure(key, tracked), "NotStarted")
 
     def _create_stand_ins(self, deployment: Deployment, tracked: _Tracked) -> tuple[list[Pod], str]:
@@ -272,7 +274,7 @@ class Scaler:
             pod = predict_pod(
                 deployment, self._context.injection, self._context.get_namespace(deployment.metadata.namespace)
             )
-        except PlanError as error:
+        except SleepError as error:
             return [], str(error)
         if not all(map(is_in_mesh, self._list_live(deployment.metadata.key))):
             return [], "some of its Pods have no proxy"

@@ -25,13 +25,13 @@ LINGER = 60.0
 """Seconds after that for which calls to stand-ins are still passed on."""
 
 
-class State(enum.Enum):
+class SleepState(enum.Enum):
     """See above."""
 
     AWAKE, IDLE, DRAINING, STOPPING, ASLEEP, STARTING, FAILED = range(7)
 
 
-class Facts(NamedTuple):
+class DeploymentFacts(NamedTuple):
     """What is known about a Deployment. `pods` and `ready` leave out those that are being deleted."""
 
     replicas: int
@@ -52,7 +52,7 @@ class Sleeper:
     """One Deployment. One that `is_recorded` was asleep or starting under the previous leader."""
 
     def __init__(self, is_recorded: bool, now: float) -> None:
-        self.state = State.ASLEEP if is_recorded else State.AWAKE
+        self.state = SleepState.ASLEEP if is_recorded else SleepState.AWAKE
         self.since = now
         self._settled_at: float | None = None
         """Since when the catalog has shown this state, and a Pod has been ready."""
@@ -60,13 +60,13 @@ class Sleeper:
     @property
     def is_withdrawn(self) -> bool:
         """Whether its Pods must get no new calls."""
-        return self.state in (State.DRAINING, State.STOPPING, State.ASLEEP)
+        return self.state in (SleepState.DRAINING, SleepState.STOPPING, SleepState.ASLEEP)
 
     def refuses_calls(self, now: float) -> bool:
         """Return whether connections to its stand-ins are closed."""
-        return self.state is State.FAILED or (self.state is State.AWAKE and now > self.since + LINGER)
+        return self.state is SleepState.FAILED or (self.state is SleepState.AWAKE and now > self.since + LINGER)
 
-    def advance(self, facts: Facts, idle_after: float, wake_timeout: float, now: float) -> int:
+    def advance(self, facts: DeploymentFacts, idle_after: float, wake_timeout: float, now: float) -> int:
         """Make at most one transition, and return the size that the Deployment should have."""
         if not (facts.is_registered and facts.ready):
             self._settled_at = None
@@ -74,36 +74,36 @@ class Sleeper:
             self._settled_at = now
         if (state := self._next_state(facts, idle_after, wake_timeout, now)) is not self.state:
             self.state, self.since, self._settled_at = state, now, None
-        if state in (State.STARTING, State.FAILED):
+        if state in (SleepState.STARTING, SleepState.FAILED):
             return facts.replicas or facts.recorded
-        return 0 if state is State.STOPPING else facts.replicas
+        return 0 if state is SleepState.STOPPING else facts.replicas
 
-    def _next_state(self, facts: Facts, idle_after: float, wake_timeout: float, now: float) -> State:
+    def _next_state(self, facts: DeploymentFacts, idle_after: float, wake_timeout: float, now: float) -> SleepState:
         quiet_from, quiet_until = facts.quiet
         settled_at = float("inf") if self._settled_at is None else self._settled_at
         is_steady = facts.may_sleep and not facts.is_called and facts.ready == facts.pods == facts.replicas
         match self.state:
             case _ if not (facts.replicas or facts.recorded):
-                return State.AWAKE  # Its owner has turned it off.
-            case State.AWAKE | State.IDLE | State.DRAINING | State.STOPPING if not facts.replicas:
-                return State.ASLEEP
-            case State.AWAKE if is_steady and quiet_until - max(quiet_from, self.since) >= idle_after:
-                return State.IDLE
-            case State.IDLE | State.DRAINING if not is_steady or quiet_until - quiet_from < idle_after:
-                return State.STARTING
-            case State.IDLE if facts.is_registered:
-                return State.DRAINING
-            case State.DRAINING if quiet_until - max(quiet_from, settled_at) >= DRAIN_TIME:
-                return State.STOPPING
-            case State.STOPPING if now > self.since + STOP_TIMEOUT:
-                return State.STARTING
+                return SleepState.AWAKE  # Its owner has turned it off.
+            case SleepState.AWAKE | SleepState.IDLE | SleepState.DRAINING | SleepState.STOPPING if not facts.replicas:
+                return SleepState.ASLEEP
+            case SleepState.AWAKE if is_steady and quiet_until - max(quiet_from, self.since) >= idle_after:
+                return SleepState.IDLE
+            case SleepState.IDLE | SleepState.DRAINING if not is_steady or quiet_until - quiet_from < idle_after:
+                return SleepState.STARTING
+            case SleepState.IDLE if facts.is_registered:
+                return SleepState.DRAINING
+            case SleepState.DRAINING if quiet_until - max(quiet_from, settled_at) >= DRAIN_TIME:
+                return SleepState.STOPPING
+            case SleepState.STOPPING if now > self.since + STOP_TIMEOUT:
+                return SleepState.STARTING
             # Pods that are still there are about to be deleted, and must not get the call.
-            case State.ASLEEP if facts.replicas or ((facts.is_called or not facts.may_sleep) and not facts.pods):
-                return State.STARTING
-            case State.STARTING if now >= settled_at + OVERLAP:
-                return State.AWAKE
-            case State.STARTING if not facts.ready and now >= self.since + wake_timeout:
-                return State.FAILED
-            case State.FAILED if facts.ready:
-                return State.STARTING
+            case SleepState.ASLEEP if facts.replicas or ((facts.is_called or not facts.may_sleep) and not facts.pods):
+                return SleepState.STARTING
+            case SleepState.STARTING if now >= settled_at + OVERLAP:
+                return SleepState.AWAKE
+            case SleepState.STARTING if not facts.ready and now >= self.since + wake_timeout:
+                return SleepState.FAILED
+            case SleepState.FAILED if facts.ready:
+                return SleepState.STARTING
         return self.state

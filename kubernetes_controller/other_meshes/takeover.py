@@ -33,7 +33,7 @@ class Replacement(NamedTuple):
         return (ISTIO,) if ISTIO in self.meshes and ISTIO not in self.running else ()
 
 
-class Decision(NamedTuple):
+class InjectionDecision(NamedTuple):
     """Whether a Pod gets lictor's proxy; `switch` asks for one, and `reason` says why it is not followed."""
 
     injects: bool
@@ -54,7 +54,7 @@ def find_second_proxy(pod: Pod) -> str:
     return mesh and f"the Pod would have proxies of both lictor and {mesh.title()}: remove the switch of one of them"
 
 
-def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: bool = False) -> Decision:
+def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: bool = False) -> InjectionDecision:
     """Decide about a Pod. Its own switches come before its namespace's, and at each level lictor's come first."""
     found = switches.find_switches(pod.metadata, namespace)
     honoured = [switch for switch in found if switch.mesh in replacement.meshes]
@@ -74,15 +74,17 @@ def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: 
         injects = inject_all and not is_off
     if mesh := other_proxy(pod):
         is_wanted = injects or (asking in honoured and False not in (on_pod, on_namespace))
-        return Decision(False, asking, _describe_other_proxy(pod, mesh) if is_wanted else "")
+        return InjectionDecision(False, asking, _describe_other_proxy(pod, mesh) if is_wanted else "")
     if pod.spec.host_network or injects or asking is None or False in (on_pod, on_namespace):
-        return Decision(injects and not pod.spec.host_network, asking)
+        return InjectionDecision(injects and not pod.spec.host_network, asking)
     if asking not in honoured:
-        return Decision(False, asking, f"{asking} has no effect unless lictor is installed with -replace={asking.mesh}")
+        return InjectionDecision(
+            False, asking, f"{asking} has no effect unless lictor is installed with -replace={asking.mesh}"
+        )
     if asking.mesh in replacement.running:
         hint = f"while it injects proxies, give the namespace the label {INJECT}=true to move it"
-        return Decision(False, asking, f"{asking} is left to {asking.mesh.title()}: {hint}")
-    return Decision(False, asking)
+        return InjectionDecision(False, asking, f"{asking} is left to {asking.mesh.title()}: {hint}")
+    return InjectionDecision(False, asking)
 
 
 def is_gateway(pod: Pod) -> bool:

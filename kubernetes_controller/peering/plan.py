@@ -31,11 +31,11 @@ _PEER_NAME = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 _SECRET_FIELDS = {"name": "[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?", "key": "[-._a-zA-Z0-9]{1,253}"}
 
 
-class Refused(Exception):
+class PeeringError(Exception):
     """A document cannot take effect in the current state; the message says why."""
 
 
-class Secret(msgspec.Struct, frozen=True):
+class TokenSecret(msgspec.Struct, frozen=True):
     """The fields of a Secret that are read."""
 
     metadata: Metadata
@@ -51,7 +51,7 @@ class Peering(msgspec.Struct, frozen=True, rename={"id": "ID", "peer_id": "PeerI
     meta: dict[str, str] = {}
 
 
-class Request(NamedTuple):
+class PeeringSpec(NamedTuple):
     """The peering that a document requests."""
 
     document: Resource
@@ -64,7 +64,7 @@ class Request(NamedTuple):
         """Whether this cluster generates the token."""
         return self.document.kind == ACCEPTOR
 
-    def token_in(self, secret: Secret | None) -> str:
+    def token_in(self, secret: TokenSecret | None) -> str:
         """Return the token in the document's Secret; "" if there is none."""
         return secret.data.get(self.key, b"").decode(errors="replace").strip() if secret is not None else ""
 
@@ -79,46 +79,48 @@ class Step(enum.Enum):
     """The peering belongs to an earlier document with this name."""
 
 
-def parse_request(document: Resource) -> Request:
-    """Parse a document. Raises Refused."""
+def parse_request(document: Resource) -> PeeringSpec:
+    """Parse a document. Raises PeeringError."""
     if not re.fullmatch(_PEER_NAME, document.metadata.name):
-        raise Refused("metadata.name is the peer's name, and must be at most 63 characters of a-z, 0-9 and '-'")
+        raise PeeringError("metadata.name is the peer's name, and must be at most 63 characters of a-z, 0-9 and '-'")
     peer = document.spec.get("peer")
     secret = peer.get("secret") if isinstance(peer, dict) else None
     if not isinstance(secret, dict):
-        raise Refused("spec.peer.secret is required")
+        raise PeeringError("spec.peer.secret is required")
     for field, pattern in _SECRET_FIELDS.items():
         if not isinstance(secret.get(field), str) or not re.fullmatch(pattern, secret[field]):
-            raise Refused(f"spec.peer.secret.{field} must be the {field} of a Secret")
+            raise PeeringError(f"spec.peer.secret.{field} must be the {field} of a Secret")
     if secret.get("backend") != "kubernetes":
-        raise Refused('spec.peer.secret.backend must be "kubernetes"')
+        raise PeeringError('spec.peer.secret.backend must be "kubernetes"')
     version = document.metadata.annotations.get(VERSION)
     if version is not None and not re.fullmatch("[0-9]{1,15}", version):
-        raise Refused(f"the annotation {VERSION} must be a number, not {version[:64]!r}")
-    return Request(document, secret["name"], secret["key"], None if version is None else int(version))
+        raise PeeringError(f"the annotation {VERSION} must be a number, not {version[:64]!r}")
+    return PeeringSpec(document, secret["name"], secret["key"], None if version is None else int(version))
 
 
 def next_step(
-    request: Request, secret: Secret | None, peering: Peering | None, kubernetes: str, through_gateways: bool
+    request: PeeringSpec, secret: TokenSecret | None, peering: Peering | None, kubernetes: str, through_gateways: bool
 ) -> Step:
-    """Return the next step. `through_gateways`: whether a new token would name mesh gateways. Raises Refused."""
+    """Return the next step. `through_gateways`: whether a new token would name mesh gateways. Raises PeeringError."""
     peer_id = _peer_id(request.token_in(secret))
     if request.accepts:
         _check_writable(request, secret, kubernetes)
     elif secret is None:
-        raise Refused(f"there is no Secret {request.secret!r} in this namespace")
+        raise PeeringError(f"there is no Secret {request.secret!r} in this namespace")
     elif not peer_id:
-        raise Refused(f"the Secret {request.secret!r} has no peering token under the key {request.key!r}")
+        raise PeeringError(f"the Secret {request.secret!r} has no peering token under the key {request.key!r}")
     if peering is None:
         return Step.GENERATE if request.accepts else Step.ESTABLISH
     if peering.state == DELETING:
-        raise Refused("an earlier peering of this name is still being deleted")
+        raise PeeringError("an earlier peering of this name is still being deleted")
     has_token = bool(peer_id) and peer_id == (peering.id if request.accepts else peering.peer_id)
     if was_created_in(peering, kubernetes):
         if peering.meta[OWNER] != owner(request, kubernetes) or request.accepts == bool(peering.peer_id):
             return Step.DELETE
     elif not has_token and not may_take_over(request.document):
-        raise Refused(f'someone else has created a peering of this name; to take it over, annotate {MIGRATE}: "true"')
+        raise PeeringError(
+            f'someone else has created a peering of this name; to take it over, annotate {MIGRATE}: "true"'
+        )
     status = request.document.status
     if request.accepts:
         # The Mesh document may be applied later, so an unused token is regenerated when the `mesh` entry changes.
@@ -130,7 +132,7 @@ def next_step(
     if status["tokenDigest"] != _digest(request.token_in(secret)):
         return Step.ESTABLISH
     if peering.state == TERMINATED:
-        raise Refused("the peer has ended the peering; put a new token into the Secret")
+        raise PeeringError("the peer has ended the peering; put a new token into the Secret")
     return Step.NOTHING
 
 
@@ -140,20 +142,20 @@ def check_mesh_applied(documents: Iterable[Resource], through_gateways: bool) ->
         peering = document.spec.get("peering")
         is_wanted = isinstance(peering, dict) and peering.get("peerThroughMeshGateways") is True
         if is_wanted != through_gateways and not was_refused(document) and not document.metadata.deletion_timestamp:
-            raise Refused(f"waiting for the Mesh {'/'.join(document.metadata.key)} to take effect")
+            raise PeeringError(f"waiting for the Mesh {'/'.join(document.metadata.key)} to take effect")
 
 
-def _check_writable(request: Request, secret: Secret | None, kubernetes: str) -> None:
+def _check_writable(request: PeeringSpec, secret: TokenSecret | None, kubernetes: str) -> None:
     """Raise Refused for a Secret that has another use: it would be overwritten, and deleted with the document."""
     if secret is None:
         return
     ours = written_for(kubernetes, request.document.metadata.name)
     is_for_tokens = not secret.data or secret.metadata.labels.get(TOKEN_LABEL) == "true"
     if secret.metadata.annotations.get(WRITTEN_FOR, ours if is_for_tokens else "") != ours:
-        raise Refused(f"the Secret {request.secret!r} already exists and is used for something else")
+        raise PeeringError(f"the Secret {request.secret!r} already exists and is used for something else")
 
 
-def owner(request: Request, kubernetes: str) -> str:
+def owner(request: PeeringSpec, kubernetes: str) -> str:
     """Return the metadata OWNER of a document's peering."""
     return f"{kubernetes}/{request.document.metadata.namespace}"
 
@@ -168,7 +170,7 @@ def written_for(kubernetes: str, peer: str) -> str:
     return f"{kubernetes}/{peer}"
 
 
-def compose_secret(request: Request, token: str, kubernetes: str) -> dict[str, Any]:
+def compose_secret(request: PeeringSpec, token: str, kubernetes: str) -> dict[str, Any]:
     """Return an acceptor's Secret. It has no owner reference, or a copy in the peer's cluster would be deleted."""
     namespace, peer = request.document.metadata.key
     metadata = {
@@ -180,7 +182,7 @@ def compose_secret(request: Request, token: str, kubernetes: str) -> dict[str, A
     return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {request.key: token.encode()}}
 
 
-def compose_status(request: Request, secret: Secret | None, through_gateways: bool) -> dict[str, Any]:
+def compose_status(request: PeeringSpec, secret: TokenSecret | None, through_gateways: bool) -> dict[str, Any]:
     """Return the fields of the status of a document that is in force, with the Secret that a dialer has used."""
     reference = {"name": request.secret, "key": request.key, "backend": "kubernetes"}
     status: dict[str, Any] = {"secret": reference, "latestPeeringVersion": _latest_version(request)}
@@ -190,7 +192,7 @@ def compose_status(request: Request, secret: Secret | None, through_gateways: bo
     return {**status, "tokenDigest": _digest(request.token_in(secret))}
 
 
-def _latest_version(request: Request) -> int | None:
+def _latest_version(request: PeeringSpec) -> int | None:
     versions = request.version, request.document.status.get("latestPeeringVersion")
     return max((version for version in versions if isinstance(version, int)), default=None)
 

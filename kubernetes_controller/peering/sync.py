@@ -21,7 +21,7 @@ from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.sync import list_trusted
 from kubernetes_controller.documents.watches import Documents, document_path, synced_status
 from kubernetes_controller.peering import plan
-from kubernetes_controller.peering.plan import Peering, Refused, Request, Secret, Step
+from kubernetes_controller.peering.plan import Peering, PeeringError, PeeringSpec, Step, TokenSecret
 from mesh.documents.consul import GROUP
 from mesh.documents.names import ISTIO_ROOT
 
@@ -48,7 +48,7 @@ class PeeringSync:
         self._documents = documents
         self._kubernetes = context.cluster_id
         self._enabled = context.settings.peering
-        self._secrets = Informer(context.api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
+        self._secrets = Informer(context.api, "/api/v1/secrets", TokenSecret, labelSelector=f"{plan.TOKEN_LABEL}=true")
         self._in_force: set[str] = set()
         """Peers whose documents have taken effect: peerings that were taken over carry no mark of that."""
         self._queue = context.reconciler.add("peering with", self._sync)
@@ -78,7 +78,7 @@ class PeeringSync:
         if document is not None and document.kind in PEERING_KINDS and desired_state(before) != desired_state(after):
             self._queue.add(document.metadata.name)
 
-    def _secret_changed(self, before: Secret | None, after: Secret | None) -> None:
+    def _secret_changed(self, before: TokenSecret | None, after: TokenSecret | None) -> None:
         secret = after or before
         assert secret is not None
         kubernetes, _, peer = secret.metadata.annotations.get(plan.WRITTEN_FOR, "").partition("/")
@@ -139,17 +139,17 @@ class PeeringSync:
         peer = current.metadata.name
         try:
             status = await self._apply(plan.parse_request(current))
-        except (Refused, ApiError, KubernetesError) as error:
+        except (PeeringError, ApiError, KubernetesError) as error:
             text = " ".join(dict.fromkeys(map(str.strip, str(error).splitlines()))).strip()  # Deduplicate retries.
             await self._report(current, text, await self._state(peer))
             raise ReconcileError(text) from None
         self._in_force.add(peer)
         await self._report(current, "", status | await self._state(peer))
 
-    async def _apply(self, request: Request) -> dict[str, Any]:
+    async def _apply(self, request: PeeringSpec) -> dict[str, Any]:
         """Take the steps that a document needs; returns fields of its status."""
         (namespace, peer), kubernetes = request.document.metadata.key, self._kubernetes
-        secret = await self._read(_secret_path((namespace, request.secret)), Secret)
+        secret = await self._read(_secret_path((namespace, request.secret)), TokenSecret)
         mesh = await self._cluster.get("/v1/config/mesh/mesh") or {}
         through_gateways = bool((mesh.get("Peering") or {}).get("PeerThroughMeshGateways"))
         while (

@@ -27,7 +27,7 @@ OwnerLookup = Callable[[str, str], str]
 """Returns the namespace that owns a service, if it is not the given one; else ""."""
 
 
-class Grant(NamedTuple):
+class ServiceGrant(NamedTuple):
     """The permission for a namespace's service account to act as a service."""
 
     namespace: str
@@ -35,7 +35,7 @@ class Grant(NamedTuple):
     service: str
 
 
-def binding_rule(method: str, grant: Grant) -> dict[str, Any]:
+def binding_rule(method: str, grant: ServiceGrant) -> dict[str, Any]:
     """Return the binding rule of a grant."""
     return {
         "AuthMethod": method,
@@ -46,10 +46,10 @@ def binding_rule(method: str, grant: Grant) -> dict[str, Any]:
     }
 
 
-def parse_grant(rule: dict[str, Any]) -> Grant | None:
+def parse_grant(rule: dict[str, Any]) -> ServiceGrant | None:
     """Parse the grant of a binding rule, including one that an operator wrote; None for rules of another kind."""
     match = _SELECTOR.fullmatch(rule.get("Selector") or "")
-    return Grant(match[1], match[2], rule["BindName"]) if match and rule["BindType"] == "service" else None
+    return ServiceGrant(match[1], match[2], rule["BindName"]) if match and rule["BindType"] == "service" else None
 
 
 class ServiceOwners:
@@ -71,12 +71,12 @@ class ServiceOwners:
         """Without ACLs, the namespaces that have used each name."""
         self.changed = Signal[()]()
         """Emitted when the grants change: they decide what policies refer to, and which documents are valid."""
-        self._granted: set[Grant] = set()
+        self._granted: set[ServiceGrant] = set()
         """The grants in our auth method's rules."""
-        self._unwritten: set[Grant] = set()
+        self._unwritten: set[ServiceGrant] = set()
         self._claimed: set[tuple[str, str]] = set()
         """The namespaces and services of both."""
-        self._known: frozenset[Grant] = frozenset()
+        self._known: frozenset[ServiceGrant] = frozenset()
         """The grants in the rules of all auth methods at the last refresh."""
         self._lock = asyncio.Lock()
 
@@ -104,15 +104,15 @@ class ServiceOwners:
             return f"that is a service of the namespace {min(owners)!r}"
         owners.add(namespace)
         self._claimed.add((namespace, name))
-        self._unwritten.add(Grant(namespace, name.replace("_", "-"), name))
+        self._unwritten.add(ServiceGrant(namespace, name.replace("_", "-"), name))
         self.changed.emit()
         return ""
 
     def is_granted(self, pod: Pod, service: str) -> bool:
         """Return whether a binding rule lets a Pod's account act as a service."""
-        return Grant(pod.metadata.namespace, pod.spec.service_account_name, service) in self._granted
+        return ServiceGrant(pod.metadata.namespace, pod.spec.service_account_name, service) in self._granted
 
-    def grants(self) -> frozenset[Grant] | None:
+    def grants(self) -> frozenset[ServiceGrant] | None:
         """Return all grants, including those of other clusters; None without access control."""
         return self._known.union(self._granted, self._unwritten) if self.method else None
 

@@ -10,7 +10,7 @@ from kubernetes_controller.client.objects import Pod, Service
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.annotations import Defaults, parse_annotations
-from kubernetes_controller.pods.identities import Grant, OwnerLookup
+from kubernetes_controller.pods.identities import OwnerLookup, ServiceGrant
 from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
 from mesh.naming import service_label
 from model.wildcards import matches_wildcards
@@ -29,7 +29,7 @@ def template_key(pod: Pod) -> Hashable | None:
     )
 
 
-class Workload(NamedTuple):
+class PodWorkload(NamedTuple):
     """A set of Pods as one of their services."""
 
     service: str
@@ -58,7 +58,7 @@ class Workloads:
         self,
         pods: Sequence[Pod] = (),
         services: Sequence[Service] = (),
-        grants: Collection[Grant] | None = None,
+        grants: Collection[ServiceGrant] | None = None,
         owner_of: OwnerLookup = lambda service, namespace: "",
         gateways: Sequence[RunningGateway] = (),
         namespaces: NamespaceMap | None = None,
@@ -74,17 +74,17 @@ class Workloads:
         self.gateways = gateways
 
     @cached_property
-    def by_namespace(self) -> dict[str, list[Workload]]:
+    def by_namespace(self) -> dict[str, list[PodWorkload]]:
         """The workloads, except those whose service belongs to another namespace."""
         selectors = standalone.Selectors()
         for service in self._services.values():
             selectors.update(None, service)
-        result: dict[str, list[Workload]] = {}
+        result: dict[str, list[PodWorkload]] = {}
         for pod in self._pods:
             result.setdefault(pod.metadata.namespace, []).extend(self._describe(pod, selectors.selecting(pod)))
         return result
 
-    def _describe(self, pod: Pod, selecting: Iterable[str]) -> Iterator[Workload]:
+    def _describe(self, pod: Pod, selecting: Iterable[str]) -> Iterator[PodWorkload]:
         settings = parse_annotations(pod, Defaults())
         namespace, account = pod.metadata.namespace, pod.spec.service_account_name
         services = [self._services[namespace, name] for name in selecting]
@@ -95,7 +95,7 @@ class Workloads:
             item if item in settings.additional_services else settings.service or item for item in names or [account]
         ):
             if not self._owner_of(name, namespace):
-                yield Workload(name, pod)
+                yield PodWorkload(name, pod)
 
     def _may_lack_accounts(self, namespace: str) -> bool:
         """Return whether a namespace's services may have certificates without accounts: from hosts, or older Pods."""

@@ -31,7 +31,7 @@ _LEGACY_NOTE = re.compile(f"{NOTE_PREFIX} [0-9a-f]{{16}}")
 """The notes of controllers that supported only one Kubernetes cluster."""
 
 
-class Source(NamedTuple):
+class RegistrationSource(NamedTuple):
     """The Pod or Service that registrations come from."""
 
     kind: str
@@ -46,10 +46,10 @@ class CatalogWriter:
         self._cluster = cluster
         self._note_prefix = f"{NOTE_PREFIX} {cluster_id} "
         self._has_namespaces = has_namespaces
-        self._outdated = Signal[Source]()
-        self._ids: dict[Source, tuple[ID, ...]] = {}
-        self._owners: dict[ID, Source] = {}
-        self._displaced: dict[ID, set[Source]] = {}
+        self._outdated = Signal[RegistrationSource]()
+        self._ids: dict[RegistrationSource, tuple[ID, ...]] = {}
+        self._owners: dict[ID, RegistrationSource] = {}
+        self._displaced: dict[ID, set[RegistrationSource]] = {}
         """The sources that wait for an ID of another one."""
         self._written_digests: dict[ID, str] = {}
         self._desired_digests: dict[ID, str] = {}
@@ -58,11 +58,11 @@ class CatalogWriter:
         """Have a queue reconcile the sources of one kind that must write again."""
         queue.watch(self._outdated, lambda source: queue.add(source[1:]) if source.kind == kind else None)
 
-    def has_source(self, source: Source) -> bool:
+    def has_source(self, source: RegistrationSource) -> bool:
         """Return whether a source has registrations."""
         return source in self._ids
 
-    def other_owner(self, source: Source, registration: ID) -> Source | None:
+    def other_owner(self, source: RegistrationSource, registration: ID) -> RegistrationSource | None:
         """Return the other source that has an ID, if there is one; `source` is requeued when that gives it up."""
         owner = self._owners.get(registration, source)
         if owner == source:
@@ -70,13 +70,13 @@ class CatalogWriter:
         self._displaced.setdefault(registration, set()).add(source)
         return owner
 
-    def reserve(self, source: Source, desired: Registrations) -> None:
+    def reserve(self, source: RegistrationSource, desired: Registrations) -> None:
         """Keep a source's registrations from being removed as stale, even if it does not get to write them."""
         if new := [key for key in desired if key not in self._owners]:
             self._ids[source] = (*self._ids.get(source, ()), *new)
             self._owners |= dict.fromkeys(new, source)
 
-    async def write(self, source: Source, desired: Registrations) -> None:
+    async def write(self, source: RegistrationSource, desired: Registrations) -> None:
         """Replace the registrations of a source. Raises ApiError, after writing those that the servers accept."""
         owned = {key: body for key, body in desired.items() if self.other_owner(source, key) is None}
         removed = [key for key in self._ids.pop(source, ()) if key not in owned]

@@ -18,7 +18,7 @@ from kubernetes_controller.pods.access_control import grant_role
 from kubernetes_controller.pods.account_policies import AccountPolicies
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.services.registrations import (
-    Problem,
+    RegistrationProblem,
     Registrations,
     node_registrations,
     origin_metadata,
@@ -63,20 +63,20 @@ class InstalledGateways:
 
     async def compose_registrations(
         self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
-    ) -> tuple[Registrations, list[Problem]]:
+    ) -> tuple[Registrations, list[RegistrationProblem]]:
         """Return the registrations of the gateways behind a Service. Raises ApiError.
 
         Their roles are written first, since a Pod keeps the login that it makes once it is registered.
         """
         registrations: Registrations = {}
-        problems: list[Problem] = []
+        problems: list[RegistrationProblem] = []
         if service is None:
             self._gateways.pop(key, None)
         elif key[0] == self._home:
             for pod, endpoint in _gateway_pods(key[0], slices, pod_of):
                 gateway = _Gateway(pod.metadata.annotations[KIND], pod.spec.service_account_name)
                 if reason := self._identities.claim_problem(self._home, gateway.name):
-                    problems.append(Problem(pod, f"it cannot be the gateway {gateway.name!r}: {reason}"))
+                    problems.append(RegistrationProblem(pod, f"it cannot be the gateway {gateway.name!r}: {reason}"))
                     continue
                 self._policies.set_needs(pod, frozenset([("", gateway.name)]))
                 await self._identities.write_grants()
@@ -88,7 +88,7 @@ class InstalledGateways:
                 try:
                     registrations |= node_registrations(pod, endpoint, compose_instance(service, pod, endpoint))
                 except LookupError as error:
-                    problems.append(Problem(pod, f"other clusters could not reach it: {error}"))
+                    problems.append(RegistrationProblem(pod, f"other clusters could not reach it: {error}"))
         return registrations, problems
 
     async def _sync_roles(self) -> None:

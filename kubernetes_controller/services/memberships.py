@@ -17,7 +17,7 @@ STATEFUL_POD = "statefulset.kubernetes.io/pod-name"
 """The label of Pods that belong to a StatefulSet."""
 
 
-class Selection(NamedTuple):
+class SelectingService(NamedTuple):
     """A Service that leads to a Pod. One without a selector has `targets`: the Pod's ports by their names."""
 
     service: Service
@@ -26,7 +26,7 @@ class Selection(NamedTuple):
     targets: Mapping[str, int] | None = None
 
 
-class Port(NamedTuple):
+class PodPort(NamedTuple):
     """A port of a Pod, with its number at the Service's address; that is 0 if the Service does not lead to it."""
 
     name: str
@@ -38,7 +38,7 @@ class Membership(NamedTuple):
     """A Pod as an instance of one service. The first of its `ports` is the default one."""
 
     name: str
-    ports: tuple[Port, ...] = ()
+    ports: tuple[PodPort, ...] = ()
     kubernetes_service: str = ""
     cluster_ip: str = ""
     is_ready: bool = False
@@ -55,7 +55,7 @@ class Membership(NamedTuple):
 def choose_memberships(
     pod: Pod,
     settings: PodSettings,
-    selections: Sequence[Selection],
+    selections: Sequence[SelectingService],
     has_service: Callable[[str], bool],
     is_granted: Callable[[str], bool],
     keeps_default_port: bool = False,
@@ -67,7 +67,7 @@ def choose_memberships(
     """
     account = pod.spec.service_account_name
 
-    def rank(selection: Selection) -> tuple[object, ...]:
+    def rank(selection: SelectingService) -> tuple[object, ...]:
         metadata = selection.service.metadata
         name = metadata.name
         is_additional = name in settings.additional_services
@@ -99,7 +99,7 @@ def choose_memberships(
 
 def without_service(pod: Pod, settings: PodSettings, name: str) -> Membership:
     """Return the membership of a Pod in a service that no Service stands for."""
-    ports = _name_ports(pod, [Port("", number) for number in settings.ports or (settings.port,)])
+    ports = _name_ports(pod, [PodPort("", number) for number in settings.ports or (settings.port,)])
     return Membership(name, ports, is_ready=pod.status.phase == "Running")
 
 
@@ -115,11 +115,13 @@ def assign_roles(pod: Pod, memberships: Sequence[Membership]) -> list[Membership
     return [item._replace(is_main=item is main, is_direct=item is direct) for item in (main, *others)]
 
 
-def _ports(pod: Pod, settings: PodSettings, selection: Selection, is_main: bool, is_own: bool) -> tuple[Port, ...]:
+def _ports(
+    pod: Pod, settings: PodSettings, selection: SelectingService, is_main: bool, is_own: bool
+) -> tuple[PodPort, ...]:
     """Return the Pod's ports for one Service; annotations can leave some out, and add some to the main service."""
     spec, name = selection.service.spec, selection.service.metadata.name
     declared = [item for item in spec.ports if item.protocol == "TCP"] or spec.ports[:1]
-    ports = [Port(item.name, number, item.port) for item in declared if (number := _target(item, pod, selection))]
+    ports = [PodPort(item.name, number, item.port) for item in declared if (number := _target(item, pod, selection))]
     listed = settings.ports
     if settings.additional_services:
         listed = (settings.additional_services.get(name, settings.port),)
@@ -127,20 +129,20 @@ def _ports(pod: Pod, settings: PodSettings, selection: Selection, is_main: bool,
         ports = [port for port in ports if port.number in listed]
     if is_main or name in settings.additional_services or not spec.ports:
         extra = listed or ((settings.port,) if is_own or not spec.ports else ())
-        ports += [Port("", number) for number in extra if all(port.number != number for port in ports)]
+        ports += [PodPort("", number) for number in extra if all(port.number != number for port in ports)]
     order = listed or (settings.port,)
     ports.sort(key=lambda port: order.index(port.number) if port.number in order else len(order))
     return _name_ports(pod, ports)
 
 
-def _target(port: ServicePort, pod: Pod, selection: Selection) -> int:
+def _target(port: ServicePort, pod: Pod, selection: SelectingService) -> int:
     """Return the Pod's port to which a Service port leads; 0 if there is none."""
     if selection.targets is not None:
         return selection.targets.get(port.name, 0)
     return pod.resolve_port(str(port.target_port)) if port.target_port else port.port
 
 
-def _name_ports(pod: Pod, ports: Sequence[Port]) -> tuple[Port, ...]:
+def _name_ports(pod: Pod, ports: Sequence[PodPort]) -> tuple[PodPort, ...]:
     """Give the ports that the Service does not name the names that their containers have, or else their numbers."""
     taken = {port.name for port in ports} | {""}
     named = []
@@ -156,7 +158,7 @@ def _name_ports(pod: Pod, ports: Sequence[Port]) -> tuple[Port, ...]:
     return tuple(named[:MAX_PORTS])
 
 
-class Handover:
+class MembershipTransition:
     """Staggers changes to a running Pod's memberships: its proxy and its callers do not learn them at once."""
 
     __slots__ = ("_changed_at", "current")

@@ -20,11 +20,11 @@ from kubernetes_controller.pods.annotations import PodSettings, parse_annotation
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import describe_exception
-from kubernetes_controller.services.catalog import CatalogWriter, Source
+from kubernetes_controller.services.catalog import CatalogWriter, RegistrationSource
 from kubernetes_controller.services.memberships import (
-    Handover,
     Membership,
-    Selection,
+    MembershipTransition,
+    SelectingService,
     assign_roles,
     choose_memberships,
     without_service,
@@ -61,7 +61,7 @@ class PodSync:
         self.policies = AccountPolicies(cluster, identities.method, informers.accounts, tokens, keeper.is_in_use)
         self.catalog = CatalogWriter(cluster, context.cluster_id, keeper.is_enabled)
         self.mesh_services = MeshServices()
-        self._handovers: dict[Key, tuple[str, Handover]] = {}
+        self._handovers: dict[Key, tuple[str, MembershipTransition]] = {}
         """With the UID of the Pod."""
         self.problems: dict[Key, str] = {}
         """The Pods that were refused a service, which may be allowed once others have changed."""
@@ -173,8 +173,8 @@ class PodSync:
     # Registering
 
     async def _register(self, key: Key) -> None:
-        source, pod = Source(POD, *key), self._pods.get(key[0], {}).get(key[1])
-        uid, handover = self._handovers.pop(key, ("", Handover()))
+        source, pod = RegistrationSource(POD, *key), self._pods.get(key[0], {}).get(key[1])
+        uid, handover = self._handovers.pop(key, ("", MembershipTransition()))
         before = handover.current
         self.problems.pop(key, None)
         if pod is None or (not before and self._awaits_endpoint(pod)):
@@ -183,7 +183,7 @@ class PodSync:
             await self.catalog.write(source, {})
             return
         if uid != pod.metadata.uid:
-            handover = Handover()
+            handover = MembershipTransition()
         self._handovers[key] = pod.metadata.uid, handover
         settings = parse_annotations(pod, self._defaults)
         wanted, problems = self._memberships(pod, settings)
@@ -265,7 +265,7 @@ class PodSync:
         ]
         return members + copies, problems
 
-    def _selections(self, pod: Pod) -> Iterator[Selection]:
+    def _selections(self, pod: Pod) -> Iterator[SelectingService]:
         """Yield the Services that select a Pod or still list it; it is ready for one only once that lists it."""
         namespace = pod.metadata.namespace
         by_service: dict[str, list[_Listing]] = {name: [] for name in self._selectors.selecting(pod)}
@@ -279,7 +279,7 @@ class PodSync:
             targets = {port.name or "": port.port or 0 for item in listings for port in item.ports or ()}
             is_ready = any(item.endpoint.ready for item in listings) or pod.metadata.key in self._stand_ins
             zone = max((item.endpoint.zone or "" for item in listings), default="")
-            yield Selection(service, is_ready, zone, None if service.spec.selector or not targets else targets)
+            yield SelectingService(service, is_ready, zone, None if service.spec.selector or not targets else targets)
 
     def _claim_problem(self, pod: Pod, name: str) -> str:
         namespace = pod.metadata.namespace
@@ -287,7 +287,7 @@ class PodSync:
             if reason := self._identities.claim_problem(namespace, name, self._map.is_shared(target)):
                 return reason
             registration = instance_id(pod, name, target)
-            if owner := self.catalog.other_owner(Source(POD, *pod.metadata.key), registration):
+            if owner := self.catalog.other_owner(RegistrationSource(POD, *pod.metadata.key), registration):
                 return f"the {owner.kind} {owner.namespace}/{owner.name} on its node has the same ID"
         return ""
 
@@ -330,14 +330,14 @@ class PodSync:
 
     def is_registered(self, pod: Key) -> bool:
         """Return whether the catalog has the latest registrations of a Pod."""
-        return self.queue.is_done(pod) and self.catalog.has_source(Source(POD, *pod))
+        return self.queue.is_done(pod) and self.catalog.has_source(RegistrationSource(POD, *pod))
 
     def registration_obstacle(self, pod: Pod) -> str:
         """Return why a Pod is not in the catalog; "" if it is, as far as is known here."""
         key = pod.metadata.key
         if error := self.queue.error(key):
             return f"it cannot be registered: {error}"
-        if self.catalog.has_source(Source(POD, *key)):
+        if self.catalog.has_source(RegistrationSource(POD, *key)):
             return ""
         if not _is_placed(pod) or self._awaits_endpoint(pod):
             return "Kubernetes has not reported its address yet, or not in the endpoints of its Services"

@@ -42,7 +42,7 @@ Registrations = dict[ID, dict[str, Any]]
 """Registrations in the form of the catalog's API."""
 
 
-class Problem(NamedTuple):
+class RegistrationProblem(NamedTuple):
     """The reason why a Pod or Service is not in the catalog as it should be."""
 
     about: Pod | Service

@@ -15,11 +15,11 @@ from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.services.backends import Backends
-from kubernetes_controller.services.catalog import Source
+from kubernetes_controller.services.catalog import RegistrationSource
 from kubernetes_controller.services.external import ExternalService
 from kubernetes_controller.services.installed_gateways import InstalledGateways
 from kubernetes_controller.services.pods import PodSync
-from kubernetes_controller.services.registrations import Problem, Registrations
+from kubernetes_controller.services.registrations import RegistrationProblem, Registrations
 from kubernetes_controller.services.unproxied_pods import Needs, UnproxiedPods
 
 COMPARE_INTERVAL = 60.0
@@ -114,10 +114,10 @@ class ServiceSync:
     # Registering
 
     async def _register(self, key: Key) -> None:
-        source, service = Source("Service", *key), self._informers.services.get(key)
+        source, service = RegistrationSource("Service", *key), self._informers.services.get(key)
         slices, pod_of = [*self._slices.get(key)], self._informers.pods.get
         desired: Registrations = {}
-        problems: list[Problem] = []
+        problems: list[RegistrationProblem] = []
         if service is not None:
             desired, problems = await self._external_registrations(service, slices)
             if self._settings.gateways:
@@ -136,7 +136,7 @@ class ServiceSync:
 
     async def _unproxied_registrations(
         self, unproxied: UnproxiedPods, service: Service, slices: list[EndpointSlice]
-    ) -> tuple[Registrations, list[Problem]]:
+    ) -> tuple[Registrations, list[RegistrationProblem]]:
         """Return what sidecars must know of a Service's endpoints without a proxy.
 
         They become instances only under a name that no other Kubernetes namespace can mean.
@@ -149,12 +149,12 @@ class ServiceSync:
         pod_of, place = self._informers.pods.get, target if is_own else None
         instances, registry = unproxied.compose_registrations(service, slices, pod_of, place, self._needs)
         if instances and (reason := await self._keeper.ensure(namespace)):
-            return registry, [Problem(service, reason)]
+            return registry, [RegistrationProblem(service, reason)]
         return instances | registry, []
 
     async def _external_registrations(
         self, service: Service, slices: list[EndpointSlice]
-    ) -> tuple[Registrations, list[Problem]]:
+    ) -> tuple[Registrations, list[RegistrationProblem]]:
         """Return the registrations of the endpoints of a Service that are not in the mesh, if it is synced."""
         external, namespace = ExternalService(service, self._settings.options), service.metadata.namespace
         if not external.is_wanted:
@@ -172,7 +172,7 @@ class ServiceSync:
                 registrations |= external.slice_registrations(endpoint_slice, self._informers.pods.get, target)
         if registrations:
             reason = await self._keeper.ensure(namespace)
-        return ({}, [Problem(service, reason)]) if reason else (registrations, [])
+        return ({}, [RegistrationProblem(service, reason)]) if reason else (registrations, [])
 
     # Comparing
 

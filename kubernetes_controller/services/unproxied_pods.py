@@ -37,7 +37,7 @@ class Needs(NamedTuple):
         return Needs(self.routed | other.routed, self.has_registry or other.has_registry, ports)
 
 
-class Target(NamedTuple):
+class UnproxiedEndpoint(NamedTuple):
     """An endpoint without a proxy, with its ports by their names; `pod` is None if it is no Pod."""
 
     address: str
@@ -48,7 +48,7 @@ class Target(NamedTuple):
 
 def list_targets(
     service: Service, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None], proxied: Set[str]
-) -> Iterator[Target]:
+) -> Iterator[UnproxiedEndpoint]:
     """Yield the endpoints of a Service that are known to have no proxy; `proxied` are addresses that have one."""
     cluster_ip = service.spec.cluster_ip
     for endpoint_slice in slices:
@@ -63,11 +63,11 @@ def list_targets(
                     pod = None  # Slices can be written by hand, and must not reveal another namespace's Pod.
             is_other_family = cluster_ip not in ("", "None") and (":" in address) != (":" in cluster_ip)
             if address and address not in proxied and not is_other_family:
-                yield Target(address, endpoint, ports, pod)
+                yield UnproxiedEndpoint(address, endpoint, ports, pod)
 
 
 def instance_registrations(
-    service: Service, targets: Iterable[Target], name: str, namespace: str, named: Set[str]
+    service: Service, targets: Iterable[UnproxiedEndpoint], name: str, namespace: str, named: Set[str]
 ) -> Registrations:
     """Return the targets as instances of a service in lictor's `namespace`, whose ports other than one are `named`."""
     ports = [port for port in service.spec.ports if port.protocol == "TCP"][:MAX_PORTS]
@@ -109,7 +109,7 @@ def _compose_metadata(service: Service, pod: Pod | None) -> dict[str, str]:
     return {**{metadata_key(label): value for label, value in labels}, **origin, WORKLOAD: pod.workload}
 
 
-def registry_registrations(service: Service, targets: Sequence[Target], is_open: bool) -> Registrations:
+def registry_registrations(service: Service, targets: Sequence[UnproxiedEndpoint], is_open: bool) -> Registrations:
     """Return the addresses of a Service that pass under the outbound policy registry-only.
 
     Its cluster IP does if it `is_open`. Slices can be written by hand, so of a headless Service only the own

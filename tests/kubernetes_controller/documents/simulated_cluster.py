@@ -14,7 +14,7 @@ from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resou
 from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.namespaces import Mirroring
-from kubernetes_controller.pods.identities import Grant
+from kubernetes_controller.pods.identities import ServiceGrant
 from kubernetes_controller.settings import ControllerSettings
 from mesh.documents.submissions import parse_submission
 from mesh.documents.translation import TRANSLATORS
@@ -92,7 +92,7 @@ class SimulatedCluster:
         self._sync._templates.update(None, pod)
         self._pods["/".join((path, *labels.values()))] = pod
         if self.namespaces.is_shared(self.namespaces.target(namespace)):
-            self._owners._granted.add(Grant(namespace, account or name, name))
+            self._owners._granted.add(ServiceGrant(namespace, account or name, name))
             self._owners._owners.setdefault(name, set()).add(namespace)
 
     def describe(self, pod: str) -> tuple[str, str, dict[str, str]]:

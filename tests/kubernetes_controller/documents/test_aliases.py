@@ -2,11 +2,11 @@
 
 import yaml
 
-from kubernetes_controller.documents.offline import Survey, survey
+from kubernetes_controller.documents.offline import OfflineResult, survey
 from model.names import EntryKey
 
 
-def translate(external_name: str, host: str = "web") -> Survey:
+def translate(external_name: str, host: str = "web") -> OfflineResult:
     about = "apiVersion: v1, kind: Service, metadata: {namespace: shop, name"
     return survey(
         yaml.safe_load(f"""

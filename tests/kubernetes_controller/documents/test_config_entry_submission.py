@@ -16,7 +16,7 @@ from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Resource, Service, ServiceSpec
 from kubernetes_controller.documents import sync
-from kubernetes_controller.documents.definitions import Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents.definitions import Definition, DefinitionSpec, KindNames, Version
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import CONFIG_MAPS, Documents
 from tests.kubernetes_controller import harness
@@ -26,7 +26,7 @@ POLICIES = "/apis/security.istio.io/%s/authorizationpolicies"
 
 
 def definition(version: str) -> Definition:
-    names = Names("AuthorizationPolicy", "authorizationpolicies")
+    names = KindNames("AuthorizationPolicy", "authorizationpolicies")
     metadata = Metadata(name="authorizationpolicies.security.istio.io", resource_version=version)
     return Definition(metadata, DefinitionSpec("security.istio.io", names, [Version(version, storage=True)]))
 
@@ -156,7 +156,9 @@ async def test_no_document_counts_as_deleted_while_its_kind_changes_version() ->
 async def test_kinds_without_effect_are_reported_and_block_nothing() -> None:
     """Such as EnvoyFilter, which a controller may have no right to read, after an upgrade without its manifests."""
     kubernetes, servers = Kubernetes(), Servers()
-    names = DefinitionSpec("networking.istio.io", Names("EnvoyFilter", "envoyfilters"), [Version("v1", storage=True)])
+    names = DefinitionSpec(
+        "networking.istio.io", KindNames("EnvoyFilter", "envoyfilters"), [Version("v1", storage=True)]
+    )
     async with running(kubernetes, servers):
         assert await servers.next() == ["a"]
         kubernetes.tell(DEFINITIONS, "ADDED", Definition(Metadata(name="envoyfilters", resource_version="1"), names))

@@ -18,7 +18,7 @@ from tests.mesh.documents.fake_cluster import Written
 DOCUMENT = '{"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceDefaults", "metadata": {"name": "%s"}, %s}'
 
 
-async def submit(cluster: Written, **contents: str) -> tuple[set[str], submission.Submission]:
+async def submit(cluster: Written, **contents: str) -> tuple[set[str], submission.EncodedSubmission]:
     """Return the names of the entries that change, and what was sent."""
     text = f"[{','.join(DOCUMENT % item for item in contents.items())}]"
     resources = await _decode(msgspec.json.Decoder(list[Resource]), text.encode())

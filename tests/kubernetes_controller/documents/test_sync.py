@@ -13,7 +13,7 @@ from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Resource, Service, ServiceSpec
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.owners import Owners
-from kubernetes_controller.documents.translation import Cluster, translate_cluster
+from kubernetes_controller.documents.translation import ClusterState, translate_cluster
 from kubernetes_controller.documents.watches import synced_status
 from kubernetes_controller.gateways.gateways import Destinations
 from kubernetes_controller.namespaces import NamespaceMap
@@ -450,4 +450,4 @@ def test_a_service_that_fails_over_has_its_address_before_its_last_pod_ends() ->
             yaml.safe_load((RESOLVER % spec).replace("web}", "web, namespace: default}")), Resource
         )
         resource = msgspec.structs.replace(resource, spec={"connectTimeout": "1s", **resource.spec})
-        assert translate_cluster(Cluster(services, meshed, NamespaceMap()), [resource]).addresses == expected
+        assert translate_cluster(ClusterState(services, meshed, NamespaceMap()), [resource]).addresses == expected

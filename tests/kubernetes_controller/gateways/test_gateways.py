@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kubernetes_controller.client.objects import (
     Ingress,
-    LoadBalancer,
+    LoadBalancerStatus,
     Metadata,
     Resource,
     Service,
@@ -22,7 +22,7 @@ from kubernetes_controller.client.reconciler import Singleton
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments
 from kubernetes_controller.gateways.attachment import parse_gateway
-from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
+from kubernetes_controller.gateways.gateways import GatewaySync, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
 from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.other_meshes.takeover import Replacement
@@ -52,12 +52,12 @@ def api() -> Api:
     return Api()
 
 
-def create_controller(context: ControllerContext) -> tuple[GatewayController, Singleton]:
+def create_controller(context: ControllerContext) -> tuple[GatewaySync, Singleton]:
     job = context.reconciler.add_singleton("translating", lambda: asyncio.sleep(0))
-    return GatewayController(context, Backends("lictor", MeshServices()), job), job
+    return GatewaySync(context, Backends("lictor", MeshServices()), job), job
 
 
-def running(api: Api, *names: str, replaces: tuple[str, ...] = ()) -> GatewayController:
+def running(api: Api, *names: str, replaces: tuple[str, ...] = ()) -> GatewaySync:
     """Gateways of the namespace `shop` that run already."""
     context = create_gateway_context(api, replaces=replaces)
     services = context.informers.services
@@ -69,7 +69,7 @@ def running(api: Api, *names: str, replaces: tuple[str, ...] = ()) -> GatewayCon
     return create_controller(context)[0]
 
 
-def settle(found: GatewayController, *documents: Resource) -> None:
+def settle(found: GatewaySync, *documents: Resource) -> None:
     bound = found.binder.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), *documents])
     asyncio.run(found.apply(bound, []))
 
@@ -126,7 +126,7 @@ def test_a_gateway_has_the_address_that_it_asks_for(api: Api) -> None:
         ingress = [Ingress(ip=address) for address in given]
         service = Service(Metadata(name=name, namespace="lictor", resource_version="2"))
         found._services._store(
-            ("lictor", name), msgspec.structs.replace(service, status=ServiceStatus(LoadBalancer(ingress)))
+            ("lictor", name), msgspec.structs.replace(service, status=ServiceStatus(LoadBalancerStatus(ingress)))
         )
         settle(found, gateway("edge", **more) if more else wanted)
         accepted, programmed, _ = api.statuses.pop("edge")["conditions"]

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubernetes_controller.nodes.pod_registry import JoinRequest, Login, PodRegistry, ProxyIdentity
+from kubernetes_controller.nodes.pod_registry import LoginFunction, PodJoinRequest, PodRegistry, ProxyIdentity
 
 WEB = {"namespace": "default", "name": "web-1", "uid": "4b0f8a4e-1"}
 
@@ -17,18 +17,18 @@ WEB = {"namespace": "default", "name": "web-1", "uid": "4b0f8a4e-1"}
 @pytest.mark.parametrize("uid", ["", 'x" or Kind != "', "two\nlines", "x\n", "x" * 254])
 def test_malformed_pod_uids_are_rejected(uid: str) -> None:
     with pytest.raises(ValueError, match="uid"):
-        msgspec.json.decode(msgspec.json.encode({**WEB, "uid": uid}), type=JoinRequest)
+        msgspec.json.decode(msgspec.json.encode({**WEB, "uid": uid}), type=PodJoinRequest)
 
 
 async def test_the_next_process_keeps_a_pod_until_its_network_is_gone(tmp_path: Path) -> None:
     def members() -> PodRegistry:
-        def login(visitor: JoinRequest) -> Login:
+        def login(visitor: PodJoinRequest) -> LoginFunction:
             return lambda: ProxyIdentity(f"{visitor.name}-sidecar-proxy", f"for {visitor.credential}")
 
         return PodRegistry(tmp_path, Path("/networks"), "n1-virtual", False, login)
 
     first = members()
-    first.register("one", msgspec.convert({**WEB, "credential": "secret"}, JoinRequest))
+    first.register("one", msgspec.convert({**WEB, "credential": "secret"}, PodJoinRequest))
     async with asyncio.timeout(60):
         while not (found := first.refresh({"one"}, lambda name: True)):
             await asyncio.sleep(0)

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
-from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRecord
+from kubernetes_controller.nodes.pod_registry import PodJoinRequest, PodRecord
 from kubernetes_controller.nodes.proxy import ACCEPTED, READY, NodeProxy
 
 
 async def test_a_pod_of_another_namespace_is_ready_once_its_own_listeners_are(tmp_path: Path) -> None:
-    request, reader, written = JoinRequest(namespace="prod", name="web-1", uid="u1"), asyncio.StreamReader(), []
+    request, reader, written = PodJoinRequest(namespace="prod", name="web-1", uid="u1"), asyncio.StreamReader(), []
     reader.feed_data(msgspec.json.encode(request) + b"\n")
 
     async def has_active_listeners(label: str) -> bool:

@@ -13,7 +13,7 @@ from http_client.response import Head
 from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.api import WatchEvent
 from kubernetes_controller.on_demand import planner, plans, scaler, sleeper
-from kubernetes_controller.on_demand.activator import Activator, Refused
+from kubernetes_controller.on_demand.activator import Activator, CallRefused
 from kubernetes_controller.on_demand.activity import Activity
 from kubernetes_controller.on_demand.plans import IDLE_AFTER, WAKE_TIMEOUT
 from model.go.time import GoTime
@@ -170,7 +170,7 @@ async def test_a_failed_start_turns_the_stand_in_critical(world):
     async with world.leader():
         await world.fall_asleep()
         world.becomes_ready = False
-        with pytest.raises(Refused):
+        with pytest.raises(CallRefused):
             await world.call()
         await until_async(lambda: world.servers.rows[STAND_IN]["Check"]["Status"] == "critical")
         await world.wait_for_event("No Pod of web was ready within 0.05s")
@@ -182,7 +182,7 @@ async def test_no_call_is_relayed_past_a_policy_on_addresses(world):
         world.servers.policies = [policy("office", "deny", rule({"source.ip": "10.9.0.0/16"}))]
         await world.wait_for_event("the policy office")
         await until_async(lambda: world.replicas == 2 and STAND_IN not in world.servers.rows)
-        with pytest.raises(Refused):
+        with pytest.raises(CallRefused):
             await world.call()
 
 

@@ -12,7 +12,7 @@ from kubernetes_controller.client.objects import Metadata, Resource
 from kubernetes_controller.documents.definitions import ACCEPTOR, DIALER
 from kubernetes_controller.documents.watches import MIGRATE
 from kubernetes_controller.peering import plan
-from kubernetes_controller.peering.plan import Peering, Refused, Secret, Step
+from kubernetes_controller.peering.plan import Peering, PeeringError, Step, TokenSecret
 
 SECRET = {"name": "token", "key": "data", "backend": "kubernetes"}
 OURS = {plan.OWNER: "here/shop"}
@@ -24,12 +24,12 @@ def document(kind: str, status: dict[str, Any] | None = None, secret: Any = SECR
     return Resource(metadata, kind, spec={"peer": {"secret": secret}}, status=status or {})
 
 
-def secret(peer_id: str = "id", once: str = "1", **about: Any) -> Secret:
+def secret(peer_id: str = "id", once: str = "1", **about: Any) -> TokenSecret:
     token = base64.b64encode(json.dumps({"PeerID": peer_id, "EstablishmentSecret": once}).encode())
-    return Secret(Metadata(**{"labels": {plan.TOKEN_LABEL: "true"}, **about}), {"data": token + b"\n"})
+    return TokenSecret(Metadata(**{"labels": {plan.TOKEN_LABEL: "true"}, **about}), {"data": token + b"\n"})
 
 
-def step(resource: Resource, stored: Secret | None, peering: Peering | None, gateways: bool = False) -> Step:
+def step(resource: Resource, stored: TokenSecret | None, peering: Peering | None, gateways: bool = False) -> Step:
     return plan.next_step(plan.parse_request(resource), stored, peering, "here", gateways)
 
 
@@ -78,7 +78,7 @@ def test_the_peering_of_an_earlier_document_ends_first() -> None:
 @pytest.mark.parametrize("meta", [{}, {plan.OWNER: "there/shop"}])
 def test_a_foreign_peering_is_taken_over_with_its_token_or_on_request(meta: dict[str, str]) -> None:
     foreign = Peering("id", "ACTIVE", meta=meta)
-    with pytest.raises(Refused, match="someone else has created"):
+    with pytest.raises(PeeringError, match="someone else has created"):
         step(document(ACCEPTOR), None, foreign)
     assert step(document(ACCEPTOR), secret(), foreign) is Step.NOTHING
     assert step(document(ACCEPTOR, annotations={MIGRATE: "true"}), None, foreign) is Step.GENERATE
@@ -97,11 +97,11 @@ def test_a_foreign_peering_is_taken_over_with_its_token_or_on_request(meta: dict
         (document(DIALER), None, "there is no Secret 'token'"),
         (
             document(DIALER),
-            Secret(Metadata(), {"data": b"password \xff"}),
+            TokenSecret(Metadata(), {"data": b"password \xff"}),
             "has no peering token under the key 'data'$",
         ),
     ],
 )
-def test_unusable_documents_are_reported(resource: Resource, stored: Secret | None, reason: str) -> None:
-    with pytest.raises(Refused, match=reason):
+def test_unusable_documents_are_reported(resource: Resource, stored: TokenSecret | None, reason: str) -> None:
+    with pytest.raises(PeeringError, match=reason):
         step(resource, stored, None)

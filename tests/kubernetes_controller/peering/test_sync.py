@@ -15,7 +15,7 @@ from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError, WatchEvent
 from kubernetes_controller.client.objects import Metadata, Namespace
-from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, KindNames, Version
 from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.watches import FINALIZER, Documents
 from kubernetes_controller.peering.sync import PeeringSync
@@ -32,7 +32,7 @@ class ApiServer:
     """Objects by their paths, with watches."""
 
     def __init__(self) -> None:
-        spec = DefinitionSpec(GROUP, Names(ACCEPTOR, "peeringacceptors"), [Version("v1alpha1")])
+        spec = DefinitionSpec(GROUP, KindNames(ACCEPTOR, "peeringacceptors"), [Version("v1alpha1")])
         self.objects: dict[str, Any] = {
             "/customresourcedefinitions/a": msgspec.to_builtins(Definition(Metadata(), spec))
         }
@@ -142,7 +142,9 @@ async def test_a_new_controller_ends_what_was_deleted_meanwhile_and_nothing_else
 @pytest.mark.parametrize("is_refused", [False, True])
 async def test_no_token_is_generated_before_the_mesh_document_takes_effect(agent: Agent, is_refused: bool) -> None:
     server, peer = ApiServer(), f"early-{is_refused:d}"
-    definition = Definition(Metadata("meshes"), DefinitionSpec(GROUP, Names("Mesh", "meshes"), [Version("v1alpha1")]))
+    definition = Definition(
+        Metadata("meshes"), DefinitionSpec(GROUP, KindNames("Mesh", "meshes"), [Version("v1alpha1")])
+    )
     await server.apply("/customresourcedefinitions/meshes", msgspec.to_builtins(definition))
     mesh, path = f"/apis/{GROUP}/v1alpha1/namespaces/lictor/meshes/mesh", server.accept(peer)
     spec, metadata = {"peering": {"peerThroughMeshGateways": True}}, {"name": "mesh", "namespace": "lictor"}

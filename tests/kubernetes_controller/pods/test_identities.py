@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kubernetes_controller.pods.identities import Grant, binding_rule, parse_grant
+from kubernetes_controller.pods.identities import ServiceGrant, binding_rule, parse_grant
 from model.structs.acl import ACLBindingRule
 from server.acl.login.binding import compute_bindings
 from server.acl.login.identity import Identity, KubernetesFields
@@ -37,7 +37,7 @@ def test_a_service_belongs_to_the_namespace_that_had_it_first() -> None:
 
 
 def test_the_servers_do_not_grant_the_service_to_another_namespace() -> None:
-    rule = binding_rule("kubernetes", Grant("shop", "web", "web"))
+    rule = binding_rule("kubernetes", ServiceGrant("shop", "web", "web"))
     written = ACLBindingRule(bind_type=rule["BindType"], bind_name=rule["BindName"], selector=rule["Selector"])
 
     def given(namespace: str, name: str) -> list[str]:
@@ -55,7 +55,9 @@ def test_operators_may_give_a_service_to_several_namespaces() -> None:
             "BindName": "web",
             "Selector": "serviceaccount.namespace==staging and serviceaccount.name==web",
         }
-        identities = made(Servers(binding_rule("kubernetes", Grant("shop", "web", "web")), by_hand), "shop", "staging")
+        identities = made(
+            Servers(binding_rule("kubernetes", ServiceGrant("shop", "web", "web")), by_hand), "shop", "staging"
+        )
         await identities.refresh()
         assert not identities.claim_problem("shop", "web") and not identities.claim_problem("staging", "web")
         assert identities.claim_problem("evil", "web")
@@ -64,11 +66,11 @@ def test_operators_may_give_a_service_to_several_namespaces() -> None:
 
 
 def test_a_grant_applies_to_one_account() -> None:
-    assert parse_grant({**binding_rule("x", Grant("a", "b", "c")), "ID": "1"}) == Grant("a", "b", "c")
+    assert parse_grant({**binding_rule("x", ServiceGrant("a", "b", "c")), "ID": "1"}) == ServiceGrant("a", "b", "c")
     about = {"BindType": "service", "BindName": "web"}
     assert parse_grant({**about, "Selector": ""}) is None
     assert parse_grant({**about, "Selector": "serviceaccount.name==web"}) is None
-    assert parse_grant({**binding_rule("x", Grant("a", "b", "c")), "BindType": "role"}) is None
+    assert parse_grant({**binding_rule("x", ServiceGrant("a", "b", "c")), "BindType": "role"}) is None
 
 
 def test_reserved_service_names_cannot_be_claimed() -> None:
@@ -90,7 +92,7 @@ def test_the_first_of_two_clusters_to_assign_a_name_wins() -> None:
         assert not await names.refresh()
         servers.rules["web"]["CreateIndex"] = 9
         servers.rules["there"] = {
-            **binding_rule("there", Grant("other", "web", "web")),
+            **binding_rule("there", ServiceGrant("other", "web", "web")),
             "ID": "there",
             "CreateIndex": 8,
         }
@@ -102,7 +104,9 @@ def test_the_first_of_two_clusters_to_assign_a_name_wins() -> None:
 
 def test_an_operators_grant_stays_even_before_its_namespace_exists() -> None:
     async def run() -> None:
-        servers = Servers({**binding_rule("kubernetes", Grant("staging", "web", "web")), "Description": "by hand"})
+        servers = Servers(
+            {**binding_rule("kubernetes", ServiceGrant("staging", "web", "web")), "Description": "by hand"}
+        )
         await made(servers, "shop").refresh()
         assert servers.rules
 

@@ -10,10 +10,10 @@ from kubernetes_controller.client.objects import (
     EndpointPort,
     EndpointSlice,
     Metadata,
+    ObjectReference,
     Pod,
     PodSpec,
     PodStatus,
-    Reference,
     Service,
     ServicePort,
     ServiceSpec,
@@ -32,7 +32,7 @@ POD = Pod(Metadata(name="p", namespace="lictor", uid="1"), PodSpec(node_name="n1
 
 
 def endpoints(ready: bool = True) -> EndpointSlice:
-    one = Endpoint(["10.1.0.1"], Conditions(ready=ready), target_ref=Reference("Pod", "lictor", "p"))
+    one = Endpoint(["10.1.0.1"], Conditions(ready=ready), target_ref=ObjectReference("Pod", "lictor", "p"))
     return EndpointSlice(Metadata(name="x"), [one], [EndpointPort("http", 8080), EndpointPort("h2", 8081)])
 
 

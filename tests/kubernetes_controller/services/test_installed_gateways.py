@@ -16,12 +16,12 @@ from kubernetes_controller.client.objects import (
     Endpoint,
     EndpointSlice,
     Ingress,
-    LoadBalancer,
+    LoadBalancerStatus,
     Metadata,
+    ObjectReference,
     Pod,
     PodSpec,
     PodStatus,
-    Reference,
     Service,
     ServicePort,
     ServiceSpec,
@@ -38,12 +38,12 @@ from tests.kubernetes_controller.pods.fakes import Servers, made, no_policies
 from tests.support.process import denying
 from tests.support.waiting import until_async
 
-ENDPOINT = Endpoint(["10.1.0.5"], target_ref=Reference("Pod", "lictor", "p"))
+ENDPOINT = Endpoint(["10.1.0.5"], target_ref=ObjectReference("Pod", "lictor", "p"))
 
 
 def service(kind: str = "ClusterIP", *ingress: Ingress, namespace: str = "lictor", name: str = "gw") -> Service:
     spec = ServiceSpec(kind, "10.96.0.9", ports=[ServicePort(port=443, node_port=30443)])
-    return Service(Metadata(name, namespace), spec, ServiceStatus(LoadBalancer(list(ingress))))
+    return Service(Metadata(name, namespace), spec, ServiceStatus(LoadBalancerStatus(list(ingress))))
 
 
 def gateway(kind: str = ServiceKind.MESH_GATEWAY, source: str = "Service", name: str = "gw") -> Pod:

@@ -19,9 +19,9 @@ from kubernetes_controller.services.memberships import (
     DRAIN,
     OVERLAP,
     WARM_UP,
-    Handover,
     Membership,
-    Selection,
+    MembershipTransition,
+    SelectingService,
     assign_roles,
     choose_memberships,
 )
@@ -29,13 +29,15 @@ from kubernetes_controller.services.memberships import (
 POD = Pod(Metadata("p", "shop"), PodSpec("n", "account", containers=[Container("app", [ContainerPort("", 9000)])]))
 
 
-def selection(name: str, created: str = "5", cluster_ip: str = "10.96.0.1", target: int | str = 8080) -> Selection:
+def selection(
+    name: str, created: str = "5", cluster_ip: str = "10.96.0.1", target: int | str = 8080
+) -> SelectingService:
     spec = ServiceSpec(cluster_ip=cluster_ip, ports=[ServicePort("http", 80, target)])
-    return Selection(Service(Metadata(name, "shop", creation_timestamp=created), spec), True)
+    return SelectingService(Service(Metadata(name, "shop", creation_timestamp=created), spec), True)
 
 
 def choose(
-    *selections: Selection, annotation: str = "", others: Collection[str] = (), is_upgraded: bool = False
+    *selections: SelectingService, annotation: str = "", others: Collection[str] = (), is_upgraded: bool = False
 ) -> list[Membership]:
     existing = {*others, *(item.service.metadata.name for item in selections)}
     settings = PodSettings(service=annotation, port=9000)
@@ -86,7 +88,11 @@ def test_a_pods_own_address_leads_to_one_service_with_the_headless_ports(target:
 
 
 def test_a_running_pod_joins_a_service_before_it_gets_calls_and_leaves_after_them() -> None:
-    handover, old, new = Handover(), Membership("old", is_ready=True, is_main=True), Membership("new", is_ready=True)
+    handover, old, new = (
+        MembershipTransition(),
+        Membership("old", is_ready=True, is_main=True),
+        Membership("new", is_ready=True),
+    )
     assert handover.advance([old], 0) is None and handover.current == [old]
     steps, now = [], 10.0
     while True:
@@ -105,7 +111,7 @@ def test_a_running_pod_joins_a_service_before_it_gets_calls_and_leaves_after_the
 
 
 def test_addresses_stay_until_the_other_namespace_has_them_and_a_refused_pod_leaves_at_once() -> None:
-    handover, member = Handover(), Membership("web", is_ready=True)
+    handover, member = MembershipTransition(), Membership("web", is_ready=True)
     handover.advance([member], 0)
     moved = member._replace(has_addresses=False)
     assert handover.advance([moved], 1) == OVERLAP and handover.current == [member]

@@ -19,7 +19,7 @@ from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
 from kubernetes_controller.namespace_keeper import list_namespaces
 from kubernetes_controller.namespaces import MOVE, Mirroring, can_default_to_mirroring
-from kubernetes_controller.pods.identities import Grant, binding_rule
+from kubernetes_controller.pods.identities import ServiceGrant, binding_rule
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.services import memberships
 from mesh.identity.agent_ca import create_authority
@@ -114,7 +114,7 @@ async def test_a_label_moves_a_namespace_with_the_tokens_of_its_running_pods(
         )
         tokens = {}
         for namespace, name in (("prod", "web"), ("evil", "other")):
-            await client.put("/v1/acl/binding-rule", binding_rule("k", Grant(namespace, name, name)))
+            await client.put("/v1/acl/binding-rule", binding_rule("k", ServiceGrant(namespace, name, name)))
             login = {"AuthMethod": "j", "BearerToken": jwt.encode({"sub": name, "iat": int(time.time())}, key, "ES256")}
             login_meta = {"Meta": {"pod": "prod/a", "pod-uid": "prod-a"}}
             tokens[name] = (await client.call("POST", "/v1/acl/login", None, login | login_meta))["SecretID"]

@@ -24,7 +24,7 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.pods.injection import Injection, inject
 from kubernetes_controller.services.external import ExternalService
-from kubernetes_controller.services.memberships import STATEFUL_POD, Selection, assign_roles, choose_memberships
+from kubernetes_controller.services.memberships import STATEFUL_POD, SelectingService, assign_roles, choose_memberships
 from kubernetes_controller.services.registrations import (
     Registrations,
     label_problem,
@@ -96,13 +96,13 @@ def made(
         Service,
     )
     if not kind:
-        return register(pod, Selection(service, ready, "eu-1a"))
+        return register(pod, SelectingService(service, ready, "eu-1a"))
     external = ExternalService(service, options)
     endpoints = external.slice_registrations(msgspec.convert(SLICE, EndpointSlice), lambda key: pod, "")
     return endpoints | external.external_registrations("") if external.is_wanted else {}
 
 
-def register(pod: Pod, *selections: Selection) -> Registrations:
+def register(pod: Pod, *selections: SelectingService) -> Registrations:
     settings = parse_annotations(pod)
     members = assign_roles(pod, choose_memberships(pod, settings, selections, lambda name: False, lambda name: False))
     return {key: body for member in members for key, body in pod_registrations(pod, settings, member).items()}
@@ -150,7 +150,7 @@ def test_a_pod_that_names_no_port_has_that_of_its_service() -> None:
         Metadata("web-1", "shop", annotations={STATUS: "injected"}), PodSpec("n1", "web"), PodStatus("", "10.0.0.1")
     )
     service = Service(Metadata("web", "shop"), ServiceSpec(ports=[ServicePort("http", 80, 8080)]))
-    found = register(pod, Selection(service))
+    found = register(pod, SelectingService(service))
     assert {one["Service"]["Port"] for one in found.values()} == {20000, 8080}
 
 
@@ -171,7 +171,7 @@ def test_each_service_of_a_pod_has_its_own_address_and_one_proxy_is_the_main_one
     labels = {"app.kubernetes.io/version": "v2", "k8s-main-service": "true", "k8s-service-account": "admin"}
     pod = Pod(Metadata("p", "shop", labels=labels), PodSpec("n1", "default"))
     specs = {name: ServiceSpec(cluster_ip=name, ports=[ServicePort("", 80, 8080)]) for name in ("a", "b")}
-    found = register(pod, *(Selection(Service(Metadata(name), spec)) for name, spec in specs.items()))
+    found = register(pod, *(SelectingService(Service(Metadata(name), spec)) for name, spec in specs.items()))
     services = [body["Service"] for body in found.values()]
     assert [item["TaggedAddresses"]["virtual"]["Address"] for item in services] == ["a", "a", "b", "b"]
     assert [item["ID"] for item in services if "k8s-main-service" in item["Meta"]] == ["p-a-sidecar-proxy"]
@@ -331,5 +331,5 @@ def test_a_new_transparent_pod_is_called_at_its_address_in_the_family_of_its_ser
     }
     pod = msgspec.convert(inject(raw, Injection(image="", servers="")) or raw, Pod)
     service = Service(Metadata("web"), ServiceSpec(cluster_ip=cluster_ip, ports=[ServicePort("", 80, 80)]))
-    _, proxy = register(pod, Selection(service, True, "")).values()
+    _, proxy = register(pod, SelectingService(service, True, "")).values()
     assert proxy["Service"]["Proxy"]["LocalServiceAddress"] == expected

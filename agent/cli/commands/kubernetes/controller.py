@@ -192,7 +192,7 @@ def server(flags: Flags) -> int:
         return fail(
             "POD_NAME, POD_NAMESPACE and POD_IP must be set: this command is meant to be run by lictor's manifests"
         )
-    pod = server_settings.PodIdentity(*environment)
+    pod = server_settings.ServerPod(*environment)
 
     async def fetch_secrets() -> dict[str, str]:
         api = KubernetesApi(find_access(flags["kubeconfig"]))

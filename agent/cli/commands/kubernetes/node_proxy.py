@@ -23,7 +23,7 @@ from eventloop.launcher import COMMAND_LINE, compose_command
 from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiError
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
-from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, ProxyIdentity
+from kubernetes_controller.nodes.pod_registry import PodJoinRequest, PodRegistry, ProxyIdentity
 from kubernetes_controller.nodes.proxy import ACCEPTED, READY, EnvoyAdmin, NodeProxy
 from kubernetes_controller.nodes.relay import XdsRelay
 from kubernetes_controller.pods.injection import USER
@@ -81,7 +81,7 @@ def _drop_privileges() -> None:
 async def _serve(flags: Flags, node: str, state: Path) -> int:
     servers = ServerPool(flags, flags["ca-file"])
 
-    def login(visitor: JoinRequest) -> "_LoginAttempt":
+    def login(visitor: PodJoinRequest) -> "_LoginAttempt":
         pod = PodIdentity(visitor.namespace, visitor.name, visitor.uid, node)
         return _LoginAttempt(PodLogin(servers, pod, visitor.auth_method, lambda: visitor.credential))
 

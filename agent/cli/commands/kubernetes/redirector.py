@@ -8,7 +8,7 @@ from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.telemetry.logs import configure_logging
 from eventloop.tasks import run_until_signal
-from kubernetes_controller.nodes.redirector import Redirector, Refused, check_rules
+from kubernetes_controller.nodes.redirector import RedirectError, Redirector, check_rules
 from model.go.errors import go_text
 
 
@@ -21,7 +21,7 @@ def run(flags: Flags) -> int:
     try:
         check_rules()
         asyncio.run(run_until_signal(Redirector(Path(flags["networks"])).run()))
-    except Refused as error:
+    except RedirectError as error:
         return fail(f"Error: cannot load rules, which needs nftables, NET_ADMIN and SYS_ADMIN: {error}")
     except OSError as error:
         return fail(f"Error: -networks: {go_text(error)}")
