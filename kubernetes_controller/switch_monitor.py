@@ -56,9 +56,7 @@ class SwitchMonitor:
             for reason, text in list(self._describe(pod)):
                 await self._context.events.warn("Pod", "v1", pod.metadata, reason, text)
         elif (namespace := self._namespaces.get(key)) is not None:
-            for item in self._pods:
-                if item.metadata.namespace == key[1]:
-                    self._queue.add(item.metadata.key)
+            self._queue.add_all(item.metadata.key for item in self._pods if item.metadata.namespace == key[1])
             for switch in find_switches(Metadata(), namespace.metadata):
                 is_honoured = switch.mesh in self._context.injection.replaces or INJECT in namespace.metadata.labels
                 if switch.mode != OFF and not is_honoured:

@@ -236,6 +236,17 @@ class KubernetesApi:
                 yield WatchEvent(event.type, value), value.metadata.resource_version
 
 
+async def try_merge(api: KubernetesApi, path: str, body: Any) -> bool:
+    """Apply a merge patch; returns whether that succeeded. A failure is logged unless the object changed or is gone."""
+    try:
+        await api.merge(path, body)
+    except KubernetesError as error:
+        if error.status not in (404, 409):
+            log.warning("cannot update a document: path=%s error=%s", path, error)
+        return False
+    return True
+
+
 class _Event(msgspec.Struct):
     type: str
     object: msgspec.Raw

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import force_setattr
 
 from eventloop.tasks import Tasks
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesApi, try_merge
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Resource, timestamp
 from kubernetes_controller.client.signal import Signal
@@ -128,26 +128,17 @@ class Documents(Signal[Resource | None, Resource | None]):
         body: dict[str, Any] = {"status": status}
         if not resource.api_version.startswith(f"{GROUP}/"):  # Another controller may have added a condition since.
             body["metadata"] = {"resourceVersion": resource.metadata.resource_version}
-        return await self._patch(f"{document_path(path, resource)}/status", body)
+        return await try_merge(self._api, f"{document_path(path, resource)}/status", body)
 
     async def annotate(self, path: str, resource: Resource, name: str, value: str | None) -> None:
         """Set an annotation of a document of the kind at `path`, or remove it."""
-        await self._patch(document_path(path, resource), {"metadata": {"annotations": {name: value}}})
+        await try_merge(self._api, document_path(path, resource), {"metadata": {"annotations": {name: value}}})
 
     async def release(self, path: str, resource: Resource) -> None:
         """Remove consul-k8s' finalizer from a deleted document, if nothing else blocks the deletion."""
         if FINALIZER in resource.metadata.finalizers:
             finalizers = [name for name in resource.metadata.finalizers if name != FINALIZER]
-            await self._patch(document_path(path, resource), {"metadata": {"finalizers": finalizers}})
-
-    async def _patch(self, target: str, body: dict[str, Any]) -> bool:
-        try:
-            await self._api.merge(target, body)
-        except KubernetesError as error:
-            if error.status not in (404, 409):
-                log.warning("cannot update a document: path=%s error=%s", target, error)
-            return False
-        return True
+            await try_merge(self._api, document_path(path, resource), {"metadata": {"finalizers": finalizers}})
 
 
 def document_path(path: str, resource: Resource) -> str:

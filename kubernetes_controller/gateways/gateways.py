@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from kubernetes_controller.client.api import KubernetesError
+from kubernetes_controller.client.api import KubernetesError, try_merge
 from kubernetes_controller.client.informer import Informer, Objects
 from kubernetes_controller.client.objects import Resource, Service, ServiceAccount, timestamp
 from kubernetes_controller.client.reconciler import Singleton
@@ -416,17 +416,7 @@ class GatewaySync:
         collection = f"namespaces/{namespace}/{plural(resource.kind)}" if namespace else plural(resource.kind)
         # Fail on a version conflict: the changed document will be processed again.
         body = {"metadata": {"resourceVersion": resource.metadata.resource_version}, "status": status}
-        try:
-            await self._api.merge(f"/apis/{resource.api_version}/{collection}/{name}/status", body)
-        except KubernetesError as error:
-            if error.status not in (404, 409):
-                log.warning(
-                    "cannot update the status of a document: kind=%s name=%s/%s error=%s",
-                    resource.kind,
-                    namespace,
-                    name,
-                    error,
-                )
+        await try_merge(self._api, f"/apis/{resource.api_version}/{collection}/{name}/status", body)
 
 
 def _has_other_authorities(before: ConfigMap | None, after: ConfigMap | None) -> bool:

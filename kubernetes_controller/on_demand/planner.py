@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 
 from eventloop.fairness import checkpoint
 from eventloop.open_files import raise_file_limit
-from kubernetes_controller.client.informer import Informer, Key
-from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Metadata, Pod
+from kubernetes_controller.client.informer import Index, Informer, Key
+from kubernetes_controller.client.objects import EndpointSlice, Metadata, Pod
 from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.on_demand.activator import Activator
@@ -54,8 +54,7 @@ class Planner:
         self._service = context.home, service
         self._find_leader = find_leader
         self._by_port: dict[int, Key] = {}
-        self._endpoints: dict[Key, list[Endpoint]] = {}
-        """Those of the controllers, by slice."""
+        self._slices = Index[Key, EndpointSlice](lambda item: item.service if item.service == self._service else None)
         context.reconciler.keep("watching Deployments", self._watch_deployments)
         job = context.reconciler.add_singleton("planning Deployments on demand", self._update_plans, debounce=DEBOUNCE)
         job.trigger_on(self._informers.services, when=lambda before, after: is_on_demand(before) or is_on_demand(after))
@@ -64,7 +63,7 @@ class Planner:
 
     def list_controllers(self) -> list[Pod]:
         """Return the Pods of the leader, and of the other controllers that are ready."""
-        endpoints = (item for items in self._endpoints.values() for item in items)
+        endpoints = (item for listed in self._slices.get(self._service) for item in listed.endpoints or ())
         names = {self._find_leader(), *(item.target_ref.name for item in endpoints if item.ready and item.target_ref)}
         pods = (self._informers.pods.get((self._service[0], name)) for name in sorted(names))
         return [pod for pod in pods if pod is not None and pod.status.pod_ip]
@@ -97,12 +96,8 @@ class Planner:
         return old != new
 
     def _slice_changed(self, before: EndpointSlice | None, after: EndpointSlice | None) -> bool:
-        if before is not None and before.service == self._service:
-            self._endpoints.pop(before.metadata.key, None)
-        if after is None or after.service != self._service:
-            return False
-        self._endpoints[after.metadata.key] = after.endpoints or []
-        return True
+        self._slices.update(before, after)
+        return after is not None and after.service == self._service
 
     async def _update_plans(self) -> None:
         selectors, by_service, problems = Selectors(), dict[Key, SleepPlan](), list[tuple[Metadata, str]]()
