@@ -97,14 +97,14 @@ async def test_the_backoff_of_a_key_grows_to_a_limit_and_ends_with_a_success(rec
 
 
 @in_virtual_time
-async def test_a_change_ends_a_delay_and_a_second_delay_does_not_extend_it(reconciler):
+async def test_a_change_ends_a_delay_and_a_second_delay_does_not_replace_it(reconciler):
     queue = reconciler.add("working", work := Work())
     async with running(reconciler):
         for key in "abc":
             queue.add_after(key, 10)
         await asyncio.sleep(1)
         queue.add("a")
-        queue.add_after("b", 10)
+        queue.add_after("b", 5)
         queue.cancel_delay("c")
         await asyncio.sleep(100)
     assert (work.keys, work.times) == (["a", "b"], [1, 10])
