@@ -126,7 +126,7 @@ def _compose_command(flags: Flags, node: str, directory: Path) -> list[str]:
 
 
 class _LoginAttempt:
-    """Implements `kubernetes_controller.nodes.pod_registry.Login`."""
+    """Implements `kubernetes_controller.nodes.pod_registry.LoginFunction`."""
 
     def __init__(self, login: PodLogin) -> None:
         self._login = login
