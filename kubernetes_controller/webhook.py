@@ -6,22 +6,25 @@ warning that `kubectl` shows.
 
 import asyncio
 import base64
+import contextlib
 import logging
 import ssl
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
+from http_client.api.protocol import join_path
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.objects import Metadata, Pod, Resource
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resource
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.other_meshes.takeover import find_second_proxy
-from kubernetes_controller.peering.plan import Refused, parse_request
+from kubernetes_controller.peering.plan import PeeringError, parse_request
 from kubernetes_controller.pods.injection import Injection, admit, json_patch
 from mesh.documents.names import Names
 from mesh.documents.translation import translate
@@ -33,6 +36,8 @@ log = logging.getLogger("lictor.kubernetes")
 
 MAX_REVIEW_BYTES = 4 << 20
 """Maximum bytes per request; an object is at most 1.5 MB, and may be included twice."""
+NAMESPACE_TIMEOUT = 2.0
+"""Seconds after which the webhook uses its own copy of a namespace."""
 VALIDITY_DAYS = 3650
 AUTHORITY, KEY = "ca.crt", "ca.key"
 
@@ -45,13 +50,12 @@ class AdmissionRequest(msgspec.Struct):
     object: dict[str, Any] = {}
 
 
-class Review(msgspec.Struct):
+class AdmissionReview(msgspec.Struct):
     """An AdmissionReview."""
 
     request: AdmissionRequest
 
 
-NamespaceLookup = Callable[[str], Awaitable[Metadata]]
 _Reviewer = Callable[[AdmissionRequest], dict[str, Any]]
 
 
@@ -102,7 +106,7 @@ def _document_problems(document: dict[str, Any]) -> str:
     if document.get("kind") in PEERING_KINDS:
         try:
             parse_request(msgspec.convert(document, Resource))
-        except (Refused, msgspec.ValidationError) as error:
+        except (PeeringError, msgspec.ValidationError) as error:
             return str(error)
         return ""
     problems = (problem for problem in translate([document], _LenientNames()).problems if problem.refused)
@@ -112,12 +116,8 @@ def _document_problems(document: dict[str, Any]) -> str:
 class WebhookServer:
     """Serves the webhooks and the readiness endpoint."""
 
-    def __init__(
-        self, injection: Callable[[], Injection], namespace: NamespaceLookup, ready: Callable[[], bool]
-    ) -> None:
-        self._injection = injection
-        self._namespace = namespace
-        self._ready = ready
+    def __init__(self, context: ControllerContext) -> None:
+        self._context = context
         self._runner: web.AppRunner | None = None
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext) -> None:
@@ -137,20 +137,30 @@ class WebhookServer:
 
     async def _inject(self, request: web.Request) -> web.Response:
         review = await _read_review(request)
-        namespace = await self._namespace(review.namespace)
-        return await asyncio.to_thread(_respond, review, lambda _: review_pod(review, self._injection(), namespace))
+        namespace = await self._read_namespace(review.namespace)
+        return await asyncio.to_thread(
+            _respond, review, lambda _: review_pod(review, self._context.injection, namespace)
+        )
+
+    async def _read_namespace(self, name: str) -> Metadata:
+        """Return a namespace as it is now: it may have been created or labelled a moment before the Pod."""
+        with contextlib.suppress(KubernetesError, TimeoutError, msgspec.ValidationError):
+            async with asyncio.timeout(NAMESPACE_TIMEOUT):
+                namespace = await self._context.api.get(join_path("/api/v1/namespaces", name))
+                return msgspec.convert(namespace, Namespace).metadata
+        return self._context.get_namespace(name)
 
     async def _validate(self, request: web.Request) -> web.Response:
         return await asyncio.to_thread(_respond, await _read_review(request), review_entry)
 
     async def _serve_readiness(self, request: web.Request) -> web.Response:
-        return web.Response(status=200 if self._ready() else 503)
+        return web.Response()
 
 
 async def _read_review(request: web.Request) -> AdmissionRequest:
     """Decode in a thread, like the review itself: a large object is slow, and the lease has to be renewed meanwhile."""
     try:
-        return (await asyncio.to_thread(msgspec.json.decode, await request.read(), type=Review)).request
+        return (await asyncio.to_thread(msgspec.json.decode, await request.read(), type=AdmissionReview)).request
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise web.HTTPBadRequest(text=f"not an AdmissionReview: {error}") from None
 

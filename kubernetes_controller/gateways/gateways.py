@@ -4,16 +4,17 @@
 translation sees only what is in force, and then passes back the problems that it found.
 """
 
-import datetime
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesError, try_merge
 from kubernetes_controller.client.informer import Informer, Objects
-from kubernetes_controller.client.objects import Resource, Service, ServiceAccount
+from kubernetes_controller.client.objects import Resource, Service, ServiceAccount, timestamp
+from kubernetes_controller.client.reconciler import Singleton
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments, statuses, translation
 from kubernetes_controller.gateways.attachment import (
     GATEWAY,
@@ -23,9 +24,8 @@ from kubernetes_controller.gateways.attachment import (
     attach,
     parse_gateway,
 )
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends, Ports
-from kubernetes_controller.gateways.certificates import CertificateChecks, Certificates
-from kubernetes_controller.gateways.exposure import Decision, decide_exposure
+from kubernetes_controller.gateways.certificates import CertificateChecks
+from kubernetes_controller.gateways.exposure import ExposureDecision, decide_exposure
 from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
 from kubernetes_controller.gateways.objects import (
     BACKEND_POLICY,
@@ -33,19 +33,19 @@ from kubernetes_controller.gateways.objects import (
     GROUP,
     ROUTES,
     BackendPolicySpec,
+    ConfigMap,
     GatewayClassSpec,
     Key,
     ListenerSetSpec,
+    Secret,
     gateway_object_name,
-    gateway_service_name,
     plural,
 )
-from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
+from kubernetes_controller.gateways.policies import AttachedPolicy, attach_policies, gateways_by_backend
 from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.ownership import owned_by
-from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.pods.workloads import RunningGateway
-from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends, Ports, gateway_service_name
 from mesh.documents.document import Problem, Reference
 from mesh.documents.istio.services import GROUP as ISTIO_GROUP
 from mesh.documents.names import (
@@ -62,19 +62,19 @@ T = TypeVar("T")
 _ISTIO_GATEWAY = ISTIO_GROUP, GATEWAY
 
 
-class Binding(NamedTuple):
+class GatewayBinding(NamedTuple):
     """Our documents of the Gateway API, and those that are to be translated."""
 
     classes: tuple[tuple[Resource, GatewayClassSpec], ...]
     gateways: Mapping[Key, AttachedGateway]
     routes: tuple[tuple[Resource, tuple[ParentAttachment, ...]], ...]
-    policies: tuple[BackendPolicy, ...]
+    policies: tuple[AttachedPolicy, ...]
     istio: Mapping[Key, IstioGateway]
     documents: tuple[dict[str, Any], ...]
     live_objects: frozenset[str]
     """The objects of all Gateways, including currently invalid ones: these keep running."""
     is_experimental: bool
-    exposures: Mapping[Reference, Decision]
+    exposures: Mapping[Reference, ExposureDecision]
     """For the Gateways that are taken over from Istio."""
 
     @property
@@ -114,7 +114,7 @@ class Binding(NamedTuple):
 
 
 class GatewayBinder:
-    """Finds out which documents of gateways are in force; see `GatewayController` for the arguments."""
+    """Finds out which documents of gateways are in force."""
 
     def __init__(
         self,
@@ -124,13 +124,14 @@ class GatewayBinder:
         inherited_classes: Callable[[], Sequence[str]],
         home: str,
     ) -> None:
+        """`labels_of` returns a namespace's labels, and `inherited_classes` the classes that need no GatewayClass."""
         self._home = home
         self._services = services
         self._labels_of = labels_of
         self._certificates = certificates
         self._inherited_classes = inherited_classes
 
-    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
+    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> GatewayBinding:
         """Attach routes to Gateways. Invalid documents are left out, and so are those of other controllers.
 
         It verifies certificates, which takes a while: call it in a thread. `is_experimental` is the channel of the
@@ -195,7 +196,7 @@ class GatewayBinder:
             for key, gateway in gateways.items()
             if gateway.spec.gateway_class_name not in classes
         }
-        binding = Binding(
+        binding = GatewayBinding(
             tuple(classes.values()),
             gateways,
             # Routes that have lost all their parents must no longer report being accepted by one.
@@ -216,7 +217,9 @@ class GatewayBinder:
         )
         return binding._replace(documents=(*binding.documents, *self._list_documents(binding)))
 
-    def _decide_exposures(self, gateways: Mapping[Reference, AttachedGateway]) -> Iterator[tuple[Reference, Decision]]:
+    def _decide_exposures(
+        self, gateways: Mapping[Reference, AttachedGateway]
+    ) -> Iterator[tuple[Reference, ExposureDecision]]:
         by_namespace: dict[str, list[Service]] = {}
         for service in self._services if gateways else ():
             by_namespace.setdefault(service.metadata.namespace, []).append(service)
@@ -229,7 +232,7 @@ class GatewayBinder:
     def _is_service(self, key: Key) -> bool:
         return self._services.get(key) is not None
 
-    def _list_documents(self, binding: Binding) -> Iterator[dict[str, Any]]:
+    def _list_documents(self, binding: GatewayBinding) -> Iterator[dict[str, Any]]:
         """Yield the effective Gateways, routes and policies, with the certificates that these need."""
         secrets = {key: source for item in binding.istio.values() for key, source in item.certificates.items()}
         authorities = set[Key]()
@@ -249,55 +252,40 @@ class GatewayBinder:
                 yield translation.route_document(resource, attachments)
 
 
-class GatewayController:
+class GatewaySync:
     """Runs the Gateways of a cluster."""
 
-    def __init__(
-        self,
-        api: KubernetesApi,
-        injection: Injection,
-        services: Informer[Service],
-        accounts: Informer[ServiceAccount],
-        labels_of: Callable[[str], Mapping[str, str]],
-        mesh_services: MeshServices,
-        on_change: Callable[[], None],
-        inherited_classes: Callable[[], Sequence[str]] = tuple,
-    ) -> None:
-        """`labels_of` returns a namespace's labels; `on_change` is called when documents have to be translated
-        again. `inherited_classes` returns the classes of a replaced mesh, which need no GatewayClass.
-        """
-        self._api = api
-        self._injection = injection
-        self._services = services
-        self._accounts = accounts
-        self._on_change = on_change
-        self._home = api.access.namespace
-        self.backends = Backends(self._home, mesh_services, on_change)
-        self.certificates = Certificates(api)
-        checks = CertificateChecks(self.certificates.secrets, self.certificates.config_maps)
-        self._binder = GatewayBinder(services, labels_of, checks, inherited_classes, self._home)
+    def __init__(self, context: ControllerContext, backends: Backends, job: Singleton) -> None:
+        """`job` translates the documents, and is triggered by all else that Gateways depend on."""
+        self._api = context.api
+        self._injection = context.settings.injection
+        self._services = context.informers.services
+        self._accounts = context.informers.accounts
+        self._home = context.home
+        self.backends = backends
+        # Only TLS Secrets are read, and only if Gateways are enabled.
+        secrets = Informer(context.api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
+        config_maps = Informer(context.api, "/api/v1/configmaps", ConfigMap)
+        self.binder = GatewayBinder(
+            self._services,
+            lambda namespace: context.get_namespace(namespace).labels,
+            CertificateChecks(secrets, config_maps),
+            lambda: context.injection.replacement.gateway_classes,
+            self._home,
+        )
+        context.reconciler.keep("watching certificates", secrets.run)
+        context.reconciler.keep("watching CA certificates", config_maps.run)
+        job.trigger_on(secrets)
+        job.trigger_on(config_maps, when=_has_other_authorities)
+        job.trigger_on(self._services)
+        job.trigger_on(self._accounts, when=self._is_own_account)
+        job.trigger_on(backends.readiness_changed)
 
-    async def run(self) -> None:
-        """Watch the objects that Gateways depend on besides their documents, until cancelled."""
-        with self._services.subscribe(lambda *_: self._on_change()), self._accounts.subscribe(self._account_changed):
-            await self.certificates.run(self._on_change)
+    def _is_own_account(self, before: ServiceAccount | None, after: ServiceAccount | None) -> bool:
+        return after is not None and after.metadata.key == (self._home, deployments.ACCOUNT)
 
-    def _account_changed(self, before: ServiceAccount | None, after: ServiceAccount | None) -> None:
-        if after is not None and after.metadata.key == (self._home, deployments.ACCOUNT):
-            self._on_change()
-
-    async def wait_until_synced(self) -> None:
-        """Wait until the certificates are known."""
-        await self.certificates.wait_until_synced()
-
-    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
-        """See `GatewayBinder.bind`."""
-        return self._binder.bind(resources, is_experimental)
-
-    async def apply(self, binding: Binding, ports: Ports, problems: Sequence[Problem]) -> None:
-        """Deploy Gateways and update all statuses. `ports` are those that routes lead to."""
-        self.backends.set_required_ports(ports)
-        now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    async def apply(self, binding: GatewayBinding, problems: Sequence[Problem]) -> None:
+        """Deploy Gateways and update all statuses."""
         accepted = {gateway_object_name(*key): item for key, item in binding.gateways.items() if item.accepted.holds}
         errors = {
             name: await self._deploy(name, gateway, binding.exposures.get(Reference(GROUP, GATEWAY, *gateway.key)))
@@ -315,6 +303,12 @@ class GatewayController:
         for gateway in (gateway for name, gateway in accepted.items() if not errors[name]):
             await self._apply_alias(gateway)
         await self._remove_unused(binding.live_objects)
+        await self._update_statuses(binding, problems, errors)
+
+    async def _update_statuses(
+        self, binding: GatewayBinding, problems: Sequence[Problem], errors: Mapping[str, str]
+    ) -> None:
+        now = timestamp()
         for document, spec in binding.classes:
             await self._update_status(
                 document, statuses.gateway_class_status(document, spec, now, binding.is_experimental)
@@ -378,12 +372,14 @@ class GatewayController:
                 raise
             log.warning("cannot apply the alias of a gateway: name=%s/%s error=%s", *gateway.key, error)
 
-    async def _deploy(self, name: str, gateway: AttachedGateway, decision: Decision | None) -> str:
+    async def _deploy(self, name: str, gateway: AttachedGateway, decision: ExposureDecision | None) -> str:
         """Apply the Deployment and the Service of a Gateway; returns the reason if they cannot be applied."""
         owners = owned_by(self._accounts.get((self._home, deployments.ACCOUNT)))
         if not owners:
             return f"the service account {self._home}/{deployments.ACCOUNT} is missing: apply lictor's manifests again"
-        documents = deployments.compose_objects(gateway, self._injection, self._home, owners, decision or Decision())
+        documents = deployments.compose_objects(
+            gateway, self._injection, self._home, owners, decision or ExposureDecision()
+        )
         present = self._services.get((self._home, name))
         digest = documents[-1]["metadata"]["annotations"][deployments.APPLIED]
         if present is not None and present.metadata.annotations.get(deployments.APPLIED) == digest:
@@ -420,17 +416,11 @@ class GatewayController:
         collection = f"namespaces/{namespace}/{plural(resource.kind)}" if namespace else plural(resource.kind)
         # Fail on a version conflict: the changed document will be processed again.
         body = {"metadata": {"resourceVersion": resource.metadata.resource_version}, "status": status}
-        try:
-            await self._api.merge(f"/apis/{resource.api_version}/{collection}/{name}/status", body)
-        except KubernetesError as error:
-            if error.status not in (404, 409):
-                log.warning(
-                    "cannot update the status of a document: kind=%s name=%s/%s error=%s",
-                    resource.kind,
-                    namespace,
-                    name,
-                    error,
-                )
+        await try_merge(self._api, f"/apis/{resource.api_version}/{collection}/{name}/status", body)
+
+
+def _has_other_authorities(before: ConfigMap | None, after: ConfigMap | None) -> bool:
+    return (before and before.data.certificates) != (after and after.data.certificates)
 
 
 def _parse_or_skip(resource: Resource, parse: Callable[[Resource], T]) -> Iterator[T]:

@@ -2,34 +2,35 @@
 
 import math
 import zlib
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Container, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import STATUS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, OwnerReference, Pod, PodStatus, Service
-from kubernetes_controller.on_demand_switch import IDLE_AFTER, WAKE_TIMEOUT
-from kubernetes_controller.pods.annotations import STATUS, TRANSPARENT_STATUS, parse_annotations
-from kubernetes_controller.pods.injection import SIDECAR
+from kubernetes_controller.pods.annotations import parse_annotations
+from kubernetes_controller.pods.injection import SIDECAR, Injection, admit
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.sleep import STAND_IN, WITHDRAWN
 from model import kinds
 from model.go.durations import SECOND, DurationError, add_duration_hint, parse_duration
 
+IDLE_AFTER, WAKE_TIMEOUT = "lictor.io/idle-after", "lictor.io/wake-timeout"
+"""Annotations of a Service."""
+SIZES = "lictor-on-demand"
+"""The ConfigMap with the size that each sleeping Deployment had, by its UID."""
 PORTS = range(10_000, 20_000)
 """The ports of stand-ins. One for each Deployment: a server name does not tell which of a service's is meant."""
 MAX_PLANS = 1000
 """Maximum Deployments on demand in one namespace, and a fifth of those in the cluster."""
 
-Admit = Callable[[dict[str, Any], str], dict[str, Any] | None]
-"""Returns a Pod of a namespace as the webhook would; None if that leaves it alone."""
 
-
-class PlanError(Exception):
+class SleepError(Exception):
     """A Deployment cannot sleep; the text says why."""
 
 
-class Template(msgspec.Struct):
+class PodTemplate(msgspec.Struct):
     """A Pod template. Few are needed, so the spec is not decoded."""
 
     metadata: Metadata = Metadata()
@@ -42,7 +43,7 @@ class Template(msgspec.Struct):
 class DeploymentSpec(msgspec.Struct, frozen=True):
     """The spec of a Deployment."""
 
-    template: Template
+    template: PodTemplate
     replicas: int = 1
 
 
@@ -53,7 +54,7 @@ class Deployment(msgspec.Struct, frozen=True):
     spec: DeploymentSpec
 
 
-class Plan(NamedTuple):
+class SleepPlan(NamedTuple):
     """The settings of a Deployment, in seconds, with the Service that has them and the port of its stand-ins."""
 
     idle_after: float
@@ -62,14 +63,21 @@ class Plan(NamedTuple):
     port: int = 0
 
 
-def parse_plan(service: Service) -> Plan:
-    """Parse the annotations of a Service. Raises PlanError."""
+def is_on_demand(service: Service | None) -> bool:
+    """Return whether a Service has one of the annotations."""
+    return service is not None and not service.metadata.annotations.keys().isdisjoint((IDLE_AFTER, WAKE_TIMEOUT))
+
+
+def parse_plan(service: Service) -> SleepPlan:
+    """Parse the annotations of a Service. Raises SleepError."""
     if service.spec.cluster_ip in ("", "None") or not service.spec.selector:
-        raise PlanError("it needs a selector and a cluster IP, which callers dial while it has no Pods")
+        raise SleepError("it needs a selector and a cluster IP, which callers dial while it has no Pods")
     annotations = {IDLE_AFTER: "5m", WAKE_TIMEOUT: "60s"} | service.metadata.annotations
-    plan = Plan(_parse_seconds(annotations, IDLE_AFTER), _parse_seconds(annotations, WAKE_TIMEOUT), service.metadata)
+    plan = SleepPlan(
+        _parse_seconds(annotations, IDLE_AFTER), _parse_seconds(annotations, WAKE_TIMEOUT), service.metadata
+    )
     if plan.wake_timeout > kinds.MAX_WAKE_TIMEOUT:
-        raise PlanError(f"{WAKE_TIMEOUT} must be at most {kinds.MAX_WAKE_TIMEOUT}s")
+        raise SleepError(f"{WAKE_TIMEOUT} must be at most {kinds.MAX_WAKE_TIMEOUT}s")
     return plan
 
 
@@ -77,9 +85,9 @@ def _parse_seconds(annotations: Mapping[str, str], key: str) -> float:
     try:
         seconds = parse_duration(annotations[key][:64]) / SECOND
     except DurationError as error:
-        raise PlanError(f"{key}: {add_duration_hint(str(error))}") from None
+        raise SleepError(f"{key}: {add_duration_hint(str(error))}") from None
     if seconds <= 0:
-        raise PlanError(f"{key} must be positive")
+        raise SleepError(f"{key} must be positive")
     return seconds
 
 
@@ -91,23 +99,23 @@ def choose_port(uid: str, taken: Container[int]) -> int:
     return port
 
 
-def predict_pod(deployment: Deployment, admit: Admit) -> Pod:
-    """Return a Pod as the Deployment would create it. Raises PlanError if calls could not wait for that."""
+def predict_pod(deployment: Deployment, injection: Injection, namespace: Metadata) -> Pod:
+    """Return a Pod as the Deployment would create it. Raises SleepError if calls could not wait for that."""
     template = deployment.spec.template
     spec = {"serviceAccountName": "default", **msgspec.json.decode(template.spec)}
     document = {"metadata": msgspec.to_builtins(template.metadata), "spec": spec}
-    pod = msgspec.convert(admit(document, deployment.metadata.namespace) or document, Pod)
+    pod = msgspec.convert(admit(document, injection, namespace)[0] or document, Pod)
     if pod.metadata.annotations.get(STATUS) != "injected":
-        raise PlanError("its Pods get no proxy, and only calls through the mesh wake it")
+        raise SleepError("its Pods get no proxy, and only calls through the mesh wake it")
     if parse_annotations(pod).additional_services:
-        raise PlanError("its Pods have several proxies")
+        raise SleepError("its Pods have several proxies")
     is_transparent = pod.metadata.annotations.get(TRANSPARENT_STATUS) == "enabled"
     containers = [item for item in spec.get("containers", ()) if item["name"] != SIDECAR]
     probes = [item[name] for item in containers for name in ("readinessProbe", "startupProbe") if item.get(name)]
     if not probes:
-        raise PlanError("its Pods have no readinessProbe, so the first calls would arrive before the program listens")
+        raise SleepError("its Pods have no readinessProbe, so the first calls would arrive before the program listens")
     if is_transparent and all("tcpSocket" in probe for probe in probes):
-        raise PlanError("a tcpSocket probe only reaches the Pod's proxy: use httpGet, grpc or exec")
+        raise SleepError("a tcpSocket probe only reaches the Pod's proxy: use httpGet, grpc or exec")
     return pod
 
 
@@ -126,7 +134,7 @@ def create_stand_in(deployment: Metadata, pod: Pod, controller: Pod) -> Pod:
     return Pod(metadata, spec, PodStatus("Running", controller.status.host_ip, controller.status.pod_ip))
 
 
-def mark_registration(body: dict[str, Any], plan: Plan, mark: str = "", failure: str = "") -> None:
+def mark_registration(body: dict[str, Any], plan: SleepPlan, mark: str = "", failure: str = "") -> None:
     """Change a registration of a Deployment's Pod; `mark` is `STAND_IN` or `WITHDRAWN` unless the Pod gets calls."""
     service = body["Service"]
     if len(service["Meta"]) < MAX_PAIRS or mark == STAND_IN:

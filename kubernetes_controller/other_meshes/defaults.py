@@ -1,19 +1,15 @@
 """Keeps the entry that gives Pods the defaults of Istio and Linkerd: calls are allowed, also without TLS."""
 
-import asyncio
-import logging
 from collections.abc import Collection
 from typing import Any
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
 from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD
+from kubernetes_controller.other_meshes.takeover import Replacement
 from mesh.extensions.rules import ISTIO_METRICS, LINKERD_IDENTITY
 from mesh.services.labels import DEFAULTS
 
-log = logging.getLogger("lictor.kubernetes")
-
-CHECK_INTERVAL = 60.0
 _KIND = "workload-policy"
 _MARK = {"managed-by": "lictor-controller"}
 
@@ -53,8 +49,9 @@ def _compose_extension(name: str, kind: str) -> dict[str, Any]:
     }
 
 
-async def write_defaults(cluster: AsyncApiClient, name: str, meshes: Collection[str]) -> None:
-    """Write the entries unless they are up to date, and delete those that `meshes` do not need. Raises ApiError."""
+async def write_defaults(cluster: AsyncApiClient, replacement: Replacement) -> None:
+    """Write the entries unless they are up to date, and delete those that are not needed. Raises ApiError."""
+    name, meshes = replacement.entry, replacement.meshes
     await _write(cluster, compose_defaults(name, meshes), is_wanted=bool(meshes))
     await _write(cluster, compose_metrics(name), is_wanted=ISTIO in meshes)
     await _write(cluster, compose_identity(name), is_wanted=LINKERD in meshes)
@@ -74,13 +71,3 @@ async def _write(cluster: AsyncApiClient, entry: dict[str, Any], is_wanted: bool
         await cluster.put("/v1/config", entry)
     elif present is not None and not is_wanted:
         await cluster.call("DELETE", path)
-
-
-async def keep_defaults(cluster: AsyncApiClient, name: str, meshes: Collection[str]) -> None:
-    """Restore the entry periodically, until cancelled."""
-    while True:
-        await asyncio.sleep(CHECK_INTERVAL)
-        try:
-            await write_defaults(cluster, name, meshes)
-        except ApiError as error:
-            log.warning("cannot check the defaults of the replaced mesh: error=%s", error)

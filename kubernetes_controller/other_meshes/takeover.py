@@ -8,12 +8,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.annotation_names import INJECT, PREFIX, PROXY, STATUS, TRANSPARENT
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.other_meshes.annotations import IDENTITY_PORTS, translate_annotations
 from kubernetes_controller.other_meshes.switches import AMBIENT, ISTIO, LINKERD, OFF, Switch
-from kubernetes_controller.pods.annotations import INJECT, PREFIX, PROXY, STATUS, Defaults
-from kubernetes_controller.pods.transparency import TRANSPARENT
 from mesh.services.labels import DEFAULTS, REQUIRES_IDENTITY
 from model.go.booleans import BOOLEANS
 
@@ -34,7 +33,7 @@ class Replacement(NamedTuple):
         return (ISTIO,) if ISTIO in self.meshes and ISTIO not in self.running else ()
 
 
-class Decision(NamedTuple):
+class InjectionDecision(NamedTuple):
     """Whether a Pod gets lictor's proxy; `switch` asks for one, and `reason` says why it is not followed."""
 
     injects: bool
@@ -55,7 +54,7 @@ def find_second_proxy(pod: Pod) -> str:
     return mesh and f"the Pod would have proxies of both lictor and {mesh.title()}: remove the switch of one of them"
 
 
-def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: bool = False) -> Decision:
+def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: bool = False) -> InjectionDecision:
     """Decide about a Pod. Its own switches come before its namespace's, and at each level lictor's come first."""
     found = switches.find_switches(pod.metadata, namespace)
     honoured = [switch for switch in found if switch.mesh in replacement.meshes]
@@ -75,15 +74,17 @@ def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: 
         injects = inject_all and not is_off
     if mesh := other_proxy(pod):
         is_wanted = injects or (asking in honoured and False not in (on_pod, on_namespace))
-        return Decision(False, asking, _describe_other_proxy(pod, mesh) if is_wanted else "")
+        return InjectionDecision(False, asking, _describe_other_proxy(pod, mesh) if is_wanted else "")
     if pod.spec.host_network or injects or asking is None or False in (on_pod, on_namespace):
-        return Decision(injects and not pod.spec.host_network, asking)
+        return InjectionDecision(injects and not pod.spec.host_network, asking)
     if asking not in honoured:
-        return Decision(False, asking, f"{asking} has no effect unless lictor is installed with -replace={asking.mesh}")
+        return InjectionDecision(
+            False, asking, f"{asking} has no effect unless lictor is installed with -replace={asking.mesh}"
+        )
     if asking.mesh in replacement.running:
         hint = f"while it injects proxies, give the namespace the label {INJECT}=true to move it"
-        return Decision(False, asking, f"{asking} is left to {asking.mesh.title()}: {hint}")
-    return Decision(False, asking)
+        return InjectionDecision(False, asking, f"{asking} is left to {asking.mesh.title()}: {hint}")
+    return InjectionDecision(False, asking)
 
 
 def is_gateway(pod: Pod) -> bool:
@@ -110,14 +111,14 @@ def translate_settings(pod: Pod, namespace: Metadata, meshes: Collection[str]) -
 
 
 def prepare_pod(
-    raw: Mapping[str, Any], namespace: Metadata, replacement: Replacement, defaults: Defaults
+    raw: Mapping[str, Any], namespace: Metadata, replacement: Replacement, inject_all: bool, proxies: str
 ) -> tuple[Mapping[str, Any] | None, list[str]]:
     """Return a Pod with lictor's annotations, None if it gets no proxy; and warnings.
 
-    Raises msgspec.ValidationError for an invalid Pod.
+    `inject_all` and `proxies` are the installation's defaults. Raises msgspec.ValidationError for an invalid Pod.
     """
     pod = msgspec.convert({"metadata": {}, **raw}, Pod)
-    decision = decide(pod, namespace, replacement, defaults.inject)
+    decision = decide(pod, namespace, replacement, inject_all)
     if not decision.injects or STATUS in pod.metadata.annotations:
         return None, [decision.reason] if decision.reason else []
     metadata = raw.get("metadata") or {}
@@ -134,7 +135,7 @@ def prepare_pod(
             translated[TRANSPARENT] = "true"  # Otherwise callers would get past its policies.
         if decision.switch is not None and decision.switch.mode == AMBIENT and PROXY not in namespace.labels:
             translated[PROXY] = "node"
-        elif ISTIO in replacement.meshes and defaults.proxies != "node":
+        elif ISTIO in replacement.meshes and proxies != "node":
             translated |= _merge_metrics(annotations)
         annotations = {**translated, **annotations, INJECT: "true"}
         labels[DEFAULTS] = replacement.entry

@@ -1,47 +1,24 @@
 """The Pods of the mesh as policies see them: their labels, accounts and services."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Pod, Service
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods import standalone
-from kubernetes_controller.pods.annotations import PREFIX, Defaults, parse_annotations
-from kubernetes_controller.pods.identities import Grant, OwnerLookup
+from kubernetes_controller.pods.annotations import Defaults, parse_annotations
+from kubernetes_controller.pods.identities import OwnerLookup, ServiceGrant
 from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
 from mesh.naming import service_label
 from model.wildcards import matches_wildcards
 
 
-class PodTemplates:
-    """One Pod for each set of Pods that no policy can tell apart."""
-
-    def __init__(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when the first Pod of a set appears, or its last one terminates."""
-        self._on_change = on_change
-        self._pods: dict[object, dict[Key, Pod]] = {}
-
-    def __iter__(self) -> Iterator[Pod]:
-        return (next(iter(pods.values())) for pods in self._pods.values())
-
-    def update(self, before: Pod | None, after: Pod | None) -> None:
-        """Update the sets after a Pod changed."""
-        old, new = _template_key(before), _template_key(after)
-        if after is not None and new is not None:
-            if new not in self._pods:
-                self._on_change()
-            self._pods.setdefault(new, {})[after.metadata.key] = after
-        if before is not None and old != new and old in self._pods:
-            self._pods[old].pop(before.metadata.key, None)
-            if not self._pods[old]:
-                del self._pods[old]
-                self._on_change()
-
-
-def _template_key(pod: Pod | None) -> object:
-    if pod is None or not standalone.is_in_mesh(pod):
+def template_key(pod: Pod) -> Hashable | None:
+    """Return a key that is equal for Pods that no policy can tell apart; None for a Pod outside the mesh."""
+    if not standalone.is_in_mesh(pod):
         return None
     return (
         pod.metadata.namespace,
@@ -52,7 +29,7 @@ def _template_key(pod: Pod | None) -> object:
     )
 
 
-class Workload(NamedTuple):
+class PodWorkload(NamedTuple):
     """A set of Pods as one of their services."""
 
     service: str
@@ -81,7 +58,7 @@ class Workloads:
         self,
         pods: Sequence[Pod] = (),
         services: Sequence[Service] = (),
-        grants: Collection[Grant] | None = None,
+        grants: Collection[ServiceGrant] | None = None,
         owner_of: OwnerLookup = lambda service, namespace: "",
         gateways: Sequence[RunningGateway] = (),
         namespaces: NamespaceMap | None = None,
@@ -97,17 +74,17 @@ class Workloads:
         self.gateways = gateways
 
     @cached_property
-    def by_namespace(self) -> dict[str, list[Workload]]:
+    def by_namespace(self) -> dict[str, list[PodWorkload]]:
         """The workloads, except those whose service belongs to another namespace."""
         selectors = standalone.Selectors()
         for service in self._services.values():
             selectors.update(None, service)
-        result: dict[str, list[Workload]] = {}
+        result: dict[str, list[PodWorkload]] = {}
         for pod in self._pods:
             result.setdefault(pod.metadata.namespace, []).extend(self._describe(pod, selectors.selecting(pod)))
         return result
 
-    def _describe(self, pod: Pod, selecting: Iterable[str]) -> Iterator[Workload]:
+    def _describe(self, pod: Pod, selecting: Iterable[str]) -> Iterator[PodWorkload]:
         settings = parse_annotations(pod, Defaults())
         namespace, account = pod.metadata.namespace, pod.spec.service_account_name
         services = [self._services[namespace, name] for name in selecting]
@@ -118,7 +95,7 @@ class Workloads:
             item if item in settings.additional_services else settings.service or item for item in names or [account]
         ):
             if not self._owner_of(name, namespace):
-                yield Workload(name, pod)
+                yield PodWorkload(name, pod)
 
     def _may_lack_accounts(self, namespace: str) -> bool:
         """Return whether a namespace's services may have certificates without accounts: from hosts, or older Pods."""

@@ -13,6 +13,9 @@ import msgspec
 from eventloop.fairness import checkpoint
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, join_path
+from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.reconciler import WorkQueue
+from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.services.registrations import ID, SOURCE, Registrations
 from mesh.naming import service_label, split_label
 from mesh.services.labels import SYNTHETIC
@@ -28,7 +31,7 @@ _LEGACY_NOTE = re.compile(f"{NOTE_PREFIX} [0-9a-f]{{16}}")
 """The notes of controllers that supported only one Kubernetes cluster."""
 
 
-class Source(NamedTuple):
+class RegistrationSource(NamedTuple):
     """The Pod or Service that registrations come from."""
 
     kind: str
@@ -39,30 +42,27 @@ class Source(NamedTuple):
 class CatalogWriter:
     """The registrations of one Kubernetes cluster. An ID belongs to the source that had it first."""
 
-    def __init__(
-        self,
-        cluster: AsyncApiClient,
-        kubernetes: str,
-        has_namespaces: Callable[[], bool],
-        requeue: Callable[[Source], None],
-    ) -> None:
-        """`kubernetes` identifies the cluster in the catalog; `requeue` is called when a source must write again."""
+    def __init__(self, cluster: AsyncApiClient, cluster_id: str, has_namespaces: Callable[[], bool]) -> None:
         self._cluster = cluster
-        self._note_prefix = f"{NOTE_PREFIX} {kubernetes} "
+        self._note_prefix = f"{NOTE_PREFIX} {cluster_id} "
         self._has_namespaces = has_namespaces
-        self._requeue = requeue
-        self._ids: dict[Source, tuple[ID, ...]] = {}
-        self._owners: dict[ID, Source] = {}
-        self._displaced: dict[ID, set[Source]] = {}
+        self._outdated = Signal[RegistrationSource]()
+        self._ids: dict[RegistrationSource, tuple[ID, ...]] = {}
+        self._owners: dict[ID, RegistrationSource] = {}
+        self._displaced: dict[ID, set[RegistrationSource]] = {}
         """The sources that wait for an ID of another one."""
         self._written_digests: dict[ID, str] = {}
         self._desired_digests: dict[ID, str] = {}
 
-    def has_source(self, source: Source) -> bool:
+    def watch_outdated(self, kind: str, queue: WorkQueue[Key]) -> None:
+        """Have a queue reconcile the sources of one kind that must write again."""
+        queue.watch(self._outdated, lambda source: queue.add(source[1:]) if source.kind == kind else None)
+
+    def has_source(self, source: RegistrationSource) -> bool:
         """Return whether a source has registrations."""
         return source in self._ids
 
-    def other_owner(self, source: Source, registration: ID) -> Source | None:
+    def other_owner(self, source: RegistrationSource, registration: ID) -> RegistrationSource | None:
         """Return the other source that has an ID, if there is one; `source` is requeued when that gives it up."""
         owner = self._owners.get(registration, source)
         if owner == source:
@@ -70,13 +70,13 @@ class CatalogWriter:
         self._displaced.setdefault(registration, set()).add(source)
         return owner
 
-    def reserve(self, source: Source, desired: Registrations) -> None:
+    def reserve(self, source: RegistrationSource, desired: Registrations) -> None:
         """Keep a source's registrations from being removed as stale, even if it does not get to write them."""
         if new := [key for key in desired if key not in self._owners]:
             self._ids[source] = (*self._ids.get(source, ()), *new)
             self._owners |= dict.fromkeys(new, source)
 
-    async def write(self, source: Source, desired: Registrations) -> None:
+    async def write(self, source: RegistrationSource, desired: Registrations) -> None:
         """Replace the registrations of a source. Raises ApiError, after writing those that the servers accept."""
         owned = {key: body for key, body in desired.items() if self.other_owner(source, key) is None}
         removed = [key for key in self._ids.pop(source, ()) if key not in owned]
@@ -93,7 +93,7 @@ class CatalogWriter:
         finally:
             for key in removed:
                 for other in self._displaced.pop(key, ()):
-                    self._requeue(other)
+                    self._outdated.emit(other)
         if rejection is not None:
             raise rejection
 
@@ -134,7 +134,7 @@ class CatalogWriter:
         for digests in (self._written_digests, self._desired_digests):
             digests.pop(registration, None)
         if (owner := self._owners.get(registration)) is not None:
-            self._requeue(owner)  # It came back meanwhile.
+            self._outdated.emit(owner)  # It came back meanwhile.
         elif not any(other == node for other, _ in itertools.chain(self._written_digests, self._owners)):
             # Others may have registered services on a node with the same name.
             remaining = await self._cluster.get(join_path("/v1/catalog/node-services", node), **self._everywhere())
@@ -173,4 +173,4 @@ class CatalogWriter:
         for source, keys in list(self._ids.items()):
             await checkpoint()
             if any(self._written_digests.get(key) != self._desired_digests.get(key) for key in keys):
-                self._requeue(source)
+                self._outdated.emit(source)

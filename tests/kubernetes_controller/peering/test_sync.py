@@ -14,11 +14,16 @@ import pytest
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError, WatchEvent
-from kubernetes_controller.client.objects import Metadata
-from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.client.objects import Metadata, Namespace
+from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, KindNames, Version
+from kubernetes_controller.documents.owners import TRUSTED
 from kubernetes_controller.documents.watches import FINALIZER, Documents
 from kubernetes_controller.peering.sync import PeeringSync
 from mesh.documents.consul import GROUP
+from tests.kubernetes_controller.harness import (
+    create_context,
+    running,
+)
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.waiting import until_async
 
@@ -27,7 +32,7 @@ class ApiServer:
     """Objects by their paths, with watches."""
 
     def __init__(self) -> None:
-        spec = DefinitionSpec(GROUP, Names(ACCEPTOR, "peeringacceptors"), [Version("v1alpha1")])
+        spec = DefinitionSpec(GROUP, KindNames(ACCEPTOR, "peeringacceptors"), [Version("v1alpha1")])
         self.objects: dict[str, Any] = {
             "/customresourcedefinitions/a": msgspec.to_builtins(Definition(Metadata(), spec))
         }
@@ -97,16 +102,15 @@ async def controller(server: ApiServer, agent: Agent, enabled: bool = True, untr
         cast(KubernetesApi, server),
         AsyncApiClient(ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")]))),
     )
-    documents = Documents(api)
-    running = asyncio.gather(
-        documents.run(), PeeringSync(api, cluster, documents, "here", enabled, lambda name: name != untrusted).run()
-    )
+    context, documents = create_context(api, cluster, method="k", peering=enabled), Documents(api)
+    trusted = ",".join({"shop", "team", "a", "z"} - {untrusted})
+    context.informers.namespaces._store(("", "lictor"), Namespace(Metadata("lictor", annotations={TRUSTED: trusted})))
+    context.reconciler.keep("watching documents", documents.run)
+    PeeringSync(context, documents)
     try:
-        yield
-        assert not running.done()
+        async with running(context.reconciler):
+            yield
     finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
         await cluster.close()
 
 
@@ -138,7 +142,9 @@ async def test_a_new_controller_ends_what_was_deleted_meanwhile_and_nothing_else
 @pytest.mark.parametrize("is_refused", [False, True])
 async def test_no_token_is_generated_before_the_mesh_document_takes_effect(agent: Agent, is_refused: bool) -> None:
     server, peer = ApiServer(), f"early-{is_refused:d}"
-    definition = Definition(Metadata("meshes"), DefinitionSpec(GROUP, Names("Mesh", "meshes"), [Version("v1alpha1")]))
+    definition = Definition(
+        Metadata("meshes"), DefinitionSpec(GROUP, KindNames("Mesh", "meshes"), [Version("v1alpha1")])
+    )
     await server.apply("/customresourcedefinitions/meshes", msgspec.to_builtins(definition))
     mesh, path = f"/apis/{GROUP}/v1alpha1/namespaces/lictor/meshes/mesh", server.accept(peer)
     spec, metadata = {"peering": {"peerThroughMeshGateways": True}}, {"name": "mesh", "namespace": "lictor"}

@@ -8,12 +8,13 @@ import msgspec
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
 from agent.cli.commands.migrate.identity_headers import check_protocols
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.offline import survey
 from kubernetes_controller.other_meshes import switches, takeover
-from kubernetes_controller.pods.annotations import PREFIX, Defaults
+from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, USER, Injection, admit, read_pod_settings
 from kubernetes_controller.pods.offline_injection import POD_PATHS
 from kubernetes_controller.pods.transparency import forbidding_level, https_probe_ports

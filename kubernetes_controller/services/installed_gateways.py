@@ -6,20 +6,19 @@ Their Pods are identified by consul-k8s annotations, which are honoured only in 
 
 import asyncio
 import json
-import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from http_client.api.client import AsyncApiClient
-from http_client.api.protocol import ApiError
+from kubernetes_controller.annotation_names import PREFIX
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
+from kubernetes_controller.client.reconciler import Work
+from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.pods.access_control import grant_role
 from kubernetes_controller.pods.account_policies import AccountPolicies
-from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.services.registrations import (
-    Problem,
+    RegistrationProblem,
     Registrations,
     node_registrations,
     origin_metadata,
@@ -27,8 +26,6 @@ from kubernetes_controller.services.registrations import (
 )
 from mesh.naming import service_label, split_label
 from model.kinds import EntryKind, ServiceKind
-
-log = logging.getLogger("lictor.kubernetes")
 
 KIND = f"{PREFIX}gateway-kind"
 PORT = f"{PREFIX}mesh-gateway-container-port"
@@ -38,7 +35,7 @@ WAN_SOURCE, WAN_STATIC, WAN_PORT = (
 WAN_SOURCES = ("Service", "NodeIP", "NodeName", "Static")
 DEFAULT_PORT = 8443
 RESYNC_INTERVAL = "60s"
-RETRY_INTERVAL = 3.0
+_ENTRIES = f"/v1/config/{EntryKind.TERMINATING_GATEWAY}"
 _MESH_RULES = 'mesh = "write"\npeering = "read"\n'
 
 
@@ -51,32 +48,35 @@ class InstalledGateways:
     """The gateways in our own namespace."""
 
     def __init__(
-        self, cluster: AsyncApiClient, identities: ServiceOwners, policies: AccountPolicies, home: str
+        self, context: ControllerContext, identities: ServiceOwners, policies: AccountPolicies, registered: Work
     ) -> None:
-        self._cluster = cluster
+        """`registered` waits until all Services have been; until then, no role counts as unused."""
+        self._cluster = context.cluster
         self._identities = identities
         self._policies = policies
-        self._home = home
+        self._home = context.home
         self._gateways: dict[Key, _Gateway] = {}
         """The gateways whose roles have been written, by Service."""
         self._lock = asyncio.Lock()
+        if identities.method:
+            context.watch_query(_ENTRIES, lambda _: self._sync_roles(), RESYNC_INTERVAL, after=[registered])
 
     async def compose_registrations(
         self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
-    ) -> tuple[Registrations, list[Problem]]:
+    ) -> tuple[Registrations, list[RegistrationProblem]]:
         """Return the registrations of the gateways behind a Service. Raises ApiError.
 
         Their roles are written first, since a Pod keeps the login that it makes once it is registered.
         """
         registrations: Registrations = {}
-        problems: list[Problem] = []
+        problems: list[RegistrationProblem] = []
         if service is None:
             self._gateways.pop(key, None)
         elif key[0] == self._home:
             for pod, endpoint in _gateway_pods(key[0], slices, pod_of):
                 gateway = _Gateway(pod.metadata.annotations[KIND], pod.spec.service_account_name)
                 if reason := self._identities.claim_problem(self._home, gateway.name):
-                    problems.append(Problem(pod, f"it cannot be the gateway {gateway.name!r}: {reason}"))
+                    problems.append(RegistrationProblem(pod, f"it cannot be the gateway {gateway.name!r}: {reason}"))
                     continue
                 self._policies.set_needs(pod, frozenset([("", gateway.name)]))
                 await self._identities.write_grants()
@@ -88,26 +88,14 @@ class InstalledGateways:
                 try:
                     registrations |= node_registrations(pod, endpoint, compose_instance(service, pod, endpoint))
                 except LookupError as error:
-                    problems.append(Problem(pod, f"other clusters could not reach it: {error}"))
+                    problems.append(RegistrationProblem(pod, f"other clusters could not reach it: {error}"))
         return registrations, problems
 
-    async def run(self, registered: asyncio.Event) -> None:
-        """Keep the roles up to date until cancelled, once all Services have been `registered`."""
-        await registered.wait()
-        index = 0
-        while True:
-            try:
-                _, index = await self._cluster.blocking_get(
-                    f"/v1/config/{EntryKind.TERMINATING_GATEWAY}", index, RESYNC_INTERVAL
-                )
-                async with self._lock:
-                    for gateway in list(self._gateways.values()):
-                        await self._write_role(gateway)
-                    await self._delete_unused_roles()
-            except ApiError as error:
-                log.warning("cannot update the permissions of gateways: error=%s", error)
-                index = 0
-                await asyncio.sleep(RETRY_INTERVAL)
+    async def _sync_roles(self) -> None:
+        async with self._lock:
+            for gateway in list(self._gateways.values()):
+                await self._write_role(gateway)
+            await self._delete_unused_roles()
 
     @property
     def _description(self) -> str:
@@ -122,7 +110,7 @@ class InstalledGateways:
             return
         rules = _MESH_RULES
         if gateway.kind == ServiceKind.TERMINATING_GATEWAY:
-            entry = await self._cluster.get(f"/v1/config/{EntryKind.TERMINATING_GATEWAY}/{gateway.name}") or {}
+            entry = await self._cluster.get(f"{_ENTRIES}/{gateway.name}") or {}
             rules = terminating_rules(
                 service_label(link["Name"], link.get("Namespace", "")) for link in entry.get("Services") or ()
             )
