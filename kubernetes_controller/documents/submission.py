@@ -10,7 +10,8 @@ import msgspec
 from mesh.documents.document import DENIES_MORE, Problem, Reference
 from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
-from mesh.documents.submissions import MAX_DOCUMENT
+from mesh.documents.state import Delta
+from mesh.documents.submissions import MAX_DOCUMENT, PlacedEntryName, SubmittedDelta
 from mesh.documents.translation import SourceDocument, read_reference, translate_all
 
 MAX_BYTES = (1 << 24) - (1 << 12)
@@ -38,6 +39,13 @@ class EncodedSubmission(NamedTuple):
     references: list[Reference]
     withheld: Mapping[int, str]
     """Why there was no room for some documents, by their positions."""
+
+    def with_delta(self, delta: Delta) -> bytes:
+        """Return the body with what the servers need to translate only some documents, if there is room for that."""
+        positions = [position for position, reference in enumerate(self.references) if reference in delta.documents]
+        entries = [PlacedEntryName(*key) for key in delta.entries]
+        body = b'%b,"Delta":%b}' % (self.body[:-1], msgspec.json.encode(SubmittedDelta(positions, entries)))
+        return body if len(body) <= MAX_BYTES else self.body
 
     def problems(self, reported: Iterable[Mapping[str, Any]]) -> list[Problem]:
         """Return the problems of documents, from those in the servers' response."""

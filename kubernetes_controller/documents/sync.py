@@ -1,9 +1,9 @@
 """Keeps configuration entries in sync with Kubernetes' documents.
 
 Whenever a document changes, all of them are sent to the servers, with the services that they refer to. The servers
-merge them with those of other sources, write the entries, and report problems. Entries whose document is gone are
-deleted, even if it was deleted while no controller was running. For the same reason documents get no finalizer, and
-deleting one never waits for us.
+translate those that the change concerns, merge them with those of other sources, write the entries, and report
+problems. Entries whose document is gone are deleted, even if it was deleted while no controller was running. For the
+same reason documents get no finalizer, and deleting one never waits for us.
 """
 
 import asyncio
@@ -44,8 +44,8 @@ from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.namespaces import label_of
-from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE
-from mesh.entries.plan import key_of
+from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE, Delta
+from mesh.entries.plan import key_of, strip_server_fields
 from mesh.naming import split_label
 from model.kinds import EntryKind
 from model.names import EntryKey
@@ -104,6 +104,8 @@ class ConfigEntrySync:
         self._translated_at = 0.0
         self._submitted: tuple[object, list[Problem]] = None, []
         """A digest of the documents and entries at the last submission, and the problems that it reported."""
+        self._acknowledged: tuple[dict[EntryKey, Any], set[Reference]] | None = None
+        """The entries before the last submission and the documents that had problems, if the servers have replied."""
         self._entries: dict[bytes, Any] = {}
         """The entries as last read, by the digest of their JSON."""
         self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
@@ -233,7 +235,7 @@ class ConfigEntrySync:
             item._replace(reason=f"{item.reason}: {obstacle}")
             if item.code == NO_NAMESPACE and (obstacle := obstacles.get(item.document.namespace))
             else item
-            for item in await self._submit(draft, self._list_versions(entries))
+            for item in await self._submit(draft, entries)
         ]
         is_refused = any(problem.refused for problem in problems)
         if is_refused and self._context.settings.auth_method:
@@ -280,15 +282,17 @@ class ConfigEntrySync:
         submission = encode_submission(source, translation.documents, migrated, translation.names)
         return _Draft(resources, translation, submission, binding)
 
-    async def _submit(self, draft: "_Draft", versions: object) -> list[Problem]:
-        """Send the documents to the servers, unless they and the entries' `versions` are unchanged; returns the
-        documents' problems.
-        """
+    async def _submit(self, draft: "_Draft", entries: dict[EntryKey, Any]) -> list[Problem]:
+        """Send the documents to the servers, unless they and the entries are unchanged; returns their problems."""
         submission = draft.submission
-        digest = submission.digest, versions
+        digest = submission.digest, self._list_versions(entries)
         if self._submitted[0] == digest:
             return self._submitted[1]
-        reply = await self._cluster.put("/v1/config-documents", msgspec.Raw(submission.body))
+        body, acknowledged, self._acknowledged = submission.body, self._acknowledged, None
+        if acknowledged is not None:
+            before, troubled = acknowledged
+            body = submission.with_delta(Delta(troubled, await _list_changed(before, entries)))
+        reply = await self._cluster.put("/v1/config-documents", msgspec.Raw(body))
         if "Changes" not in reply:
             raise ApiError(
                 "; ".join(problem["Reason"] for problem in reply["Problems"][:MAX_LOGGED_REASONS]),
@@ -300,6 +304,7 @@ class ConfigEntrySync:
             name = qualified(change["Name"], change.get("Namespace", ""))
             log.info("%s a configuration entry: %s/%s", verb, change["Kind"], name)
         problems = submission.problems(reply["Problems"])
+        self._acknowledged = entries, {problem.document for problem in problems}
         if reply["Changes"]:
             self._job.trigger()  # Service protocols determine where other routes may lead.
         elif all(problem.code != NO_NAMESPACE for problem in problems):
@@ -358,6 +363,18 @@ class ConfigEntrySync:
             self._addresses.pop(name, None)
             if is_found and name in addresses:
                 self._addresses[name] = addresses[name]
+
+
+async def _list_changed(before: dict[EntryKey, Any], after: dict[EntryKey, Any]) -> list[EntryKey]:
+    """Return the entries that differ in more than their status."""
+    changed = list(before.keys() ^ after.keys())
+    for key in (key for key in before.keys() & after.keys() if before[key] is not after[key]):
+        await checkpoint()
+        if key.kind != EntryKind.BOUND_API_GATEWAY and strip_server_fields(before[key]) != strip_server_fields(
+            after[key]
+        ):
+            changed.append(key)
+    return changed
 
 
 class _Draft(NamedTuple):

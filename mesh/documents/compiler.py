@@ -1,14 +1,17 @@
-"""Compiles all documents of a cluster, manual entries, and a change of either into the resulting entries.
+"""Compiles the documents of a cluster, manual entries, and a change of either into the resulting entries. Pure.
 
-`compile_entries` always works with all documents, so that the order in which they were written does not matter. Pure.
+A change is translated together with all documents that it may meet, so that the order in which they were written does
+not matter.
 """
 
+import contextlib
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
 import msgspec
 
 from mesh.documents.compat import earlier_entries, forms, handover
+from mesh.documents.dependencies import Dependencies, TooFewDocuments
 from mesh.documents.document import UNSAFE
 from mesh.documents.draft import ConflictingFields, merge_parts
 from mesh.documents.generated_entries import GeneratedEntries, age_key, generate_entries
@@ -74,15 +77,26 @@ def compile_entries(
     completed. Problems describe only the entries of `default` and of the `readable` namespaces, by default all. Raises
     Rejected.
     """
-    return _Compilation(state, submission, may_write, state.namespaces if readable is None else readable).run()
+    dependencies, readable = Dependencies(state, submission), state.namespaces if readable is None else readable
+    while True:
+        with contextlib.suppress(TooFewDocuments):
+            return _Compilation(dependencies, state.entries, may_write, readable).run()
 
 
 class _Compilation:
-    """The state of one `compile_entries`."""
+    """One attempt of `compile_entries`, with the documents that it is known to depend on."""
 
     def __init__(
-        self, state: State, submission: Submission, may_write: Callable[[ConfigEntry], bool], readable: Container[str]
+        self,
+        dependencies: Dependencies,
+        all_entries: Mapping[EntryKey, ConfigEntry],
+        may_write: Callable[[ConfigEntry], bool],
+        readable: Container[str],
     ) -> None:
+        state, submission = dependencies.narrow()
+        self._dependencies = dependencies
+        self._all_entries = all_entries
+        """Every step must fit these, also where they are unrelated to the translation."""
         self._readable = readable
         self._state = state
         self._submission = submission
@@ -112,8 +126,8 @@ class _Compilation:
         """See `Baseline.unusable`."""
 
     def run(self) -> Outcome:
-        """Find the changes. Raises Rejected."""
-        previous = generate_entries(self._before, self._baseline)
+        """Find the changes. Raises Rejected, TooFewDocuments."""
+        previous = self._generate(self._before)
         self._apply_entries()
         unknown = self._remove_unknown()
         self._apply_documents()
@@ -122,14 +136,15 @@ class _Compilation:
         for number in range(MAX_ROUNDS):
             if number > MAX_SINGLE_ROUNDS:
                 self._restore_namespaces(generated, candidates)
-            generated, candidates = generate_entries(self._documents, self._baseline), dict(self._documents)
+            generated, candidates = self._generate(self._documents), dict(self._documents)
             affected = self._find_affected(previous, generated) | unknown | self._dropped
             self._affected |= affected
             if self._take_over_entries(generated, affected):
-                generated = generate_entries(self._documents, self._baseline)
+                generated = self._generate(self._documents)
             if self._restore_refused(generated, previous):
                 continue
             desired = self._compose_desired(generated, affected)
+            pending = {key for key, entry in desired.items() if not self._is_stored(key, entry)}
             replaced, interim = self._prepare_handover(generated, desired, affected)
             try:
                 changes = self._plan_changes(desired, affected)
@@ -140,16 +155,21 @@ class _Compilation:
             ages = {key: min(item.positions, default=0) for key, item in generated.entries.items()}
             changes = handover.order_changes(changes, ages, bool(replaced))
             outcome = self._compose_outcome(generated, desired, changes, affected)
-            return outcome._replace(records={**outcome.records, **interim}, is_handover=bool(replaced))
+            is_complete = not replaced and pending <= {change.key for change in changes}
+            records = {**outcome.records, **interim}
+            return outcome._replace(records=records, is_handover=bool(replaced), is_complete=is_complete)
         self._add_problem([None], "the documents have too many conflicts")
         raise Rejected(self._problems, self._affected)
 
-    @property
-    def _baseline(self) -> Baseline:
+    def _generate(self, documents: Mapping[DocumentId, StoredDocument]) -> GeneratedEntries:
+        """Translate documents on top of the manual entries. Raises TooFewDocuments."""
         state = self._state
-        return Baseline(
+        baseline = Baseline(
             self._manual, state.default_allow, self._unusable, state.for_all_namespaces, state.has_namespaces
         )
+        generated = generate_entries(documents, baseline)
+        self._dependencies.check(documents, generated)
+        return generated
 
     def _comparable(self, entry: ConfigEntry) -> ConfigEntry:
         """Return `entry_plan.strip_server_fields`, cached for each entry: there may be thousands."""
@@ -157,6 +177,13 @@ class _Compilation:
         if cached is None:
             cached = self._cache[id(entry)] = entry, strip_server_fields(entry)
         return cached[1]
+
+    def _is_stored(self, key: EntryKey, entry: ConfigEntry | None) -> bool:
+        """Return whether the cluster has an entry as it is; for None, whether it has none."""
+        present = self._state.entries.get(key)
+        if entry is None or present is None:
+            return entry is present
+        return self._comparable(entry) == self._comparable(present)
 
     def _add_problem(self, documents: Iterable[DocumentId | None], reason: str) -> None:
         self._problems += [SubmissionProblem(document, "", reason, refused=True) for document in documents]
@@ -431,9 +458,7 @@ class _Compilation:
         """
         replaced, present = [], self._state.entries
         for key, successors in handover.find_successors(self._state, generated).items():
-            if key not in desired or key not in present:
-                continue
-            if (wanted := desired[key]) is not None and self._comparable(wanted) == self._comparable(present[key]):
+            if key not in desired or key not in present or self._is_stored(key, desired[key]):
                 continue
             if key in self._affected and all(item in desired for item in successors):
                 replaced.append(key)
@@ -455,13 +480,9 @@ class _Compilation:
         self, desired: Mapping[EntryKey, ConfigEntry | None], affected: AbstractSet[EntryKey]
     ) -> list[Change]:
         """Plan the changes in their order, including unfinished earlier ones where that is possible."""
-        present, datacenter = self._state.entries, self._state.datacenter
+        present, datacenter = self._all_entries, self._state.datacenter
         documented = {key: entry for key, entry in desired.items() if key in self._state.records and key in affected}
-        desired = {
-            key: entry
-            for key, entry in desired.items()
-            if entry is None or key not in present or self._comparable(entry) != self._comparable(present[key])
-        }
+        desired = {key: entry for key, entry in desired.items() if entry is None or not self._is_stored(key, entry)}
 
         def plan_keys(keys: Iterable[EntryKey]) -> list[Change]:
             written = {key: entry for key in keys if (entry := desired[key]) is not None}
@@ -615,11 +636,7 @@ class _Compilation:
         for key, entry in desired.items():
             existing, present = state.records.get(key), state.entries.get(key)
             if entry is None or key not in generated.entries:
-                if existing is not None and (
-                    key in written
-                    or entry is None
-                    or (present is not None and self._comparable(entry) == self._comparable(present))
-                ):
+                if existing is not None and (key in written or entry is None or self._is_stored(key, entry)):
                     records[key] = None
                 continue
             by_hand, final = self._manual.get(key), self._comparable(entry)

@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.documents.document import Reference
 from mesh.documents.intentions import Baseline
 from mesh.documents.recorded_names import OTHER_SIDE, ConfiguredNames, RecordedNames
-from mesh.documents.state import DocumentId, StoredDocument, SubmissionProblem
+from mesh.documents.state import SECURITY_KINDS, DocumentId, StoredDocument, SubmissionProblem
 from mesh.documents.translation import Entry, SourceDocument, Translation, translate_all
 from mesh.lookup import Lookup, bind_lookup
 from model.kinds import EntryKind
@@ -99,6 +100,11 @@ def _translate(ordered: _Ordered, baseline: Baseline) -> Translation:
     if any(item.answers is not None for _, item in ordered) or any(map(_has_other_protocol, defined.values())):
         translation = translate_with({**baseline.entries, **defined})
     return translation
+
+
+def becomes_intentions(reference: Reference, document: StoredDocument) -> bool:
+    """Return whether `mesh.documents.compat` translates a document."""
+    return reference[:2] in SECURITY_KINDS and _with_names(document, "", bind_lookup(lambda key: None)).as_intentions
 
 
 def _with_names(document: StoredDocument, source: str, lookup: Lookup) -> SourceDocument:

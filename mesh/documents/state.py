@@ -93,6 +93,18 @@ class State(NamedTuple):
     has_namespaces: bool = False
     namespaces: AbstractSet[str] = frozenset()
     """The namespaces besides `default` in which entries can be written."""
+    is_complete: bool = False
+    """Whether the last outcome was complete, and this release wrote all of it."""
+
+
+class Delta(NamedTuple):
+    """What a submitter of all its documents needs translated, besides those that differ from the stored ones.
+
+    Those are the `documents` that had problems at its last submission, and the `entries` that have changed since.
+    """
+
+    documents: AbstractSet[Reference]
+    entries: Sequence[EntryKey]
 
 
 class Submission(NamedTuple):
@@ -116,6 +128,8 @@ class Submission(NamedTuple):
     takeover: Takeover = Takeover.SAME
     migrated: frozenset[Reference] = frozenset()
     """Documents that take over equal entries, regardless of `takeover`."""
+    delta: Delta | None = None
+    """Without it, all submitted documents are translated, and all their problems are reported."""
     prefers_policies: bool = True
     """Whether everything in the cluster enforces workload policies."""
 
@@ -144,6 +158,8 @@ class Outcome(NamedTuple):
     """The entries that the submission covers, changed or not."""
     is_handover: bool = False
     """Whether new workload policies replace other entries, which must stay if those cannot be written."""
+    is_complete: bool = False
+    """Whether the changes leave nothing for a later submission to finish."""
 
 
 class Rejected(Exception):

@@ -17,6 +17,7 @@ from mesh.documents.namespaces import label_of, stored_key
 from mesh.documents.state import (
     FILES,
     INTENTION_KINDS,
+    Delta,
     DocumentId,
     Record,
     StoredDocument,
@@ -30,7 +31,7 @@ from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpac
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey
-from model.namespaces import NAMESPACES_IN_JSON
+from model.namespaces import NAMESPACES_IN_JSON, stored
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest
 
 T = TypeVar("T")
@@ -39,6 +40,10 @@ MAX_DOCUMENT = 1 << 19
 """Maximum size of a document, with its resolved names."""
 DOCUMENTS, ENTRIES = "lictor/documents/", "lictor/entries/"
 """The key prefixes of documents and of records."""
+COMPLETE = "lictor/documents-complete"
+"""The key of a row that exists while no change of documents is unfinished. It has the `TRANSLATION_VERSION`."""
+TRANSLATION_VERSION = "0.8"
+"""The last release that changed the entries of stored documents; a new value makes the next change translate all."""
 
 
 class SubmittedDocument(msgspec.Struct, frozen=True, rename="pascal"):
@@ -60,6 +65,19 @@ class EntryName(msgspec.Struct, frozen=True, rename="pascal"):
     name: str
 
 
+class PlacedEntryName(EntryName, frozen=True, rename="pascal"):
+    """An entry of any namespace."""
+
+    namespace: str = ""
+
+
+class SubmittedDelta(msgspec.Struct, frozen=True, rename="pascal"):
+    """A `mesh.documents.state.Delta`, with the positions of its documents."""
+
+    documents: list[int] = []
+    entries: list[PlacedEntryName] = []
+
+
 class SubmissionBody(msgspec.Struct, frozen=True, rename="pascal"):
     """The body of a submission.
 
@@ -73,6 +91,7 @@ class SubmissionBody(msgspec.Struct, frozen=True, rename="pascal"):
     documents: list[SubmittedDocument] = []
     delete: list[msgspec.Raw] = []
     delete_makers_of: list[EntryName] = []
+    delta: SubmittedDelta | None = None
     prune: bool = False
     force: bool = False
     strict: bool = False
@@ -169,12 +188,12 @@ class _SubmissionParser:
             for entry in translate([value]).entries:
                 self._entries[entry.key] = entry.entry
             return
-        stored = StoredDocument(_strip_metadata(value), submitted.names, self._body.owner)
-        size = len(encode_document(stored).encode("utf-8", "surrogatepass"))
+        document = StoredDocument(_strip_metadata(value), submitted.names, self._body.owner)
+        size = len(encode_document(document).encode("utf-8", "surrogatepass"))
         if size > MAX_DOCUMENT:
             self._refuse(position, reference, f"has {size} bytes, but may have at most {MAX_DOCUMENT}")
             return
-        self._documents[reference] = stored
+        self._documents[reference] = document
         if submitted.migrate:
             self._migrated.add(reference)
 
@@ -218,8 +237,14 @@ class _SubmissionParser:
             partly=body.source != FILES,
             takeover=takeover,
             migrated=frozenset(self._migrated),
+            delta=self._read_delta(body.delta) if body.delta is not None and body.source != FILES else None,
         )
         return ParsedSubmission(body, submission, self._positions, self._problems)
+
+    def _read_delta(self, delta: SubmittedDelta) -> Delta:
+        positions = set(delta.documents)
+        documents = {reference for (_, reference), position in self._positions.items() if position in positions}
+        return Delta(documents, [EntryKey(item.kind, item.name, stored(item.namespace)) for item in delta.entries])
 
 
 def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:

@@ -203,7 +203,7 @@ class Context(Protocol):
 
     @property
     def document_edits(self) -> asyncio.Lock:
-        """Held while entries are compiled from documents: all are compiled together, so changes are serialized."""
+        """Held while entries are compiled from documents: each change must see the one before."""
 
     @property
     def entry_edits(self) -> asyncio.Lock:

@@ -3,13 +3,11 @@
 from collections.abc import Callable, Iterator, Mapping
 
 from mesh.documents.document import Reference
-from mesh.documents.generated_entries import generate_entries
+from mesh.documents.generated_entries import becomes_intentions, generate_entries
 from mesh.documents.intentions import Baseline, denies_all
 from mesh.documents.names import ISTIO_ROOT
-from mesh.documents.recorded_names import RecordedNames
 from mesh.documents.state import FILES, SECURITY_KINDS, DocumentId, State, StoredDocument, Submission
 from mesh.intentions import WILDCARD, without_audited
-from mesh.lookup import bind_lookup
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE
@@ -51,8 +49,7 @@ def find_policy_documents(
 def _is_of_older_controller(item: tuple[DocumentId, StoredDocument]) -> bool:
     """Return whether a document has only intentions, which would override the policies of others."""
     (_, reference), stored = item
-    is_recorded = reference[:2] in SECURITY_KINDS and stored.answers is not None
-    return is_recorded and not RecordedNames(stored.answers or {}, bind_lookup(lambda key: None)).is_applied()
+    return stored.answers is not None and becomes_intentions(reference, stored)
 
 
 def _compose_sample(reference: Reference) -> WorkloadPolicyConfigEntry:

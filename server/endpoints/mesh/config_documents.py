@@ -66,7 +66,7 @@ from server.state.store import Store
 
 @write("ConfigEntry.ApplyDocuments")
 async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> ConfigDocumentsResponse:
-    """Write and delete documents, and update the entries compiled from all of them. Raises RpcError."""
+    """Write and delete documents, and update the entries compiled from them. Raises RpcError."""
     namespace, authz = scope(context, args, args.namespace)
     if namespace:
         raise InvalidNamespace(ONLY_IN_DEFAULT)

@@ -24,8 +24,10 @@ from mesh.documents.state import (
     find_narrow_policies,
 )
 from mesh.documents.submissions import (
+    COMPLETE,
     DOCUMENTS,
     ENTRIES,
+    TRANSLATION_VERSION,
     decode_rows,
     document_key,
     encode_document,
@@ -89,9 +91,13 @@ def _read_state(context: Context) -> State:
     widest = store.config_entries.rows.get(EVERY_DESTINATION)
     sources = (widest.sources if widest is not None else None) or ()
     default_allow = context.acl.settings.allows_connections
-    return State(
-        documents, records, present, default_allow, context.datacenter, sources, store.namespaces.enabled, namespaces
-    )
+    state = State(documents, records, present, default_allow, context.datacenter, sources, store.namespaces.enabled)
+    return state._replace(namespaces=namespaces, is_complete=_is_complete(store))
+
+
+def _is_complete(store: Store) -> bool:
+    row = store.metadata.rows.get(COMPLETE)
+    return row is not None and row.value == TRANSLATION_VERSION
 
 
 def list_writable_namespaces(store: Store) -> set[str]:
@@ -112,7 +118,7 @@ async def _offload(context: Context, work: Callable[[], T], size: int) -> T:
 async def compile_documents(
     context: Context, submission: Submission, may_write: Callable[[Any], bool], size: int, readable: Container[str] = ()
 ) -> tuple[Outcome, Rows]:
-    """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
+    """Compile a submission: return the changes, with the rows of documents and records. `size` is that of the
     request; see `compile_entries` for the rest. Raises Rejected, RpcError.
     """
     from mesh.documents.compiler import compile_entries  # Only needed here; each child would import it anew.
@@ -144,8 +150,10 @@ async def write_outcome(
     Raises ConcurrentChange, and RpcError for an entry that is rejected. Work that other writers left unfinished never
     stops a submission.
     """
+    is_idle = outcome.is_complete and not (rows or outcome.records or outcome.changes)
+    unfinished = {COMPLETE: None} if not is_idle and context.fsm.store.metadata.rows.get(COMPLETE) else {}
     # Delete last: otherwise a denial that moves to another document would be missing in between.
-    await _write_rows(context, {key: text for key, text in rows.items() if text is not None})
+    await _write_rows(context, {**unfinished, **{key: text for key, text in rows.items() if text is not None}})
     await _write_rows(context, {key: None for key, text in rows.items() if text is None})
     problems = []
     finished_records: dict[str, str | None] = {
@@ -168,13 +176,16 @@ async def write_outcome(
         # An entry that returns to its former state was changed by hand: it is not an unfinished change.
         if record is not None:
             finished_records[record_key(change.key)] = encode_record(record._replace(made=record.made[-1:]))
+    store = context.fsm.store
+    if outcome.is_complete and not problems and has_documents(store) and not _is_complete(store):
+        finished_records[COMPLETE] = TRANSLATION_VERSION
     await _write_rows(context, finished_records)
     return problems
 
 
 async def _write_rows(context: Context, rows: Rows) -> None:
     """Write metadata rows, and delete those without a value; batched, so that they share log flushes."""
-    assert all(key.startswith((DOCUMENTS, ENTRIES)) for key in rows)
+    assert all(key.startswith((DOCUMENTS, ENTRIES, COMPLETE)) for key in rows)
     items = list(rows.items())
     for start in range(0, len(items), BATCH_SIZE):
         requests = [

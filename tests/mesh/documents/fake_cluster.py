@@ -37,13 +37,16 @@ class Written:
         self.for_all_namespaces: list[SourceIntention] = []
         self.has_namespaces = False
         self.namespaces: set[str] = set()
+        self.is_complete = False
         self._default_allow = default_allow
         self._index = 0
 
     @property
     def state(self) -> State:
         state = State(self.documents, self.records, self.entries, self._default_allow, "dc1", self.for_all_namespaces)
-        return state._replace(has_namespaces=self.has_namespaces, namespaces=self.namespaces)
+        return state._replace(
+            has_namespaces=self.has_namespaces, namespaces=self.namespaces, is_complete=self.is_complete
+        )
 
     def put(self, **entry: Any) -> None:
         """Write an entry by hand."""
@@ -70,6 +73,7 @@ class Written:
                 del self.entries[change.key]
             else:
                 self.store(change.after)
+        self.is_complete = outcome.is_complete and steps >= len(outcome.changes)
         if steps >= len(outcome.changes):
             for key in outcome.records.keys() - early.keys():
                 self.records.pop(key, None)

@@ -14,18 +14,19 @@ from model.structs.config_rpc import (
 MAX_DOCUMENTS = 1 << 24
 """Maximum body size in bytes; a body holds all documents of a directory or a Kubernetes cluster."""
 _ENTRY = {"Kind": str, "Name": str}
+_PLACED = {**_ENTRY, "Namespace": str}
 _BODY = {
     "Source": str,
     "Owner": str,
     "Documents": [{"Document": dict[str, Any], "Names": dict[str, Any] | None, "Migrate": bool}],
     "Delete": [dict[str, Any]],
     "DeleteMakersOf": [_ENTRY],
+    "Delta": {"Documents": [int], "Entries": [_PLACED]},
     "Prune": bool,
     "Force": bool,
     "Strict": bool,
     "DryRun": bool,
 }
-_PLACED = {**_ENTRY, "Namespace": str}
 _RESPONSE = {
     "Written": bool,
     "Problems": [{"Position": int, "Document": str, "Field": str, "Reason": str, "Refused": bool, "Code": str}],

@@ -317,7 +317,7 @@ async def test_intentions_stay_until_all_servers_know_the_policies_that_replace_
     server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=LogFormat.RELEASE_0_5))
     with pytest.raises(RpcError, match="upgrade old first"):
         await submit(server, policy("a", action="DENY", rules=[{"from": [{"source": {"ipBlocks": ["::/0"]}}]}]))
-    assert names(server) == ["web"] and len(server.store.metadata.list_all(None)[0]) == 2
+    assert names(server) == ["web"] and len(server.store.metadata.list_all(None)[0]) == 3
 
 
 @pytest.mark.parametrize("options", [{"Force": True}, {"Owner": "directory"}])

@@ -1,0 +1,146 @@
+"""Random changes of documents, in files and in Kubernetes: translating only the related ones gives what all give.
+
+`LICTOR_CHANGE_SEEDS=2000` runs more of them.
+"""
+
+import contextlib
+import os
+from random import Random
+from typing import Any
+
+import pytest
+import yaml
+
+from mesh.documents import compiler
+from mesh.documents.state import Outcome, Rejected, Submission
+from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
+from tests.mesh.documents.fake_cluster import Written
+
+SEEDS = int(os.environ.get("LICTOR_CHANGE_SEEDS", "4"))
+SERVICES = [f"s{number}" for number in range(8)]
+ISTIO, SECURITY, GATEWAY_API = "networking.istio.io", "security.istio.io", "gateway.networking.k8s.io"
+CONSUL = "consul.hashicorp.com"
+
+
+def random_document(random: Random, namespaces: list[str]) -> tuple[str, str, str, dict[str, Any]]:
+    """A group, a kind, NAMESPACE/NAME and a spec."""
+    one, third = random.sample(SERVICES, 2)
+    other = random.choice((one, one, third))
+    host, target = random.choice([(one, other)] * 6 + [("api.example.com",) * 2, (one, "api.example.com")])
+    to = {"host": target, **random.choice(({}, {}, {"subset": "v1"}, {"port": {"number": 8080}}))}
+    split = [{"destination": {"host": host}, "weight": 10}, {"destination": to, "weight": 90}]
+    http = {"route": random.choice((split, [{"destination": to}])), **random.choice(({}, {"timeout": "40s"}))}
+    subsets = [{"name": "v1", "labels": {"version": "v1"}}]
+    policy = {"loadBalancer": {"simple": random.choice(("RANDOM", "LEAST_REQUEST"))}}
+    selector = random.choice(({"app": one},) * 4 + ({"app": one, "version": "v1"}, {"version": "v1"}))
+    scope = {"selector": {"matchLabels": selector}}
+    source = {"source": {"principals": [f"cluster.local/ns/default/sa/{third}"]}}
+    rule = random.choice(({"from": [source]}, {"to": [{"operation": {"methods": ["GET"]}}]}, {"unknown": 1}))
+    backends = [{"backendRefs": [{"name": name, "port": 8080} for name in {one, other}]}]
+    parents = [{"kind": "Service", "group": "", "name": one}]
+    intention = random.choice(({"action": "allow"}, {"permissions": [{"action": "allow", "http": {"pathExact": "/"}}]}))
+    local = [
+        (ISTIO, "VirtualService", {"hosts": [host], "http": [http]}),
+        (ISTIO, "VirtualService", {"hosts": [host], "tcp": [{"route": [{"destination": to}]}]}),
+        (ISTIO, "VirtualService", {"hosts": [host], "http": [{"delegate": {"name": "common"}}]}),
+        (ISTIO, "VirtualService", {"hosts": ["*"], "gateways": ["common"], "http": [http]}),
+        (ISTIO, "DestinationRule", {"host": host, "subsets": subsets}),
+        (ISTIO, "DestinationRule", {"host": host, "subsets": subsets, "trafficPolicy": policy}),
+        (ISTIO, "DestinationRule", {"host": host}),
+        *[(SECURITY, "AuthorizationPolicy", {**scope, "action": x, "rules": [rule]}) for x in ("ALLOW", "DENY")],
+        (SECURITY, "PeerAuthentication", {**scope, "mtls": {"mode": random.choice(("STRICT", "PERMISSIVE"))}}),
+        (GATEWAY_API, "HTTPRoute", {"parentRefs": parents, "rules": backends}),
+        (GATEWAY_API, "GRPCRoute", {"parentRefs": parents, "rules": backends}),
+        (CONSUL, "ServiceDefaults", {"protocol": random.choice(("tcp", "http", "grpc"))}),
+        (CONSUL, "ServiceResolver", random.choice(({"requestTimeout": "5s"}, {"redirect": {"service": third}}))),
+        (CONSUL, "ServiceIntentions", {"destination": {"name": one}, "sources": [{"name": third, **intention}]}),
+        ("split.smi-spec.io", "TrafficSplit", {"service": one, "backends": [{"service": third, "weight": 1}]}),
+    ]
+    port = {"number": 8080, "name": "http", "protocol": "HTTP"}
+    common = [
+        (ISTIO, "DestinationRule", {"host": random.choice(("*.local", "*.example.com")), "trafficPolicy": policy}),
+        (ISTIO, "ServiceEntry", {"hosts": [random.choice(("api.example.com", "*.example.com"))], "ports": [port]}),
+        (ISTIO, "VirtualService", {"http": [http]}),
+        (ISTIO, "Gateway", {"selector": {"istio": "ingressgateway"}, "servers": [{"port": port, "hosts": ["*"]}]}),
+        (SECURITY, "AuthorizationPolicy", {"rules": [rule]}),
+        (SECURITY, "RequestAuthentication", {**scope, "jwtRules": [{"issuer": "a", "jwksUri": "https://a.example"}]}),
+        ("policy.linkerd.io", "Server", {"podSelector": scope["selector"], "port": 8080, "proxyProtocol": "HTTP/1"}),
+    ]
+    is_common = random.random() < 0.15
+    group, kind, spec = random.choice(common if is_common else local)
+    name = "common" if is_common else one if group == CONSUL else random.choice((one, one, f"{one}-more"))
+    return group, kind, f"{random.choice(namespaces)}/{name}", spec
+
+
+def random_entry(random: Random) -> dict[str, Any]:
+    one, other = random.sample(SERVICES, 2)
+    fields = random.choice(
+        [
+            {"Kind": "service-defaults", "Protocol": random.choice(("tcp", "http", "http2"))},
+            {"Kind": "service-resolver", "RequestTimeout": "3s"},
+            {"Kind": "service-resolver", "Redirect": {"Service": other}},
+            {"Kind": "service-intentions", "Sources": [{"Name": other, "Action": "deny"}]},
+        ]
+    )
+    return {"Name": one, **fields}
+
+
+def describe(result: Outcome | Rejected) -> Any:
+    if isinstance(result, Rejected):
+        return set(result.problems)
+    return result.documents, result.records, {item.key: item for item in result.changes}, set(result.problems)
+
+
+class Compared(Written):
+    """Compiles each submission with all documents, too."""
+
+    def submit(self, submission: Submission, steps: int = 1 << 30) -> Outcome:
+        results: list[Outcome | Rejected] = []
+        for state in (self.state, self.state._replace(is_complete=False)):
+            try:
+                results.append(compiler.compile_entries(state, submission))
+            except Rejected as rejected:
+                results.append(rejected)
+        assert describe(results[0]) == describe(results[1])
+        return super().submit(submission, steps)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_a_change_of_files_gives_what_all_documents_give(seed: int) -> None:
+    random, cluster, written = Random(seed), Compared(), list[str]()
+    for _ in range(40):
+        group, kind, path, spec = random_document(random, ["default", "default", "shop"])
+        metadata = dict(zip(("namespace", "name"), path.split("/"), strict=True))
+        text = yaml.safe_dump({"apiVersion": f"{group}/v1", "kind": kind, "metadata": metadata, "spec": spec})
+        with contextlib.suppress(Rejected):
+            if (chance := random.random()) < 0.08:
+                cluster.put(**random_entry(random))
+                cluster.is_complete = False  # Only a related change follows it; translating all would at once.
+            elif chance < 0.25 and written:
+                cluster.delete(written.pop(random.randrange(len(written))))
+            else:
+                cluster.write(text, steps=random.choice((1, *[100] * 9)))
+                written.append(text)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+async def test_a_change_in_kubernetes_gives_what_all_documents_give(seed: int) -> None:
+    random, applied = Random(seed), dict[str, str]()
+    cluster = SimulatedCluster(is_mirrored=bool(seed % 2))
+    cluster.servers = Compared()
+    cluster.replaced += ["istio"] * (seed % 3 == 0)
+    for path in (f"{namespace}/{name}" for namespace in ("default", "shop") for name in SERVICES[:-1]):
+        cluster.add_service(path)
+        cluster.add_pod(path, version="v1")
+        cluster.join_mesh(path)
+    for _ in range(25):
+        group, kind, path, spec = random_document(random, ["default", "default", "shop"])
+        if (chance := random.random()) < 0.1:
+            cluster.servers.put(**random_entry(random))
+        elif chance < 0.25 and applied:
+            path = random.choice(sorted(applied))
+            cluster.delete(applied.pop(path), path)
+        else:
+            cluster.apply(f"{group}/{kind}", path, spec)
+            applied[path] = kind
+        await cluster.sync()
