@@ -10,7 +10,7 @@ import msgspec
 
 from eventloop.memory import release_gradually
 from mesh.documents.consul import ONLY_IN_DEFAULT
-from mesh.documents.state import Outcome, Rejected, SubmissionProblem
+from mesh.documents.state import DocumentId, Outcome, Rejected, SubmissionProblem
 from mesh.documents.submissions import (
     ParsedSubmission,
     decode_generating_documents,
@@ -47,7 +47,7 @@ from server.endpoints.mesh.entry_rights import (
     require_entry,
     require_read,
 )
-from server.endpoints.mesh.policy_support import prefers_policies
+from server.endpoints.mesh.policy_support import find_former_policies, find_policy_obstacle, report_former_policies
 from server.endpoints.mesh.selector_remarks import find_idle_policies, find_missed_services
 from server.endpoints.mesh.stored_documents import (
     MAX_ATTEMPTS,
@@ -89,9 +89,10 @@ async def _apply_documents(
         _require_any_right(authz, "write")
     if _is_refused(submitted, [problem for _, problem in submitted.problems]):
         return await _reply(submitted, None, [])
-    if not await prefers_policies(context, submitted.submission, args.token):
+    if obstacle := await find_policy_obstacle(context, submitted.submission, args.token):
         submitted = submitted._replace(submission=submitted.submission._replace(prefers_policies=False))
     written: list[Change] = []
+    former: set[DocumentId] = set()  # Of all attempts: one that fails has already stored the documents.
     async with contextlib.nullcontext() if submitted.body.dry_run else context.document_edits:
         for _ in range(MAX_ATTEMPTS):
             await context.raft.read_barrier()  # Apply everything that an earlier leader committed.
@@ -108,7 +109,9 @@ async def _apply_documents(
             _check_rights(context.fsm.store, authz, submitted, outcome)
             idle = await find_idle_policies(context.fsm.store, submitted.submission, outcome)
             missed = await find_missed_services(context.fsm.store, submitted.submission)
-            outcome = outcome._replace(problems=[*outcome.problems, *idle, *missed])
+            former |= await find_former_policies(context.fsm.store, outcome)
+            remarks = [*idle, *missed, *report_former_policies(former, obstacle)]
+            outcome = outcome._replace(problems=[*outcome.problems, *remarks])
             explicit = _find_explicit_entries(submitted, outcome)
             problems = [*outcome.problems, *await _find_invalid_entries(context, outcome, explicit)]
             if _is_refused(submitted, problems):

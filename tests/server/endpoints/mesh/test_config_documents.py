@@ -348,9 +348,15 @@ async def test_a_slash_in_a_source_is_refused_only_in_new_entries_once_there_are
     assert names(server) == ["api", "db"]
 
 
-@pytest.mark.parametrize("obstacle", ["", "Consul's agent", "older server", "native service", "older proxy"])
-async def test_a_new_policy_becomes_intentions_only_for_what_enforces_nothing_else(obstacle: str) -> None:
-    server = FakeServer()
+OBSTACLES = {
+    "Consul's agent": "client agents of Consul",
+    "older server": "servers of Consul or of a release before 0.8",
+    "native service": "connect.native",
+    "older proxy": "built-in proxies of an older lictor",
+}
+
+
+async def add_obstacle(server: FakeServer, obstacle: str) -> None:
     if obstacle == "Consul's agent":
         server.add_consul_agent()
     elif obstacle == "older server":
@@ -360,8 +366,49 @@ async def test_a_new_policy_becomes_intentions_only_for_what_enforces_nothing_el
         await server.call("Catalog.Register", node="a", address="10.0.0.1", service=service)
     elif obstacle:
         server.query_responses[OLDER_PROXIES_QUERY] = {"a": b"web-proxy"}
-    await submit(server, policy("a"))
+
+
+@pytest.mark.parametrize("obstacle", ["", *OBSTACLES])
+async def test_a_new_policy_becomes_intentions_only_for_what_enforces_nothing_else(obstacle: str) -> None:
+    server = FakeServer()
+    await add_obstacle(server, obstacle)
+    assert not (await submit(server, policy("a")))["Problems"]
     assert names(server) == ["web" if obstacle else "a.default.authorizationpolicy"]
+
+
+@pytest.mark.parametrize(("obstacle", "reason"), OBSTACLES.items())
+async def test_a_policy_that_becomes_intentions_is_reported_once(obstacle: str, reason: str) -> None:
+    server = FakeServer()
+    await submit(server, policy("a"))
+    await add_obstacle(server, obstacle)
+    assert not (await submit(server, policy("a"), Strict=True))["Written"]
+    assert names(server) == ["a.default.authorizationpolicy"]
+    (remark,) = (await submit(server, policy("a")))["Problems"]
+    assert reason in remark["Reason"] and (remark["Position"], remark["Refused"]) == (0, False)
+    assert names(server) == ["web"]
+    assert not (await submit(server, policy("a")))["Problems"]
+
+
+async def test_only_deleting_all_documents_of_a_service_brings_its_policies_back() -> None:
+    server, documents = FakeServer(), [policy("a"), policy("b")]
+    await submit(server, *documents)
+    await add_obstacle(server, "older proxy")
+    assert len((await submit(server, *documents))["Problems"]) == 2
+    server.query_responses.clear()
+    for count, expected in ((1, ["web"]), (2, ["a.default.authorizationpolicy", "b.default.authorizationpolicy"])):
+        await submit(server, Delete=documents[:count])
+        await submit(server, *documents)
+        assert names(server) == expected
+
+
+async def test_a_policy_is_reported_even_if_it_becomes_intentions_only_with_the_next() -> None:
+    server = FakeServer()
+    await submit(server, policy("a"), policy("b"))
+    await add_obstacle(server, "native service")
+    for name in "ab":
+        (remark,) = (await submit(server, policy(name)))["Problems"]
+        assert remark["Document"] == f"AuthorizationPolicy default/{name}"
+    assert names(server) == ["web"]
 
 
 async def test_a_dry_run_with_a_reading_token_shows_the_policy() -> None:
