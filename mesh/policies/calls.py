@@ -46,6 +46,13 @@ class CallFacts(NamedTuple):
             authorization = msgspec.structs.replace(authorization, rules=(rule,) if rule else ())
         return decide(authorization, is_http, self.evaluate)
 
+    def depends_on_account(self, authorization: Authorization, is_http: bool = False) -> bool:
+        """Return whether the caller's account is unknown, and the decision depends on it."""
+        if self.account is not None:
+            return False
+        decision, without_account = (call.decide(authorization, is_http) for call in (self, self._replace(account="")))
+        return decision.is_allowed is None and decision.denials != without_account.denials
+
     def find_audit_denial(self, authorization: Authorization) -> str:
         """Return why intentions in audit mode, or policies in a dry run, would refuse an allowed connection, or ""."""
         if authorization.audit_rules is not None and self.decide(authorization.enforce_audited()).refusal:

@@ -40,6 +40,10 @@ from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQu
 
 log = logging.getLogger("lictor.agent.proxy")
 
+_UNKNOWN_ACCOUNT = (
+    "they depend on the caller's service account, which ClientCertURI lacks; "
+    "name callers by source.service, or write the policy's document again to turn it into intentions"
+)
 CHECKS = Param(
     CHECKS_NAMESPACES,
     "The proxy checks the namespaces of its callers; once namespaces are enabled, no other may accept calls.",
@@ -184,8 +188,9 @@ def _find_refusal(call: CallFacts, base: Authorization, entries: Policies, insta
     for instance in instances:
         selected = select(entries, workload_of(instance))
         for port in port_numbers(instance):
-            if refusal := call.decide(instance_authorization(base, instance, port, selected)).refusal:
-                return refusal
+            rules = instance_authorization(base, instance, port, selected)
+            if refusal := call.decide(rules).refusal:
+                return f"{refusal} ({_UNKNOWN_ACCOUNT})" if call.depends_on_account(rules) else refusal
     return ""
 
 

@@ -56,11 +56,38 @@ def test_native_clients_get_the_decisions_of_policies(agent: Agent) -> None:
     rules = rule({"source.service": "default/web"}), rule({"source.serviceAccount": "default/cart"})
     agent.json("PUT", "/v1/config", policy("vault", "allow", *rules, Selector={"Services": ["vault"]}))
     assert decide("web")["Authorized"]
-    assert decide("cart") == {"Authorized": False, "Reason": "Decided by workload policies: no-allow-policy-matches"}
+    denial = decide("cart")
+    assert not denial["Authorized"]
+    assert denial["Reason"].startswith("Decided by workload policies: no-allow-policy-matches (they depend on the")
     assert [entry["Name"] for entry in agent.json("GET", "/v1/connect/policies?destination=vault")] == ["vault"]
     match = "/v1/connect/intentions/match?by=destination&name=vault"
     assert [item["Action"] for item in agent.json("GET", match)["vault"]] == ["deny"]
     assert agent.json("GET", f"{match}&enforces-policies") == {"vault": None}
+
+
+def test_a_denial_that_no_account_would_change_names_none(agent: Agent) -> None:
+    allowed = rule({"source.service": "default/web"})
+    agent.json("PUT", "/v1/config", policy("safe", "allow", allowed, Selector={"Services": ["safe"]}))
+    question = {"Target": "safe", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/cart"}
+    denial = ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]
+    assert denial == {"Authorized": False, "Reason": "Decided by workload policies: no-allow-policy-matches"}
+
+
+def test_a_native_service_accepts_an_account_once_its_document_is_written_again(agent: Agent) -> None:
+    source = {"principals": ["cluster.local/ns/default/sa/web"]}
+    document = {
+        "apiVersion": "security.istio.io/v1",
+        "kind": "AuthorizationPolicy",
+        "metadata": {"name": "ledger"},
+        "spec": {"selector": {"matchLabels": {"app": "ledger"}}, "rules": [{"from": [{"source": source}]}]},
+    }
+    question = {"Target": "ledger", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/web"}
+    agent.json("PUT", "/v1/config-documents", {"Documents": [{"Document": document}]})
+    native = {"Service": "ledger", "Port": 80, "Connect": {"Native": True}}
+    agent.json("PUT", "/v1/catalog/register", {"Node": "other", "Address": "127.0.0.2", "Service": native})
+    assert "service account" in ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]["Reason"]
+    agent.json("PUT", "/v1/config-documents", {"Documents": [{"Document": document}]})
+    agent.until(lambda: ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]["Authorized"])
 
 
 @pytest.mark.parametrize("path", ["/v1/agent/connect/ca/roots", "/v1/agent/connect/ca/leaf/cached"])
