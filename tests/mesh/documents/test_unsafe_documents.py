@@ -3,6 +3,7 @@
 import pytest
 
 from mesh.computed_headers import Computed, Port, parse_header
+from mesh.documents.document import DENIES_MORE
 from mesh.documents.names import Names, SelectedWorkloads
 from mesh.documents.state import FILES, Rejected
 from mesh.policies.paths import normalized_forms
@@ -79,9 +80,9 @@ UNSAFE = [
     (document("PeerAuthentication", f"{WEB}, mtls: {{Mode: STRICT}}"), "mtls.Mode"),
     (document("PeerAuthentication", f"{WEB}, portLevelMtls: {{80: {{Mode: STRICT}}}}"), "80.Mode"),
     (document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, audience: [a]}}]"), "audience"),
-    (
-        document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x, outputPayloadToHeader: b}}]"),
-        "forge",
+    *(
+        (document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: '{keys}'}}]"), "[0].jwks is not")
+        for keys in ("x", "[]", "{}", '{"keys": []}', '{"keys": [1]}', '{"keys": [{"kty": "RSA"}]}')
     ),
     (target("rule: []"), "spec.rule"),
     (target(TCP_RULE), "no such TCPRoute"),
@@ -102,6 +103,16 @@ def test_an_unsafe_document_is_refused_unless_it_is_stored_already(text: str, re
     cluster.write(policy("action: DENY, rules: [{from: [{source: {principals: [td/ns/default/sa/shop]}}]}]", "b"))
     assert not cluster.may("shop")
     cluster.delete(text)
+
+
+def test_an_applied_document_with_invalid_keys_denies_all_calls() -> None:
+    class AppliedNames(Names):
+        def is_applied(self) -> bool:
+            return True
+
+    found = translated(document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x}}]"), AppliedNames())
+    assert [(item.field, item.code) for item in found.problems] == [("spec.jwtRules[0].jwks", DENIES_MORE)]
+    assert [item.entry.authorization.action for item in found.entries] == ["deny"]
 
 
 def test_a_target_for_a_port_of_an_http_service_keeps_its_port_and_its_routes() -> None:
