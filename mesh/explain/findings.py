@@ -136,6 +136,7 @@ ADVICE = {
     "intention-overrides": "Remove that denial: no policy overrides it.",
     "token-required": "Send a token from the provider: Authorization: Bearer …",
     "token-judged-by-proxy": "",
+    "account-unknown": "",
     "jwt-provider-missing": "Create the jwt-provider entry.",
     "allowed": "",
     "main-service-decides": "",

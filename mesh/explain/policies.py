@@ -152,6 +152,9 @@ def _report_policies(access: Access, service: ServiceRef, findings: Findings, ha
             findings.fault("policy-denies", f"The policy {reason} denies the call")
         else:
             findings.add(Level.PARTIAL, "policies-decide", f"The policy {reason} denies some calls")
+    if decision.is_allowed is None and access.known.depends_on_account(access.authorization, access.is_http):
+        text = f"That depends on the service account of {access.call.source}, which differs by instance or is not known"
+        findings.note("account-unknown", text)
     if is_restricted and not any(reason in (INTENTIONS, NO_ALLOWANCE) for reason, _ in decision.denials):
         granting = [policy for policy, is_match in decision.grants if is_match is True]
         subject = f"The policy {granting[0].name}" if granting else "An intention that names the caller"

@@ -123,12 +123,16 @@ def _matches_text(attribute: str, value: str, actual: str) -> bool | None:
             return None
         return (getattr(address, "ipv4_mapped", None) or address) in ipaddress.ip_network(value, strict=False)
     if attribute in (keys.PATH_REGEX, keys.HEADER_REGEX):
-        return None  # Python's engine may take exponential time.
+        return _matches_expression(value, actual)
     if attribute == keys.PATH and keys.is_template(value):
-        try:
-            return compile_regexp(f"^{keys.template_expression(value)}$").matches(actual)
-        except RegexpError:  # It is too long.
-            return None
+        return _matches_expression(keys.template_expression(value), actual)
     if attribute == keys.HOST:
         value, actual = value.lower(), actual.lower()
     return (attribute, value) == (keys.HEADER, WILDCARD) or matches(parse_pattern(value), actual)
+
+
+def _matches_expression(expression: str, actual: str) -> bool | None:
+    try:
+        return compile_regexp(f"^(?:{expression})$").matches(actual)
+    except RegexpError:  # It is too long.
+        return None

@@ -1,6 +1,11 @@
 """Explanations of what workload policies decide."""
 
-from tests.mesh.explain.world import World, problems, said
+from mesh.explain.entries import EntriesOnly
+from mesh.explain.explain import explain
+from mesh.explain.facts import Call
+from mesh.explain.requests import Request
+from model.structs.catalog import ServiceRef
+from tests.mesh.explain.world import NOW, World, problems, said
 from tests.mesh.policies.entries import policy, rule
 
 FROM_CLIENT = {"source.principal": "cluster.local/ns/default/sa/client"}
@@ -56,3 +61,23 @@ def test_the_protocol_in_a_registration_counts() -> None:
     assert world.explain("/").works == "no"
     world.change("db-1-sidecar-proxy", proxy={"config": {"protocol": "http"}})
     assert world.explain("/").works == "yes"
+
+
+def test_a_regular_expression_matches_the_whole_path_or_header() -> None:
+    world = World()
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    rules = rule({"request.path.regex": "/a|/b/[0-9]+"}), rule({"request.headers.regex[role]": "adm.n"})
+    world.write(**policy("p", "allow", *rules))
+    expected = {"": "partly", "/a": "yes", "/b/12?c": "yes", "/ab": "no", "/c/b/12": "no"}
+    assert {path: world.explain(path).works for path in expected} == expected
+    assert [world.explain("/", role=role).works for role in ("admin", "admins")] == ["yes", "no"]
+
+
+def test_entries_alone_decide_about_a_path_but_not_about_an_account() -> None:
+    world = World()
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    world.write(**policy("p", "allow", rule({"request.path.regex": "/a.*"}), rule(FROM_CLIENT, {"request.path": "/b"})))
+    calls = (Call(ServiceRef("client"), ServiceRef("db"), Request(path)).within("") for path in ("/a", "/b", "/c"))
+    found = [explain(call, EntriesOnly(world.written), NOW) for call in calls]
+    assert [item.works for item in found] == ["yes", "partly", "no"]
+    assert [any(one.kind == "account-unknown" for one in item.findings) for item in found] == [False, True, False]
