@@ -3,7 +3,7 @@
 import pytest
 
 from mesh.computed_headers import Computed, Port, parse_header
-from mesh.documents.document import DENIES_MORE
+from mesh.documents.document import DENIES_MORE, UNKNOWN
 from mesh.documents.names import Names, SelectedWorkloads
 from mesh.documents.state import FILES, Rejected
 from mesh.policies.paths import normalized_forms
@@ -113,6 +113,14 @@ def test_an_applied_document_with_invalid_keys_denies_all_calls() -> None:
     found = translated(document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x}}]"), AppliedNames())
     assert [(item.field, item.code) for item in found.problems] == [("spec.jwtRules[0].jwks", DENIES_MORE)]
     assert [item.entry.authorization.action for item in found.entries] == ["deny"]
+
+
+@pytest.mark.parametrize("field", ["group", "kind", "selectors"])
+def test_an_unknown_field_in_the_server_of_a_server_authorization_is_refused(field: str) -> None:
+    server = document("Server", "podSelector: {matchLabels: {app: web}}, port: 80")
+    grant = document("ServerAuthorization", f"server: {{name: a, {field}: default}}, client: {{unauthenticated: true}}")
+    found = translated((server + grant).replace("security.istio.io", "policy.linkerd.io"))
+    assert [(item.field, item.reason) for item in found.problems if item.refused] == [(f"spec.server.{field}", UNKNOWN)]
 
 
 def test_a_target_for_a_port_of_an_http_service_keeps_its_port_and_its_routes() -> None:

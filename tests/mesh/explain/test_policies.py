@@ -81,3 +81,26 @@ def test_entries_alone_decide_about_a_path_but_not_about_an_account() -> None:
     found = [explain(call, EntriesOnly(world.written), NOW) for call in calls]
     assert [item.works for item in found] == ["yes", "partly", "no"]
     assert [any(one.kind == "account-unknown" for one in item.findings) for item in found] == [False, True, False]
+
+
+def test_a_policy_lets_a_caller_without_a_sidecar_call_without_tls() -> None:
+    world, extensions = World(), [{"Name": "lictor/plain-callers"}]
+    world.remove("client-sidecar-proxy")
+    permissive = policy("plain", MutualTLS={"Mode": "permissive"}, EnvoyExtensions=extensions)
+    world.write(**permissive)
+    assert said(found := world.explain(), "plain-call") and found.works == "yes"
+    for change in ({"EnvoyExtensions": []}, {"MutualTLS": {"Mode": "strict"}}, {"Selector": {"Labels": {"a": "b"}}}):
+        world.write(**permissive | change)
+        assert "source-without-sidecar" in problems(world.explain())
+
+
+def test_the_built_in_proxy_refuses_calls_to_an_http_service_whose_policy_has_tokens() -> None:
+    world = World()
+    world.write(Kind="jwt-provider", Name="login", JSONWebKeySet={"Local": {"Filename": "/keys"}})
+    world.write(**policy("tokens", JWTProviders=["login"]))
+    world.state("db-1-sidecar-proxy", carries_bytes=True)
+    assert world.explain().works == "yes"
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    assert problems(world.explain("/")) == {"permissions-need-envoy"}
+    world.state("db-1-sidecar-proxy", carries_bytes=False)
+    assert world.explain("/").works == "yes"
