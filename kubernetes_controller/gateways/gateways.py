@@ -10,10 +10,10 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from kubernetes_controller.client.api import KubernetesError, try_merge
+from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.informer import Informer, Objects
 from kubernetes_controller.client.objects import Resource, Service, ServiceAccount, timestamp
-from kubernetes_controller.client.reconciler import Singleton
+from kubernetes_controller.client.reconciler import ReconcileError, Singleton
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments, statuses, translation
 from kubernetes_controller.gateways.attachment import (
@@ -285,7 +285,7 @@ class GatewaySync:
         return after is not None and after.metadata.key == (self._home, deployments.ACCOUNT)
 
     async def apply(self, binding: GatewayBinding, problems: Sequence[Problem]) -> None:
-        """Deploy Gateways and update all statuses."""
+        """Deploy Gateways and update all statuses. Raises KubernetesError, ReconcileError."""
         accepted = {gateway_object_name(*key): item for key, item in binding.gateways.items() if item.accepted.holds}
         errors = {
             name: await self._deploy(name, gateway, binding.exposures.get(Reference(GROUP, GATEWAY, *gateway.key)))
@@ -303,16 +303,16 @@ class GatewaySync:
         for gateway in (gateway for name, gateway in accepted.items() if not errors[name]):
             await self._apply_alias(gateway)
         await self._remove_unused(binding.live_objects)
-        await self._update_statuses(binding, problems, errors)
+        failures = [await self._update_status(*item) for item in self._compose_statuses(binding, problems, errors)]
+        if failure := next(filter(None, failures), ""):
+            raise ReconcileError(failure)
 
-    async def _update_statuses(
+    def _compose_statuses(
         self, binding: GatewayBinding, problems: Sequence[Problem], errors: Mapping[str, str]
-    ) -> None:
+    ) -> Iterator[tuple[Resource, dict[str, Any]]]:
         now = timestamp()
         for document, spec in binding.classes:
-            await self._update_status(
-                document, statuses.gateway_class_status(document, spec, now, binding.is_experimental)
-            )
+            yield document, statuses.gateway_class_status(document, spec, now, binding.is_experimental)
         by_document: dict[Reference, list[Problem]] = {}
         for problem in problems:
             by_document.setdefault(problem.document, []).append(problem)
@@ -326,22 +326,18 @@ class GatewaySync:
                 *(item.reason for item in by_document.get(reference, ()) if item.refused),
             ]
             status = statuses.gateway_status(gateway, addresses, ready, now, "; ".join(filter(None, reasons)))
-            await self._update_status(gateway.document, status)
+            yield gateway.document, status
             served = any((item["type"], item["status"]) == ("Programmed", "True") for item in status["conditions"])
             for listener_set in gateway.listener_sets:
                 set_status = statuses.listener_set_status(gateway, listener_set, served, now)
-                await self._update_status(listener_set.document, set_status)
+                yield listener_set.document, set_status
         for route, attachments in binding.routes:
             reference = Reference(GROUP, route.kind, *route.metadata.key)
-            await self._update_status(
-                route, statuses.route_status(route, attachments, by_document.get(reference, ()), now)
-            )
+            yield route, statuses.route_status(route, attachments, by_document.get(reference, ()), now)
 
         for policy in binding.policies:
             reference = Reference(GROUP, BACKEND_POLICY, *policy.document.metadata.key)
-            await self._update_status(
-                policy.document, statuses.policy_status(policy, by_document.get(reference, ()), now)
-            )
+            yield policy.document, statuses.policy_status(policy, by_document.get(reference, ()), now)
 
     async def _remove_unused(self, live_objects: frozenset[str]) -> None:
         """Remove the objects of Gateways that are gone, or now belong to another controller."""
@@ -405,18 +401,26 @@ class GatewaySync:
         log.info("applied a gateway: %s/%s", *gateway.key)
         return ""
 
-    async def _update_status(self, resource: Resource, status: dict[str, Any]) -> None:
-        """Update a document's status if it has changed."""
+    async def _update_status(self, resource: Resource, status: dict[str, Any]) -> str:
+        """Update a document's status if it has changed; returns the reason of a failure that is worth a retry."""
         if all(
             resource.status.get(key) == value or not (value or resource.status.get(key))
             for key, value in status.items()
         ):
-            return
+            return ""
         namespace, name = resource.metadata.key
         collection = f"namespaces/{namespace}/{plural(resource.kind)}" if namespace else plural(resource.kind)
         # Fail on a version conflict: the changed document will be processed again.
         body = {"metadata": {"resourceVersion": resource.metadata.resource_version}, "status": status}
-        await try_merge(self._api, f"/apis/{resource.api_version}/{collection}/{name}/status", body)
+        path = f"/apis/{resource.api_version}/{collection}/{name}/status"
+        try:
+            await self._api.merge(path, body)
+        except KubernetesError as error:
+            if error.status == 429 or not 400 <= error.status < 500:
+                return f"cannot update {path}: {error}"
+            if error.status not in (404, 409):
+                log.warning("cannot update a document: path=%s error=%s", path, error)
+        return ""
 
 
 def _has_other_authorities(before: ConfigMap | None, after: ConfigMap | None) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 import time
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.objects import (
     Ingress,
     LoadBalancerStatus,
@@ -18,7 +20,7 @@ from kubernetes_controller.client.objects import (
     Service,
     ServiceStatus,
 )
-from kubernetes_controller.client.reconciler import Singleton
+from kubernetes_controller.client.reconciler import ReconcileError, Singleton
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments
 from kubernetes_controller.gateways.attachment import parse_gateway
@@ -79,6 +81,20 @@ def test_a_rejected_gateway_blocks_no_other(api: Api) -> None:
     assert {path.rpartition("/")[2] for path in api.applied} == {gateway_object_name("shop", "b"), "b-ours"}
     refused = api.statuses["a"]["conditions"][1]
     assert (refused["status"], refused["message"]) == ("False", "bad is no label")
+    assert "b" in api.statuses
+
+
+@pytest.mark.parametrize(("status", "retries"), [(0, True), (429, True), (503, True), (409, False), (422, False)])
+def test_a_status_that_may_be_accepted_later_is_retried_and_blocks_no_other(status: int, retries: bool) -> None:
+    class FailingApi(Api):
+        async def merge(self, path: str, body: dict[str, Any]) -> None:
+            if path.endswith("/a/status"):
+                raise KubernetesError(status, "", "not now")
+            await super().merge(path, body)
+
+    api = FailingApi()
+    with pytest.raises(ReconcileError, match="a/status: not now") if retries else contextlib.nullcontext():
+        settle(running(api), gateway("a"), gateway("b"))
     assert "b" in api.statuses
 
 
