@@ -149,6 +149,9 @@ the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the
 custom resources of consul-k8s. They are translated into entries with the same effect, and parts without a counterpart
 are reported.
 
+Istio's security documents and a TrafficTarget become workload-policy entries, or intentions where older agents, a
+Connect-native service, the token's permissions or existing intentions require that.
+
     $ lictor config write web.hcl
     $ lictor config write -cas -modify-index=26 web.hcl
     $ lictor config write -dry-run virtual-service.yaml
