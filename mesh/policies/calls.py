@@ -46,6 +46,13 @@ class CallFacts(NamedTuple):
             authorization = msgspec.structs.replace(authorization, rules=(rule,) if rule else ())
         return decide(authorization, is_http, self.evaluate)
 
+    def depends_on_account(self, authorization: Authorization, is_http: bool = False) -> bool:
+        """Return whether the caller's account is unknown, and the decision depends on it."""
+        if self.account is not None:
+            return False
+        decision, without_account = (call.decide(authorization, is_http) for call in (self, self._replace(account="")))
+        return decision.is_allowed is None and decision.denials != without_account.denials
+
     def find_audit_denial(self, authorization: Authorization) -> str:
         """Return why intentions in audit mode, or policies in a dry run, would refuse an allowed connection, or ""."""
         if authorization.audit_rules is not None and self.decide(authorization.enforce_audited()).refusal:
@@ -116,12 +123,16 @@ def _matches_text(attribute: str, value: str, actual: str) -> bool | None:
             return None
         return (getattr(address, "ipv4_mapped", None) or address) in ipaddress.ip_network(value, strict=False)
     if attribute in (keys.PATH_REGEX, keys.HEADER_REGEX):
-        return None  # Python's engine may take exponential time.
+        return _matches_expression(value, actual)
     if attribute == keys.PATH and keys.is_template(value):
-        try:
-            return compile_regexp(f"^{keys.template_expression(value)}$").matches(actual)
-        except RegexpError:  # It is too long.
-            return None
+        return _matches_expression(keys.template_expression(value), actual)
     if attribute == keys.HOST:
         value, actual = value.lower(), actual.lower()
     return (attribute, value) == (keys.HEADER, WILDCARD) or matches(parse_pattern(value), actual)
+
+
+def _matches_expression(expression: str, actual: str) -> bool | None:
+    try:
+        return compile_regexp(f"^(?:{expression})$").matches(actual)
+    except RegexpError:  # It is too long.
+        return None

@@ -1,6 +1,11 @@
 """Explanations of what workload policies decide."""
 
-from tests.mesh.explain.world import World, problems, said
+from mesh.explain.entries import EntriesOnly
+from mesh.explain.explain import explain
+from mesh.explain.facts import Call
+from mesh.explain.requests import Request
+from model.structs.catalog import ServiceRef
+from tests.mesh.explain.world import NOW, World, problems, said
 from tests.mesh.policies.entries import policy, rule
 
 FROM_CLIENT = {"source.principal": "cluster.local/ns/default/sa/client"}
@@ -55,4 +60,47 @@ def test_the_protocol_in_a_registration_counts() -> None:
     world.write(**policy("reads", "allow", rule({"request.method": "GET"})))
     assert world.explain("/").works == "no"
     world.change("db-1-sidecar-proxy", proxy={"config": {"protocol": "http"}})
+    assert world.explain("/").works == "yes"
+
+
+def test_a_regular_expression_matches_the_whole_path_or_header() -> None:
+    world = World()
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    rules = rule({"request.path.regex": "/a|/b/[0-9]+"}), rule({"request.headers.regex[role]": "adm.n"})
+    world.write(**policy("p", "allow", *rules))
+    expected = {"": "partly", "/a": "yes", "/b/12?c": "yes", "/ab": "no", "/c/b/12": "no"}
+    assert {path: world.explain(path).works for path in expected} == expected
+    assert [world.explain("/", role=role).works for role in ("admin", "admins")] == ["yes", "no"]
+
+
+def test_entries_alone_decide_about_a_path_but_not_about_an_account() -> None:
+    world = World()
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    world.write(**policy("p", "allow", rule({"request.path.regex": "/a.*"}), rule(FROM_CLIENT, {"request.path": "/b"})))
+    calls = (Call(ServiceRef("client"), ServiceRef("db"), Request(path)).within("") for path in ("/a", "/b", "/c"))
+    found = [explain(call, EntriesOnly(world.written), NOW) for call in calls]
+    assert [item.works for item in found] == ["yes", "partly", "no"]
+    assert [any(one.kind == "account-unknown" for one in item.findings) for item in found] == [False, True, False]
+
+
+def test_a_policy_lets_a_caller_without_a_sidecar_call_without_tls() -> None:
+    world, extensions = World(), [{"Name": "lictor/plain-callers"}]
+    world.remove("client-sidecar-proxy")
+    permissive = policy("plain", MutualTLS={"Mode": "permissive"}, EnvoyExtensions=extensions)
+    world.write(**permissive)
+    assert said(found := world.explain(), "plain-call") and found.works == "yes"
+    for change in ({"EnvoyExtensions": []}, {"MutualTLS": {"Mode": "strict"}}, {"Selector": {"Labels": {"a": "b"}}}):
+        world.write(**permissive | change)
+        assert "source-without-sidecar" in problems(world.explain())
+
+
+def test_the_built_in_proxy_refuses_calls_to_an_http_service_whose_policy_has_tokens() -> None:
+    world = World()
+    world.write(Kind="jwt-provider", Name="login", JSONWebKeySet={"Local": {"Filename": "/keys"}})
+    world.write(**policy("tokens", JWTProviders=["login"]))
+    world.state("db-1-sidecar-proxy", carries_bytes=True)
+    assert world.explain().works == "yes"
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    assert problems(world.explain("/")) == {"permissions-need-envoy"}
+    world.state("db-1-sidecar-proxy", carries_bytes=False)
     assert world.explain("/").works == "yes"
