@@ -18,6 +18,7 @@ from mesh.documents.gateway_api import kinds as gateway_api
 from mesh.documents.generated_entries import GeneratedEntries, becomes_intentions
 from mesh.documents.istio import security, services
 from mesh.documents.linkerd import profiles
+from mesh.documents.names import APP_LABELS
 from mesh.documents.state import FILES, OWNER, DocumentId, State, StoredDocument, Submission, find_removed_documents
 from mesh.entries.references import find_references, refers_to_entry
 from mesh.intentions import WILDCARD
@@ -206,6 +207,7 @@ def _list_services(key: EntryKey, entry: ConfigEntry | None) -> set[str]:
         names.append(key.name)
     elif isinstance(entry, WorkloadPolicyConfigEntry):
         selector = entry.selector
-        names += (*(selector.services or ()), *(selector.labels or {}).values())
+        names += selector.services or ()
+        names += (value for label, value in (selector.labels or {}).items() if label in APP_LABELS)
         names += (host.partition("/")[2] for host in selector.hosts or ())
     return {word[0] if (word := _WORD.search(name.lower())) else name for name in names if name != WILDCARD}

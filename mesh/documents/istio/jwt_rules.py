@@ -43,6 +43,13 @@ def read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
         ]
     payload = rule.string("outputPayloadToHeader")
     claims = {item.required("header"): item.required("claim") for item in rule.objects("outputClaimToHeaders")}
+    if isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):
+        if header := payload or next(iter(claims), ""):
+            # Agents before 0.8 leave such a provider out, and so would not remove its header from requests.
+            rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {header}")
+        else:
+            reason = "is not a JSON Web Key Set with a valid key"
+            rule.document.reject(rule.path_of("jwks"), reason, f"{reason}, so the issuer's tokens are invalid")
     provider = JWTProviderConfigEntry(
         kind=EntryKind.JWT_PROVIDER,
         name=name,
@@ -72,8 +79,6 @@ def _has_keys(text: str) -> bool:
 def _read_keys(rule: Fields, issuer: str) -> JSONWebKeySet:
     local = rule.string("jwks")
     if local:
-        if not _has_keys(local):
-            rule.document.reject(rule.path_of("jwks"), "is not a JSON Web Key Set with a valid key")
         rule.report_unsupported("has no effect together with jwks", "jwksUri", "jwks_uri", "timeout")
         return JSONWebKeySet(local=LocalJWKS(jwks=base64.b64encode(local.encode("utf-8", "replace")).decode()))
     timeout = rule.duration("timeout") or _KEYS_TIMEOUT

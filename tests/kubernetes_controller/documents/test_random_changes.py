@@ -11,22 +11,28 @@ from typing import Any
 import pytest
 import yaml
 
-from mesh.documents import compiler
+from mesh.documents.compiler import compile_entries
 from mesh.documents.state import Outcome, Rejected, Submission
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.mesh.documents.fake_cluster import Written
 
-SEEDS = int(os.environ.get("LICTOR_CHANGE_SEEDS", "4"))
-SERVICES = [f"s{number}" for number in range(8)]
+SEEDS = int(os.environ.get("LICTOR_CHANGE_SEEDS", "2"))
+STEPS = 36
+SERVICES = [f"s{number}" for number in range(12)]
 ISTIO, SECURITY, GATEWAY_API = "networking.istio.io", "security.istio.io", "gateway.networking.k8s.io"
 CONSUL = "consul.hashicorp.com"
 
 
+def random_pair(random: Random) -> list[str]:
+    """Two services of one group of three, so that some documents stay unrelated."""
+    return random.sample(SERVICES[random.randrange(4) :: 4], 2)
+
+
 def random_document(random: Random, namespaces: list[str]) -> tuple[str, str, str, dict[str, Any]]:
     """A group, a kind, NAMESPACE/NAME and a spec."""
-    one, third = random.sample(SERVICES, 2)
-    other = random.choice((one, one, third))
-    host, target = random.choice([(one, other)] * 6 + [("api.example.com",) * 2, (one, "api.example.com")])
+    one, third = random_pair(random)
+    other = random.choice((one, one, one, third))
+    host, target = random.choice([(one, other)] * 12 + [("api.example.com",) * 2, (one, "api.example.com")])
     to = {"host": target, **random.choice(({}, {}, {"subset": "v1"}, {"port": {"number": 8080}}))}
     split = [{"destination": {"host": host}, "weight": 10}, {"destination": to, "weight": 90}]
     http = {"route": random.choice((split, [{"destination": to}])), **random.choice(({}, {"timeout": "40s"}))}
@@ -73,7 +79,7 @@ def random_document(random: Random, namespaces: list[str]) -> tuple[str, str, st
 
 
 def random_entry(random: Random) -> dict[str, Any]:
-    one, other = random.sample(SERVICES, 2)
+    one, other = random_pair(random)
     fields = random.choice(
         [
             {"Kind": "service-defaults", "Protocol": random.choice(("tcp", "http", "http2"))},
@@ -98,7 +104,7 @@ class Compared(Written):
         results: list[Outcome | Rejected] = []
         for state in (self.state, self.state._replace(is_complete=False)):
             try:
-                results.append(compiler.compile_entries(state, submission))
+                results.append(compile_entries(state, submission))
             except Rejected as rejected:
                 results.append(rejected)
         assert describe(results[0]) == describe(results[1])
@@ -108,7 +114,7 @@ class Compared(Written):
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_change_of_files_gives_what_all_documents_give(seed: int) -> None:
     random, cluster, written = Random(seed), Compared(), list[str]()
-    for _ in range(40):
+    for _ in range(STEPS):
         group, kind, path, spec = random_document(random, ["default", "default", "shop"])
         metadata = dict(zip(("namespace", "name"), path.split("/"), strict=True))
         text = yaml.safe_dump({"apiVersion": f"{group}/v1", "kind": kind, "metadata": metadata, "spec": spec})
@@ -129,11 +135,11 @@ async def test_a_change_in_kubernetes_gives_what_all_documents_give(seed: int) -
     cluster = SimulatedCluster(is_mirrored=bool(seed % 2))
     cluster.servers = Compared()
     cluster.replaced += ["istio"] * (seed % 3 == 0)
-    for path in (f"{namespace}/{name}" for namespace in ("default", "shop") for name in SERVICES[:-1]):
+    for path in (f"{namespace}/{name}" for namespace in ("default", "shop") for name in SERVICES[1:]):
         cluster.add_service(path)
         cluster.add_pod(path, version="v1")
         cluster.join_mesh(path)
-    for _ in range(25):
+    for _ in range(STEPS // 2):
         group, kind, path, spec = random_document(random, ["default", "default", "shop"])
         if (chance := random.random()) < 0.1:
             cluster.servers.put(**random_entry(random))

@@ -80,6 +80,10 @@ UNSAFE = [
     (document("PeerAuthentication", f"{WEB}, mtls: {{Mode: STRICT}}"), "mtls.Mode"),
     (document("PeerAuthentication", f"{WEB}, portLevelMtls: {{80: {{Mode: STRICT}}}}"), "80.Mode"),
     (document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, audience: [a]}}]"), "audience"),
+    (
+        document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x, outputPayloadToHeader: b}}]"),
+        "forge",
+    ),
     *(
         (document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: '{keys}'}}]"), "[0].jwks is not")
         for keys in ("x", "[]", "{}", '{"keys": []}', '{"keys": [1]}', '{"keys": [{"kty": "RSA"}]}')
@@ -105,14 +109,14 @@ def test_an_unsafe_document_is_refused_unless_it_is_stored_already(text: str, re
     cluster.delete(text)
 
 
-def test_an_applied_document_with_invalid_keys_denies_all_calls() -> None:
+def test_an_applied_document_with_invalid_keys_keeps_its_policy() -> None:
     class AppliedNames(Names):
         def is_applied(self) -> bool:
             return True
 
     found = translated(document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x}}]"), AppliedNames())
     assert [(item.field, item.code) for item in found.problems] == [("spec.jwtRules[0].jwks", DENIES_MORE)]
-    assert [item.entry.authorization.action for item in found.entries] == ["deny"]
+    assert found.entries[-1].entry.jwt_providers == ["a"]
 
 
 @pytest.mark.parametrize("field", ["group", "kind", "selectors"])

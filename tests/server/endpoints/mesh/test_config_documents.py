@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh.documents.submissions import MAX_DOCUMENT
+from mesh.documents.submissions import COMPLETE, MAX_DOCUMENT
 from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
@@ -170,6 +170,20 @@ async def test_unfinished_work_of_other_documents_blocks_no_submission(monkeypat
     monkeypatch.undo()
     await submit(server, policy("b", "db"))
     assert names(server) == ["db", "web"]
+
+
+async def test_an_unrelated_change_finishes_an_interrupted_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def die(*args: Any) -> bool:
+        raise RpcError("the server has died")
+
+    server = FakeServer()
+    await submit(server, policy("a", rules=[{"to": [{"operation": {"methods": ["GET"]}}]}]))
+    assert "web" in names(server) and server.store.metadata.rows.get(COMPLETE)
+    monkeypatch.setattr("server.endpoints.mesh.config_documents._write_entry", die)
+    await refusal(submit(server, Delete=[policy("a")]))
+    monkeypatch.undo()
+    await submit(server, policy("b", "db"))
+    assert names(server) == ["b.default.authorizationpolicy"] and server.store.metadata.rows.get(COMPLETE)
 
 
 async def test_a_concurrent_entry_write_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,79 @@
+"""The servers translate the documents that a change concerns, and no others."""
+
+from typing import Any
+
+import pytest
+
+from mesh.documents import compiler
+from mesh.documents.generated_entries import generate_entries
+from model.names import EntryKey
+from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
+from tests.mesh.documents.fake_cluster import Written
+
+DOCUMENT = "---\napiVersion: %s.istio.io/v1\nkind: %s\nmetadata: {name: %s}\nspec: %s\n"
+ROUTE = "{hosts: [%s], http: [{route: [{destination: {host: %s}}]}]}"
+ENTRY = "{hosts: [api.example.com], ports: [{number: 80, name: http, protocol: HTTP}]}"
+
+
+def route(host: str, target: str = "") -> str:
+    return DOCUMENT % ("networking", "VirtualService", host, ROUTE % (host, target or host))
+
+
+def policy(service: str, caller: str) -> str:
+    rule = f"{{from: [{{source: {{principals: [cluster.local/ns/default/sa/{caller}]}}}}]}}"
+    spec = f"{{selector: {{matchLabels: {{app: {service}}}}}, rules: [{rule}]}}"
+    return DOCUMENT % ("security", "AuthorizationPolicy", f"to-{service}", spec)
+
+
+@pytest.fixture
+def translated(monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    """The names of the documents that the servers have translated."""
+    names: set[str] = set()
+
+    def generate(documents: Any, baseline: Any) -> Any:
+        names.update(reference.name for _, reference in documents)
+        return generate_entries(documents, baseline)
+
+    monkeypatch.setattr(compiler, "generate_entries", generate)
+    return names
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (route("c"), {"c", "to-c"}),
+        (route("b"), {"a", "b"}),
+        (route("c", "b"), {"a", "b", "c", "to-c"}),
+        (policy("c", "d"), {"c", "to-c"}),
+        (policy("d", "c"), {"d", "to-d"}),
+        (DOCUMENT % ("networking", "ServiceEntry", "api", ENTRY), {"a", "b", "c", "d", "to-c", "api"}),
+    ],
+)
+def test_a_file_translates_the_documents_of_its_services(translated: set[str], change: str, expected: set[str]) -> None:
+    cluster = Written()
+    cluster.write(route("a", "b") + route("b") + route("c") + route("d") + policy("c", "a"))
+    translated.clear()
+    cluster.write(change)
+    assert translated == expected
+
+
+async def test_the_controller_has_only_changes_and_problems_translated(translated: set[str]) -> None:
+    cluster = SimulatedCluster()
+    for name in "abcd":
+        cluster.add_service(f"default/{name}")
+        cluster.apply("VirtualService", f"default/{name}", ROUTE % (name, name))
+    cluster.apply(
+        "VirtualService", "default/d", "{hosts: [d], unknown: 1, http: [{route: [{destination: {host: d}}]}]}"
+    )
+    await cluster.sync()
+    statuses = cluster.list_statuses("default")
+    assert "spec.unknown" in str(statuses)
+    translated.clear()
+    cluster.apply("VirtualService", "default/a", ROUTE % ("a", "a.default.svc.cluster.local"))
+    await cluster.sync()
+    assert translated == {"a", "d"} and cluster.list_statuses("default") == statuses
+    translated.clear()
+    cluster.servers.put(Kind="service-resolver", Name="b", RequestTimeout="3s")
+    await cluster.sync()
+    assert translated == {"b", "d"}
+    assert not cluster.servers.entries[EntryKey("service-router", "b")].routes[0].destination
