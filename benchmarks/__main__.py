@@ -11,8 +11,8 @@ import uvloop
 from benchmarks.support.measure import LOST, print_table
 
 NAMES = (
-    *("balancer", "busy", "consensus", "datacenter", "dns", "envoys", "failover", "gossip", "growth", "http"),
-    *("namespaces", "overhead", "pages", "pods", "quick", "rest", "sidecars", "soak", "storage", "traffic"),
+    *("balancer", "busy", "consensus", "datacenter", "dns", "documents", "envoys", "failover", "gossip", "growth"),
+    *("http", "namespaces", "overhead", "pages", "pods", "quick", "rest", "sidecars", "soak", "storage", "traffic"),
     *("trouble", "watchers"),
 )
 """Modules of this package with a coroutine `run(full: bool) -> list[Figure]`."""

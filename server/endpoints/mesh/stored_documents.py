@@ -37,6 +37,7 @@ from mesh.documents.submissions import (
 from mesh.entries.plan import Change, key_of
 from mesh.entries.validation import normalize_entry
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey
@@ -47,6 +48,7 @@ from model.structs.config_rpc import (
     kind_of,
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
+from server.compat.older_servers import find_older_servers
 from server.endpoints.mesh.entry_changes import write_entry
 from server.query.context import Context
 from server.query.writes import propose
@@ -177,7 +179,9 @@ async def write_outcome(
         if record is not None:
             finished_records[record_key(change.key)] = encode_record(record._replace(made=record.made[-1:]))
     store = context.fsm.store
-    if outcome.is_complete and not problems and has_documents(store) and not _is_complete(store):
+    # An older server would leave the row in place when it leads.
+    is_complete = outcome.is_complete and not problems and not find_older_servers(context, LogFormat.RELEASE_0_8)
+    if is_complete and has_documents(store) and not _is_complete(store):
         finished_records[COMPLETE] = TRANSLATION_VERSION
     await _write_rows(context, finished_records)
     return problems

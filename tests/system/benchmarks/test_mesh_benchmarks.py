@@ -3,7 +3,7 @@
 import pytest
 
 from agent.proxies.envoy_binary import find_envoy
-from benchmarks import envoys, sidecars
+from benchmarks import documents, envoys, sidecars
 from tests.support.tools import lacking
 
 pytestmark = pytest.mark.on_change("benchmarks")
@@ -20,3 +20,7 @@ async def test_sidecars_are_measured() -> None:
         lacking("needs lictor[envoy]")
     figures = await sidecars.table(1, 1, 4, 1, 2)
     assert len(figures) >= 10 and all(figure.value > 0 for figure in figures)
+
+
+def test_changes_of_documents_are_measured() -> None:
+    assert [seconds > 0 for seconds in documents.measure((), 3)] == [True] * 3
