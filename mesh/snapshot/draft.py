@@ -45,7 +45,7 @@ from mesh.snapshot.settings import PROXY_KEYS, Settings
 from mesh.wasm.references import Module
 from model.budget import charge
 from model.kinds import EntryKind, ServiceKind
-from model.namespaces import Stored, partition_problem, resolve, stored
+from model.namespaces import ANY_NAMESPACE, Stored, partition_problem, resolve, stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ExposePath, Locality, NodeService, ServiceRef, Upstream
 from model.structs.config_entries import (
@@ -202,6 +202,11 @@ class Draft:
         dependency = NamespacesEnabled(self.datacenter)
         # Without an answer from the servers, another namespace must not be taken for `default`.
         return bool(self.require(dependency)) or isinstance(self.results.get(dependency), Unavailable)
+
+    @property
+    def every_namespace(self) -> Stored:
+        """The namespace of a dependency on all rows."""
+        return ANY_NAMESPACE if self.has_namespaces else ""
 
     def rules(self, workload: Workload) -> Rules:
         """Return the intentions to a workload's service, and the policies that select the workload."""

@@ -53,7 +53,6 @@ from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
 from model.kinds import EntryKind, ServiceKind
-from model.namespaces import ANY_NAMESPACE, Stored
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
 from model.structs.config_entries import ClientAddressConfig, DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
@@ -147,8 +146,7 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
 
 def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None:
     """Add clusters for the services of this datacenter, under each name that callers request."""
-    datacenter = draft.datacenter
-    namespaces: Stored = ANY_NAMESPACE if draft.has_namespaces else ""
+    datacenter, namespaces = draft.datacenter, draft.every_namespace
     resolvers = {
         ServiceRef(entry.name, entry.namespace): entry
         for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=namespaces)) or ()

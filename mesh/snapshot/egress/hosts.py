@@ -16,7 +16,7 @@ from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, TlsVersions
 from model.filter.errors import FilterError
 from model.filter.evaluate import compile_filter
 from model.kinds import CONNECT_PROXY, EntryKind
-from model.namespaces import ANY_NAMESPACE, Stored, spelled
+from model.namespaces import ANY_NAMESPACE, spelled
 from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode, NodeService, ServiceRef, referred_service
 from model.structs.config_entries import ExternalEndpoint, ExternalHost, ExternalPort, ExternalTLS
@@ -62,8 +62,7 @@ def index_hosts(gateways: Iterable[Any]) -> Hosts:
 
 def require_hosts(draft: Draft) -> Hosts:
     """Return the external hosts of all namespaces."""
-    namespaces: Stored = ANY_NAMESPACE if draft.has_namespaces else ""
-    return draft.require(ExternalHosts(draft.datacenter, namespace=namespaces)) or Hosts()
+    return draft.require(ExternalHosts(draft.datacenter, namespace=draft.every_namespace)) or Hosts()
 
 
 def home_of(proxy: NodeService) -> str:

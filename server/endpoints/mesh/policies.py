@@ -1,8 +1,6 @@
 """What workload policies mean for the answers to callers that do not evaluate them: older agents, and the API."""
 
-from collections.abc import Iterator, Sequence
-
-import msgspec
+from collections.abc import Sequence
 
 from mesh.intentions import WILDCARD, precedence
 from mesh.policies.calls import CallFacts, call_from
@@ -10,7 +8,7 @@ from mesh.policies.rules import named_ports
 from mesh.policies.selection import may_select, select, workload_of
 from mesh.policies.summaries import restricts_calls
 from model.budget import charge
-from model.namespaces import ANY_NAMESPACE, spelled
+from model.namespaces import spelled, stored
 from model.store.watches import Watch
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention
@@ -65,25 +63,24 @@ def deny_all_callers(
 ) -> tuple[list[Intention], int]:
     """Return intentions that deny all callers of a service, including those of peers, and their index."""
     peerings, changed = store.peerings.list_all(watch)
-    peers = ("", *(row.name for row in peerings))
-    return list(_deny_all(service, peers, store.namespaces.enabled, reason)), changed
+    denials = [
+        Intention(
+            action="deny",
+            description=reason,
+            destination_name=service.name,
+            destination_ns=spelled(service.namespace),
+            precedence=precedence(ServiceRef(WILDCARD, namespace), service),
+            source_name=WILDCARD,
+            source_ns=spelled(namespace),
+            source_peer=peer,
+            source_type="consul",
+        )
+        for namespace in sorted({stored(""), store.namespaces.every})
+        for peer in ("", *(row.name for row in peerings))
+    ]
+    return denials, changed
 
 
 def _is_restricted(entries: Sequence[WorkloadPolicyConfigEntry], instance: NodeService) -> bool:
     charge(3 * len(entries))
     return restricts_calls(select(entries, workload_of(instance)), named_ports(instance))
-
-
-def _deny_all(service: ServiceRef, peers: Sequence[str], has_namespaces: bool, reason: str) -> Iterator[Intention]:
-    denial = Intention(
-        action="deny",
-        description=reason,
-        destination_name=service.name,
-        destination_ns=spelled(service.namespace),
-        source_name=WILDCARD,
-        source_type="consul",
-    )
-    for namespace in ("", ANY_NAMESPACE) if has_namespaces else ("",):
-        rank = precedence(ServiceRef(WILDCARD, namespace), service)
-        for peer in peers:
-            yield msgspec.structs.replace(denial, source_ns=spelled(namespace), source_peer=peer, precedence=rank)

@@ -6,7 +6,6 @@ from eventloop.fairness import checkpoint
 from mesh.documents.names import APP_LABELS
 from mesh.documents.state import FILES, DocumentId, Outcome, Submission, SubmissionProblem
 from mesh.policies.selection import select, workload_of
-from model.namespaces import ANY_NAMESPACE
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.state.store import Store
 
@@ -21,7 +20,7 @@ async def find_idle_policies(store: Store, submission: Submission, outcome: Outc
             for document in (item for item in record.documents if item[1] in submission.documents):
                 policies.setdefault(document, []).append(entry)
     idle = {item: entries for item, entries in policies.items() if all(map(_is_indirect, entries))}
-    catalog = store.catalog.within(ANY_NAMESPACE if store.namespaces.enabled else "")
+    catalog = store.catalog.within(store.namespaces.every)
     for instance in catalog.all_instances()[0] if idle else ():
         await checkpoint()
         if (workload := workload_of(instance.service)) is not None:

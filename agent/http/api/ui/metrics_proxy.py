@@ -12,7 +12,6 @@ from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from http_client.client import Response, send
 from http_client.request import Request
 from http_client.response import ExchangeError
-from model.namespaces import ANY_NAMESPACE
 
 TIMEOUT = 60.0
 """Timeout in seconds for the backend to start its response, and again to finish it."""
@@ -66,9 +65,7 @@ async def metrics_proxy(request: ApiRequest) -> ApiResponse:
         raise HttpError(404, "Metrics proxy is not enabled")
     authz = await request.authorizer()  # The backend may have data about everything.
     authz.require_every("node", "read")
-    if request.agent.namespaces.enabled:
-        authz = authz.within(ANY_NAMESPACE)
-    authz.require_every("service", "read")
+    authz.within(request.agent.namespaces.every).require_every("service", "read")
     url = proxied_url(proxy, request.rest)
     if url is None:
         return ApiResponse(b"", 403)

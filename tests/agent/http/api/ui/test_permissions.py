@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from agent.cluster.namespaces import NamespaceSwitch
 from agent.http.api.ui.metrics_proxy import metrics_proxy
 from agent.http.api.ui.text_check import check_text
 from agent.http.routing import ApiRequest
@@ -29,10 +30,11 @@ async def request_with(rules: str, namespace: str = "") -> ApiRequest:
         return b'{"Text": "a = 1"}'
 
     proxy = SimpleNamespace(base_url="http://127.0.0.1:1", path_allowlist=["/none"])
+    delegate: Any = SimpleNamespace(has_namespaces=True)
     agent: Any = SimpleNamespace(
         access=SimpleNamespace(authorizer=authorizer),
         config=SimpleNamespace(ui=True, metrics_proxy=proxy),
-        namespaces=SimpleNamespace(enabled=True),
+        namespaces=NamespaceSwitch(delegate),
     )
     request = ApiRequest(agent, "GET", "/", {"language": ["hcl"]}, {"X-Consul-Token": secret}, read_body, "")
     request.namespace = namespace
