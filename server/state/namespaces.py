@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 
 from model.commands import Command, CommandType, Record
-from model.errors import NamespaceNotFound, RpcError
+from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, spelled, stored
 from model.store import topics
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table
@@ -100,6 +100,11 @@ class Namespaces:
         """Return whether a namespace exists, and is not being deleted."""
         row = self.rows.get(namespace)
         return not namespace or (row is not None and row.deleted_at is None and namespace != DEFAULT_NAMESPACE)
+
+    def require_enabled(self, advice: str) -> None:
+        """Raise NamespacesDisabled with this advice unless namespaces are enabled."""
+        if not self.enabled:
+            raise NamespacesDisabled(advice)
 
     def require_writable(self, namespace: Stored) -> None:
         """Raise NamespaceNotFound unless a namespace is writable."""

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from model.commands import CommandType
-from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, NamespacesDisabled, PermissionDenied, RpcError
+from model.errors import ACLNotFound, AuthMethodNotFound, InvalidLogin, PermissionDenied, RpcError
 from model.go.json import encode_json
 from model.go.text import go_quote
 from model.namespaces import Stored, check_name, spelled, stored
@@ -128,8 +128,8 @@ def _login_namespace(context: Context, named: str) -> Stored:
     """Return the stored form of the namespace that a login names; there is no token to take it from."""
     namespace = stored(named)
     check_name(namespace)
-    if namespace and not context.fsm.store.namespaces.enabled:
-        raise NamespacesDisabled("log in without a namespace")
+    if namespace:
+        context.fsm.store.namespaces.require_enabled("log in without a namespace")
     return namespace
 
 

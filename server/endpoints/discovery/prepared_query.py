@@ -9,7 +9,7 @@ from mesh.services.metadata import pairs_problem
 from model.acl.authorizer import Access
 from model.catalog_rows import matches_meta
 from model.commands import CommandType
-from model.errors import MalformedId, NamespacesDisabled, PermissionDenied, QueryNotFound, RpcError
+from model.errors import MalformedId, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import CRITICAL, PASSING
@@ -145,8 +145,8 @@ def _assign_namespace(context: Context, args: PreparedQueryRequest, query: Prepa
         references[f"Service.Failover.Targets[{position}].Namespace"] = target.namespace
     for field, name in references.items():
         try:
-            if stored(name) and not store.namespaces.enabled:
-                raise NamespacesDisabled("create one with `lictor namespace create`")
+            if stored(name):
+                store.namespaces.require_enabled("create one with `lictor namespace create`")
             if not (query.template.type and "${" in name):
                 check_name(name)
         except RpcError as error:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 
-from model.errors import LockOut, NamespacesDisabled, RpcError
+from model.errors import LockOut, RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.load import USAGE
@@ -61,8 +61,8 @@ def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry)
             )
         return
     namespaces = context.fsm.store.namespaces
-    if match.namespace and not namespaces.enabled:
-        raise NamespacesDisabled("a limit cannot have Match.Namespace")
+    if match.namespace:
+        namespaces.require_enabled("a limit cannot have Match.Namespace")
     if match.namespace != ANY_NAMESPACE:
         namespaces.require_writable(stored(match.namespace))
     names = {row.name for row in context.fsm.store.config_entries.list_kind(EntryKind.RATE_LIMIT)[0]}
