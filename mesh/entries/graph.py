@@ -15,7 +15,7 @@ from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocol
 from mesh.entries.references import WILDCARD, Conflict, chained_services
 from mesh.entries.sameness_groups import check_group_links
-from mesh.lookup import Lookup, WithoutNamespaces
+from mesh.lookup import Lookup, WithoutNamespaces, referred_namespace
 from mesh.policies.selection import PERMISSIVE
 from model.errors import RpcError
 from model.kinds import CHAIN_KINDS, LINKING_KINDS, ROUTING_KINDS, SHARED_KINDS, EntryKind
@@ -54,8 +54,7 @@ class _After:
                 visited.add((name, namespace))
             return entry if (kind, name, namespace) == key else before(kind, name, namespace)
 
-        self.has_namespaces = not isinstance(before, WithoutNamespaces)
-        self.lookup: Lookup = lookup if self.has_namespaces else WithoutNamespaces(lookup)
+        self.lookup: Lookup = WithoutNamespaces(lookup) if isinstance(before, WithoutNamespaces) else lookup
 
     def check(self, function: Callable[..., None], subject: Any, *arguments: Any) -> None:
         """Run a check of a service or a gateway. Raises Conflict, with all that the check has looked at."""
@@ -99,7 +98,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], key: EntryKey, entry: A
         if common_protocol(after.lookup) != common_protocol(lookup):  # Nothing else in it can invalidate a chain.
             _check_chains(after, others, _services_with(others, CHAIN_KINDS), datacenter, has_all_changed=True)
         return
-    affected = _affected_services(changed, others, after.has_namespaces) if kind in CHAIN_KINDS else None
+    affected = _affected_services(lookup, changed, others) if kind in CHAIN_KINDS else None
     for service in find_exported(after.lookup, others, affected):
         after.check(check_export, service, datacenter)
     if affected is not None:
@@ -146,12 +145,13 @@ def _services_with(entries: list[Any], kinds: Collection[str]) -> list[ServiceRe
     )
 
 
-def _affected_services(changed: ServiceRef, entries: list[Any], has_namespaces: bool) -> list[ServiceRef]:
+def _affected_services(lookup: Lookup, changed: ServiceRef, entries: list[Any]) -> list[ServiceRef]:
     """Return the services whose chains a change may alter: itself, and in order all that lead to it."""
     sources: dict[ServiceRef, list[ServiceRef]] = {}
     for entry in entries:
         if kind_of(entry) in ROUTING_KINDS:
-            for service in chained_services(entry, has_namespaces):
+            for target in chained_services(entry):
+                service = ServiceRef(target.name, referred_namespace(lookup, target.namespace, ""))
                 sources.setdefault(service, []).append(ServiceRef(entry.name, entry.namespace))
     affected, queue = {changed}, {changed}
     while queue:

@@ -124,12 +124,11 @@ def refers_to_entry(reference: Reference) -> bool:
     return reference.kind not in ("", _MIRROR)
 
 
-def chained_services(entry: Any, has_namespaces: bool = True) -> set[ServiceRef]:
+def chained_services(entry: Any) -> set[ServiceRef]:
     """Return the services whose chains or protocols must fit a router, splitter, resolver or ingress gateway."""
     if not isinstance(entry, _CHAINING):
         return set()
-    references = (reference for reference in find_references(entry) if not reference.kind)
-    return {item.target(entry) if has_namespaces else ServiceRef(item.name) for item in references}
+    return {reference.target(entry) for reference in find_references(entry) if not reference.kind}
 
 
 _CHAINING = (

@@ -6,7 +6,7 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError
-from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, spelled, stored
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, resolve, spelled, stored
 from model.store import topics
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table
 from model.store.watches import Watch
@@ -76,6 +76,10 @@ class Namespaces:
     def shown(self, namespace: Stored) -> str:
         """Return a namespace for a reply: spelled, but empty until namespaces are enabled."""
         return spelled(namespace) if self.enabled else namespace
+
+    def resolve(self, named: str, context: Stored) -> Stored:
+        """Return the stored form of the namespace that a reference means; `default` until namespaces are enabled."""
+        return resolve(named, context) if self.enabled else ""
 
     def get(self, namespace: str, watch: Watch | None = None) -> tuple[Namespace | None, int]:
         """Return a namespace by its stored or spelled name, and the index to wait from."""

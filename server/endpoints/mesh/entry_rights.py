@@ -133,7 +133,7 @@ def require_entry(store: Store, authz: Authorizer, entry: Any) -> None:
     if isinstance(entry, WorkloadPolicyConfigEntry):
         _require_policy(authz, entry)
         _require_permissive(store, authz, entry)
-    _require_references(authz, entry, store.namespaces.enabled)
+    _require_references(store, authz, entry)
 
 
 def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
@@ -195,13 +195,13 @@ def require_read(authz: Authorizer, kind: str, name: str, namespace: Stored = ""
         authz.require("service", "read", name)
 
 
-def _require_references(authz: Authorizer, entry: Any, has_namespaces: bool) -> None:
+def _require_references(store: Store, authz: Authorizer, entry: Any) -> None:
     """Raise RpcError unless an entry may refer to the services, gateways and certificates that it names."""
     is_for_gateway = isinstance(entry, _MESH_ENTRIES)
     is_terminating = isinstance(entry, config_entries.TerminatingGatewayConfigEntry)
     needed: set[tuple[Stored, str, Access]] = set()
     for reference in find_references(entry):
-        target = reference.target(entry) if has_namespaces else ServiceRef(reference.name)
+        target = ServiceRef(reference.name, store.namespaces.resolve(reference.namespace, entry.namespace))
         if not target.name or target == ServiceRef(entry_name(entry), entry.namespace):
             continue
         if is_for_gateway and not entry.namespace and not target.namespace:

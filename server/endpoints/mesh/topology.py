@@ -15,7 +15,7 @@ from mesh.services.central_defaults import TRANSPARENT
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, ServiceKind
 from model.names import SERVERS_SERVICE
-from model.namespaces import ANY_NAMESPACE, Stored, resolve
+from model.namespaces import ANY_NAMESPACE, Stored
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, NodeService, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
@@ -50,7 +50,6 @@ def _build_mesh(
     `gateways` are the kinds of gateways that count as callers of the services behind them.
     """
     instances, index = store.catalog.within(ANY_NAMESPACE).all_instances(watch)
-    has_namespaces = store.namespaces.enabled
     services: set[tuple[str, Stored]] = set()
     transparent: set[ServiceRef] = set()
     calls: dict[ServiceRef, set[ServiceRef]] = {}
@@ -61,9 +60,7 @@ def _build_mesh(
             if service.proxy.mode == TRANSPARENT:
                 transparent.add(name)
             calls.setdefault(name, set()).update(
-                ServiceRef(
-                    item.destination_name, resolve(item.destination_namespace, namespace) if has_namespaces else ""
-                )
+                ServiceRef(item.destination_name, store.namespaces.resolve(item.destination_namespace, namespace))
                 for item in service.proxy.upstreams or ()
                 if item.destination_type in ("", "service") and not item.destination_peer
             )
