@@ -58,6 +58,17 @@ def resolve(named: str, context: Stored) -> Stored:
     return stored(named or context)
 
 
+def queried(named: str = "") -> str:
+    """Return the namespace that the HTTP API puts into a query; for none, Consul's `default` until they are enabled."""
+    return named or ("" if NAMESPACES_IN_JSON.get() else DEFAULT_NAMESPACE)
+
+
+def namespace_fields(namespace: Stored) -> dict[str, str]:
+    """Return the fields of an HTTP response that say where a row is; none until namespaces are enabled."""
+    is_shown = namespace or NAMESPACES_IN_JSON.get()
+    return {"Namespace": spelled(namespace), "Partition": DEFAULT_PARTITION} if is_shown else {}
+
+
 def is_valid_name(name: str) -> bool:
     """Return whether a namespace can have this name: a DNS label without capitals."""
     return _NAME.fullmatch(name) is not None

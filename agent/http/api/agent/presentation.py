@@ -6,7 +6,7 @@ from agent.http.routing import HttpError
 from model.filter import BAD_FILTER, FilterError, compile_filter, is_expression
 from model.go.json import to_json
 from model.kinds import PROXY_KINDS
-from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, spelled
+from model.namespaces import namespace_fields
 from model.scoped_ids import ScopedID
 from model.structs.catalog import HealthCheck, NodeService
 
@@ -42,8 +42,7 @@ def shown_service(service: NodeService, datacenter: str) -> dict[str, Any]:
     connect = to_json(service.connect)
     if connect:
         body["Connect"] = connect
-    if service.namespace or NAMESPACES_IN_JSON.get():
-        body |= {"Namespace": spelled(service.namespace), "Partition": DEFAULT_PARTITION}
+    body |= namespace_fields(service.namespace)
     body["Datacenter"] = datacenter
     if service.locality is not None:
         body["Locality"] = to_json(service.locality)

@@ -7,7 +7,7 @@ from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, r
 from model.codec.wire import ReadableDuration
 from model.go.json import JsonError, parse_json
 from model.go.weak_decode import WeakError, decode_weakly
-from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION, NAMESPACES_IN_JSON
+from model.namespaces import DEFAULT_PARTITION, queried
 from model.structs.catalog import MeshGatewayConfig
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryChainRequest
 
@@ -43,7 +43,7 @@ async def read(request: ApiRequest) -> ApiResponse:
     args = DiscoveryChainRequest(
         name=request.rest,
         evaluate_in_datacenter=request.param("compile-dc"),
-        evaluate_in_namespace="" if NAMESPACES_IN_JSON.get() else DEFAULT_NAMESPACE,
+        evaluate_in_namespace=queried(),
         evaluate_in_partition=DEFAULT_PARTITION,
         port=request.param("port"),
         **overrides,

@@ -15,7 +15,7 @@ from model.errors import (
     NamespacesDisabled,
     RpcError,
 )
-from model.namespaces import DEFAULT_NAMESPACE, NAMESPACES_IN_JSON, partition_problem
+from model.namespaces import NAMESPACES_IN_JSON, partition_problem, queried
 from model.structs.intentions import (
     IndexedIntentionMatches,
     Intention,
@@ -47,11 +47,6 @@ class Side(NamedTuple):
     name: str
     namespace: str = ""
     peer: str = ""
-
-    @property
-    def queried_namespace(self) -> str:
-        """The namespace in the arguments of a read."""
-        return self.namespace or ("" if NAMESPACES_IN_JSON.get() else DEFAULT_NAMESPACE)
 
 
 def one_name(request: ApiRequest, key: str, may_be_empty: bool = False) -> Side:
@@ -171,9 +166,9 @@ async def get_exact(request: ApiRequest) -> ApiResponse:
     exact = IntentionQueryExact(
         source_name=source.name,
         source_peer=source.peer,
-        source_ns=source.queried_namespace,
+        source_ns=queried(source.namespace),
         destination_name=destination.name,
-        destination_ns=destination.queried_namespace,
+        destination_ns=queried(destination.namespace),
     )
     args = IntentionQueryRequest(exact=exact, knows_audit=True, **request.query_options())
     try:
@@ -220,7 +215,7 @@ async def match(request: ApiRequest) -> ApiResponse:
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
     sides = [own_name(name, "name") for name in names]
-    entries = [IntentionMatchEntry(name=side.name, namespace=side.queried_namespace) for side in sides]
+    entries = [IntentionMatchEntry(name=side.name, namespace=queried(side.namespace)) for side in sides]
     query = IntentionQueryMatch(type=by, entries=entries)
 
     def respond(reply: IndexedIntentionMatches) -> ApiResponse:
@@ -242,7 +237,7 @@ async def policies(request: ApiRequest) -> ApiResponse:
     """The workload policies that may select instances of a service or gateway, including those for all namespaces."""
     one_name(request, "destination")
     side = own_name(request.param("destination"), "destination")
-    entry = IntentionMatchEntry(name=side.name, namespace=side.queried_namespace)
+    entry = IntentionMatchEntry(name=side.name, namespace=queried(side.namespace))
     query = IntentionQueryMatch(type="destination", entries=[entry])
 
     def respond(reply: IndexedIntentionMatches) -> ApiResponse:
@@ -270,9 +265,9 @@ async def check(request: ApiRequest) -> Any:
         raise HttpError(500, f'unsupported SourceType: "{request.param("source-type")}"')
     query = IntentionQueryCheck(
         source_name=source.name,
-        source_ns=source.queried_namespace,
+        source_ns=queried(source.namespace),
         destination_name=destination.name,
-        destination_ns=destination.queried_namespace,
+        destination_ns=queried(destination.namespace),
         source_type="consul",
     )
     reply = await request.call("Intention.Check", IntentionQueryRequest(check=query, **request.query_options()))

@@ -9,7 +9,7 @@ from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
 from model.kinds import ServiceKind
-from model.namespaces import DEFAULT_NAMESPACE, qualified
+from model.namespaces import qualified, queried
 from model.structs import catalog_rpc
 from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo, ServiceRef
 from model.structs.config_rpc import FederationState, FederationStateQuery
@@ -166,8 +166,7 @@ def _ingress_addresses(request: ApiRequest, link: GatewayService) -> list[str]:
 @route("GET", "/v1/internal/ui/gateway-intentions/", Operation("{name}", READ, answer=list[Intention]), prefix=True)
 async def gateway_intentions(request: ApiRequest) -> ApiResponse:
     """The intentions that concern the services behind a gateway."""
-    namespace = request.namespace if request.agent.namespaces.enabled else DEFAULT_NAMESPACE
-    entry = IntentionMatchEntry(name=_gateway_name(request), namespace=namespace)
+    entry = IntentionMatchEntry(name=_gateway_name(request), namespace=queried(request.namespace))
     query = IntentionQueryMatch(type="destination", entries=[entry])
     args = IntentionQueryRequest(match=query, **request.query_options())
     return await request.answer(

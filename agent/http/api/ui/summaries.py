@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from model.kinds import CONNECT_PROXY, PASSING, SLEEPING, WARNING
-from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, Stored, spelled
+from model.namespaces import Stored, namespace_fields
 from model.structs.catalog import CheckServiceNode, GatewayService, HealthCheck, NodeService, ServiceRef
 
 _EXTERNAL_SOURCE = "external-source"
@@ -60,7 +60,7 @@ class Summary:
         return {
             **({"Kind": self.kind} if self.kind else {}),
             "Name": self.service.name,
-            **describe_namespace(self.service.namespace),
+            **namespace_fields(self.service.namespace),
             "Datacenter": self.datacenter,
             "Tags": sorted(self.tags) or None,
             "Nodes": sorted(self.nodes) or None,
@@ -83,12 +83,6 @@ class Summary:
     def connected_row(self, explain: bool = False) -> dict[str, Any]:
         """Return the row, and whether proxies and gateways connect the service."""
         return {**self.row(explain), "ConnectedWithProxy": self.with_proxy, "ConnectedWithGateway": self.with_gateway}
-
-
-def describe_namespace(namespace: Stored) -> dict[str, str]:
-    """Return the fields that say where a row is; none until namespaces are enabled."""
-    is_shown = namespace or NAMESPACES_IN_JSON.get()
-    return {"Namespace": spelled(namespace), "Partition": DEFAULT_PARTITION} if is_shown else {}
 
 
 def explain_health(checks: Iterable[HealthCheck]) -> str:
