@@ -40,7 +40,7 @@ class ServerRole:
     def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
         """Return the methods for dataplanes and peers, by name."""
         server = self.server
-        dns = dns_calls(server, config, lambda: self._tokens.dns, lambda: server.has_namespaces)
+        dns = dns_calls(server, config, lambda: self._tokens.dns)
         return public_calls(server) | dns | server.peer_port.handlers
 
     def fair_share(self) -> float:

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from agent.cluster.delegate import Delegate
 from agent.config.settings import Config
 from agent.dns.answer import Resolver
 from model.codec.protobuf import Message
 from model.errors import InvalidNamespace
 from model.namespaces import check_name, partition_problem, spelled
-from rpc.caller import Caller
 from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import unary
@@ -38,17 +38,15 @@ def _find_namespace(call: Call) -> str:
     return spelled(namespace)
 
 
-def dns_calls(
-    caller: Caller, config: Callable[[], Config], default_token: Callable[[], str], has_namespaces: Callable[[], bool]
-) -> dict[str, Method]:
+def dns_calls(server: Delegate, config: Callable[[], Config], default_token: Callable[[], str]) -> dict[str, Method]:
     """Return the gRPC method, keyed by name. Lookups use the caller's token, or else the DNS port's token."""
 
     async def query(args: _Packet, call: Call) -> _Packet:
         packet, protocol = args
         if protocol not in (TCP, UDP):
             raise CallError(Code.INVALID_ARGUMENT, "error protocol type not set: PROTOCOL_UNSET_UNSPECIFIED")
-        namespace = _find_namespace(call) if has_namespaces() else ""
-        resolver = Resolver(caller, config(), token=call.token or default_token(), namespace=namespace)
+        namespace = _find_namespace(call) if server.has_namespaces else ""
+        resolver = Resolver(server, config(), token=call.token or default_token(), namespace=namespace)
         response = (await resolver.resolve(packet, protocol == UDP, call.host)).packet
         if response is None:
             raise CallError(Code.INTERNAL, "failure decoding dns request")
