@@ -5,8 +5,8 @@ from collections.abc import Callable
 import msgspec
 
 from model.commands import Command, CommandType, Record
-from model.errors import NamespaceNotFound, RpcError
-from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, spelled, stored
+from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError
+from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, resolve, spelled, stored
 from model.store import topics
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, Table
 from model.store.watches import Watch
@@ -77,6 +77,10 @@ class Namespaces:
         """Return a namespace for a reply: spelled, but empty until namespaces are enabled."""
         return spelled(namespace) if self.enabled else namespace
 
+    def resolve(self, named: str, context: Stored) -> Stored:
+        """Return the stored form of the namespace that a reference means; `default` until namespaces are enabled."""
+        return resolve(named, context) if self.enabled else ""
+
     def get(self, namespace: str, watch: Watch | None = None) -> tuple[Namespace | None, int]:
         """Return a namespace by its stored or spelled name, and the index to wait from."""
         name = spelled(namespace)
@@ -100,6 +104,11 @@ class Namespaces:
         """Return whether a namespace exists, and is not being deleted."""
         row = self.rows.get(namespace)
         return not namespace or (row is not None and row.deleted_at is None and namespace != DEFAULT_NAMESPACE)
+
+    def require_enabled(self, advice: str) -> None:
+        """Raise NamespacesDisabled with this advice unless namespaces are enabled."""
+        if not self.enabled:
+            raise NamespacesDisabled(advice)
 
     def require_writable(self, namespace: Stored) -> None:
         """Raise NamespaceNotFound unless a namespace is writable."""
