@@ -78,6 +78,12 @@ def _indexes_of(namespace: Stored) -> tuple[str, ...]:
     return (INDEX,) if namespace in ("", ANY_NAMESPACE) else (namespace_prefix(namespace) + INDEX, _INDEX_OF_OTHERS)
 
 
+def _chained_services(entry: Any) -> set[ServiceRef]:
+    """Return the services that an entry may lead to: until namespaces are enabled, those that it names are ignored."""
+    services = chained_services(entry)
+    return services if entry.namespace else services | {ServiceRef(service.name) for service in services}
+
+
 def _served_namespaces(entry: Any) -> Sequence[Stored]:
     """Return the namespace of a bound API gateway, and those of its services; none for other entries."""
     if not isinstance(entry, BoundAPIGatewayConfigEntry):
@@ -136,7 +142,7 @@ class ConfigEntries:
             _index_intentions(lambda row: (name_in_namespace(ServiceRef(row.name, row.namespace)),))
         )
         self._by_source_namespace = self.rows.add_index(_source_namespaces)
-        self._by_chained_service = self.rows.add_index(chained_services)
+        self._by_chained_service = self.rows.add_index(_chained_services)
         self._by_served_namespace = self.rows.add_index(_served_namespaces)
         self._mesh_wide = self.rows.add_index(lambda row: (True,) if _is_mesh_wide(row) else ())
         self._by_invited_namespace = self.rows.add_index(_invited_namespaces)
@@ -299,7 +305,7 @@ class ConfigEntries:
         return entries, self._indexes.get(_INVITING_INDEX)
 
     def leading_to(self, service: ServiceRef) -> list[Any]:
-        """Return the routers, splitters, resolvers and ingress gateways that lead to a service, directly or not."""
+        """Return the routers, splitters, resolvers and ingress gateways that may lead to a service, directly or not."""
         keys: set[EntryKey] = set()
         reached, queue = {service}, {service}
         while queue:

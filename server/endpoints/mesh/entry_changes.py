@@ -50,7 +50,7 @@ class _Entries:
     def __init__(self, store: Store, key: EntryKey | None) -> None:
         entries = store.config_entries
         self.lookup = entries.lookup()
-        if not store.namespaces.enabled or (key is not None and key.kind in SHARED_KINDS):
+        if store.catalog.has_first_release or (key is not None and key.kind in SHARED_KINDS):
             self._by_key = entries.rows.by_key()
         else:
             related = entries.leading_to(ServiceRef(key.name, key.namespace)) if key is not None else ()

@@ -195,6 +195,15 @@ async def test_a_check_follows_references_through_namespaces_and_visits_no_other
         await write(server, "service-resolver", "shop/web", Redirect={"Service": "web", "Namespace": "lab"})
 
 
+async def test_without_namespaces_a_check_follows_a_route_that_names_one() -> None:
+    server = FakeServer()
+    for name in ("web", "front"):
+        await write(server, "service-defaults", name, "", Protocol="http")
+    await write(server, "service-router", "front", "", Routes=route_to("shop"))
+    with pytest.raises(RpcError, match="inconsistent protocols"):
+        await write(server, "service-defaults", "web", "", Protocol="tcp")
+
+
 async def test_the_defaults_of_an_upstream_in_another_namespace_need_the_right_to_read_it(server: AclServer) -> None:
     await write(server, "service-defaults", "lab/db", Protocol="grpc")
     args = {"name": "web", "namespace": "shop", "upstream_ids": [ServiceID("db", "lab")]}
