@@ -1,6 +1,6 @@
 """Random changes of documents, in files and in Kubernetes: translating only the related ones gives what all give.
 
-`LICTOR_CHANGE_SEEDS=2000` runs more of them.
+`LICTOR_CHANGE_SEEDS=100` runs more of them.
 """
 
 import contextlib
