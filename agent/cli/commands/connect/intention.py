@@ -6,6 +6,7 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.commands.traffic.dry_run import fetch_unused, report_dry_run
+from agent.cli.commands.traffic.queries import print_notes
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail, format_columns, print_json, print_table
@@ -78,7 +79,25 @@ def create(flags: Flags) -> int:
         _require_audit_mode(api)
     for body in bodies:
         _write_intention(api, {"SourceType": "consul", **body}, flags["replace"])
+    for body in bodies:
+        if (body["Action"], body["DestinationName"]) == ("deny", "*") and body["SourceName"] != "*":
+            _warn_of_policies(api, body)
     return 0
+
+
+def _warn_of_policies(api: ApiClient, denial: dict[str, Any]) -> None:
+    """Say on standard error which workload policies take precedence over a denial for all services."""
+    scope = {"ns": denial["DestinationNS"]} if denial.get("DestinationNS") else {}
+    try:
+        policies = api.get("/v1/config/workload-policy", **scope) or ()
+    except ApiError:  # Consul and older agents have no such kind.
+        return
+    rules = {policy["Name"]: policy.get("Authorization") or {} for policy in policies}
+    names = [name for name, x in rules.items() if x.get("Action") == "allow" and x.get("Rules") and not x.get("DryRun")]
+    if names:
+        listed = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
+        text = f"Workload policies may still let {denial['SourceName']} call their services: {listed}."
+        print_notes([f"{printable(text)} Only a denial for exactly such a service overrides them."])
 
 
 def _require_audit_mode(api: ApiClient) -> None:

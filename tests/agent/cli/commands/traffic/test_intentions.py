@@ -56,3 +56,12 @@ def test_a_dry_run_of_an_entry_keeps_its_output_and_exit_code(api: FakeApi, tmp_
     result = api.run("config", "write", "-dry-run", path)
     assert result[:2] == (0, unchecked.out) and json.loads(result.out)[0]["Name"] == "api"
     assert "would be denied" in result.err
+
+
+def test_a_denial_for_all_services_names_the_policies_that_come_first(api: FakeApi) -> None:
+    api.responses["/v1/connect/intentions"] = {"ID": "a"}
+    assert api.run("intention", "create", "-deny", "web", "*")[::2] == (0, "")
+    policies = {"open": {"Action": "allow", "Rules": [{}]}, "nothing": {"Action": "allow"}, "mode": None}
+    api.responses["/v1/config/workload-policy"] = [{"Name": name, "Authorization": x} for name, x in policies.items()]
+    assert "may still let web call their services: open." in api.run("intention", "create", "-deny", "web", "*").err
+    assert not api.run("intention", "create", "-deny", "web", "db").err
