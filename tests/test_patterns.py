@@ -1,6 +1,7 @@
 """No pattern from a user reaches Python's `re`, which can backtrack for hours and cannot be interrupted."""
 
 import ast
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -55,7 +56,8 @@ def find_violations(source: str) -> Iterator[str]:
 def test_patterns_are_made_of_constants() -> None:
     """For any other, use `model.go.regexp` or `model.wildcards`."""
     files = (file for package in PACKAGES for file in (ROOT / package).rglob("*.py"))
-    found = {(str(file.relative_to(ROOT)), name) for file in files for name in find_violations(file.read_text())}
+    texts = {file: text for file in files if re.search(r"\bre\b|fnmatch|glob\b", text := file.read_text())}
+    found = {(str(file.relative_to(ROOT)), name) for file, text in texts.items() for name in find_violations(text)}
     assert found == REVIEWED
 
 

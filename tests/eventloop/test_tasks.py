@@ -190,6 +190,8 @@ OWNERS = ("eventloop/tasks.py", "eventloop/task_group.py", "agent/http/transport
 
 def find_unowned_tasks(source: str) -> list[int]:
     """Return the lines that create a task other than in an `asyncio.TaskGroup`."""
+    if not re.search(r"(?:create_task|ensure_future|Task)\(", source):  # The patterns below are slow.
+        return []
     groups = set(re.findall(r"asyncio\.TaskGroup\(\) as (\w+)|(\w+): asyncio\.TaskGroup\b", source))
     names = {name for pair in groups for name in pair if name}
     uses = re.finditer(r"(\w*)(?:\(\))?\.?\b(?:create_task|ensure_future|Task)\(", source)
