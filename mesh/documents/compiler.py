@@ -7,6 +7,7 @@ not matter.
 import contextlib
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from typing import NamedTuple
 
 import msgspec
 
@@ -83,6 +84,13 @@ def compile_entries(
             return _Compilation(dependencies, state.entries, may_write, readable).run()
 
 
+class _Drop(NamedTuple):
+    """The entry for whose change another one is removed, and the problems of the other's documents."""
+
+    cause: EntryKey
+    problems: Sequence[SubmissionProblem]
+
+
 class _Compilation:
     """One attempt of `compile_entries`, with the documents that it is known to depend on."""
 
@@ -118,7 +126,7 @@ class _Compilation:
         """Names of refused documents."""
         self._frozen: set[EntryKey] = set()
         """Entries that stay unchanged, since they or one of their documents are refused."""
-        self._dropped: set[EntryKey] = set()
+        self._dropped: dict[EntryKey, _Drop] = {}
         """Entries that are removed, since they would keep another namespace from changing its service."""
         self._undroppable: set[EntryKey] = set()
         """Those of them that manual entries need."""
@@ -137,7 +145,7 @@ class _Compilation:
             if number > MAX_SINGLE_ROUNDS:
                 self._restore_namespaces(generated, candidates)
             generated, candidates = self._generate(self._documents), dict(self._documents)
-            affected = self._find_affected(previous, generated) | unknown | self._dropped
+            affected = self._find_affected(previous, generated) | unknown | self._dropped.keys()
             self._affected |= affected
             if self._take_over_entries(generated, affected):
                 generated = self._generate(self._documents)
@@ -150,6 +158,8 @@ class _Compilation:
                 changes = self._plan_changes(desired, affected)
             except PlanError as error:
                 if not self._drop_foreign_routes(error, generated):
+                    # No route gives way to a change that is refused all the same.
+                    self._dropped = {key: x for key, x in self._dropped.items() if x.cause not in error.reasons}
                     self._exclude_documents(error, generated)
                 continue
             ages = {key: min(item.positions, default=0) for key, item in generated.entries.items()}
@@ -397,7 +407,7 @@ class _Compilation:
                 desired[key] = by_hand
             elif submission.prune and submission.source != FILES and self._is_abandoned(by_hand):
                 desired[key] = None
-        return desired | dict.fromkeys(self._dropped - self._undroppable)
+        return desired | dict.fromkeys(self._dropped.keys() - self._undroppable)
 
     def _merge_entry(self, generated: GeneratedEntries, item: Entry) -> ConfigEntry:
         """Merge the documented and the manual part of an entry. Raises ConflictingFields with the reason."""
@@ -573,7 +583,7 @@ class _Compilation:
         for key, involved in error.involved.items() if source != FILES else ():
             service, owners = ServiceRef(key.name, key.namespace), {item.namespace for _, item in authors(key)}
             others = {EntryKey(kind, item.name, item.namespace) for item in involved for kind in _LEADING_KINDS}
-            for other in sorted(others - self._dropped - self._manual.keys()) if owners else ():
+            for other in sorted(others - self._dropped.keys() - self._manual.keys()) if owners else ():
                 documents, is_own = authors(other), other[1:] == key[1:]
                 leads_here = service in chained_services(self._state.entries.get(other))
                 is_foreign = all(origin == source and item.namespace not in owners for origin, item in documents)
@@ -581,11 +591,11 @@ class _Compilation:
                 if documents and (
                     leads_here or is_own if key in self._dropped else leads_here and is_foreign and not is_own
                 ):
-                    self._dropped.add(other)
                     text = f"leads to {qualified(key.name, key.namespace)}, which has changed: {error.reasons[key]}"
-                    self._add_problem(sorted(documents), text)
+                    problems = [SubmissionProblem(item, "", text, refused=True) for item in sorted(documents)]
+                    self._dropped[other] = _Drop(self._dropped[key].cause if key in self._dropped else key, problems)
         if len(self._dropped) == count:
-            self._undroppable |= self._dropped & error.reasons.keys()
+            self._undroppable |= self._dropped.keys() & error.reasons.keys()
         return len(self._dropped) > count
 
     def _exclude_documents(self, error: PlanError, generated: GeneratedEntries) -> None:
@@ -651,11 +661,12 @@ class _Compilation:
                 records[key] = record
         documents = {row: self._documents.get(row) for row in state.documents.keys() | self._documents.keys()}
         notes = [row for row in generated.problems if self._is_submitted(row.document)]
+        dropped = [problem for item in self._dropped.values() for problem in item.problems]
         return Outcome(
             {row: stored for row, stored in documents.items() if stored != state.documents.get(row)},
             records,
             changes,
-            tuple(dict.fromkeys([*self._problems, *notes])),
+            tuple(dict.fromkeys([*dropped, *self._problems, *notes])),
             [
                 key
                 for key, entry in sorted(desired.items(), key=lambda item: write_sort_key(item[0]))

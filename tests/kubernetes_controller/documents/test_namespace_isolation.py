@@ -180,3 +180,17 @@ async def test_many_documents_that_fail_one_after_the_other_stop_no_other_namesp
     cluster.apply("ServiceDefaults", "prod/vault", "protocol: http")
     await cluster.sync()
     assert ("service-defaults", "vault", "prod") in cluster.servers.entries
+
+
+async def test_a_route_of_another_namespace_does_not_give_way_to_a_change_that_is_refused() -> None:
+    cluster = SimulatedCluster()
+    for name in "bc":
+        cluster.servers.put(Kind="service-defaults", Name=name, Protocol="http")
+    cluster.apply("ServiceDefaults", "shop/a", "{protocol: http}")
+    cluster.apply("ServiceSplitter", "default/b", "{splits: [{service: a, weight: 100}]}")
+    await cluster.sync()
+    cluster.servers.put(Kind="service-splitter", Name="c", Splits=[{"Service": "a", "Weight": 100}])
+    before = cluster.servers.said()
+    cluster.apply("ServiceDefaults", "shop/a", "{protocol: tcp}")
+    await cluster.sync()
+    assert cluster.servers.said() == before and "service-splitter/b" in map(str, before)
