@@ -19,6 +19,7 @@ from mesh.documents.generated_entries import GeneratedEntries, becomes_intention
 from mesh.documents.istio import security, services
 from mesh.documents.linkerd import profiles
 from mesh.documents.names import APP_LABELS
+from mesh.documents.recorded_names import list_selections
 from mesh.documents.state import FILES, OWNER, DocumentId, State, StoredDocument, Submission, find_removed_documents
 from mesh.entries.references import find_references, refers_to_entry
 from mesh.intentions import WILDCARD
@@ -34,7 +35,7 @@ _ROUTES = {
     (smi.SPLIT, "TrafficSplit"),
     *profiles.KINDS,
 }
-"""The local kinds that may depend on any service that they spell, even if their entries do not show it."""
+"""The local kinds that may depend on any service that they spell."""
 _SETTINGS = {
     *((security.GROUP, kind) for kind in ("AuthorizationPolicy", "PeerAuthentication")),
     *((consul.GROUP, kind) for kind in ("ServiceDefaults", "ServiceIntentions")),
@@ -129,7 +130,7 @@ class Dependencies:
         )
 
     def _connect(self) -> None:
-        """Link entries with their documents and services, and services with the routes that spell them."""
+        """Link entries with their documents and services, and services with the documents that spell them."""
         state, submission, edges = self._state, self._submission, self._edges
 
         def link(node: Node, others: Iterable[Node]) -> None:
@@ -146,11 +147,10 @@ class Dependencies:
         described = {node for node in edges if isinstance(node, str)}
         changed = [((submission.source, reference), item) for reference, item in submission.documents.items()]
         for item, stored in (*state.documents.items(), *(pair for pair in changed if pair[0] in self._changed)):
-            if item[1][:2] in _ROUTES:
-                words = set(_WORD.findall(f"{stored.value.get('spec')} {stored.answers or ''}".lower()))
-                edges[item] += words & described
-                for word in words:
-                    edges[word].append(item)
+            words = _list_words(item[1], stored)
+            edges[item] += words & described
+            for word in words:
+                edges[word].append(item)
 
     def _find_roots(self) -> Iterator[Node]:
         """Yield what is changed, what is global, and what the submission needs a report on."""
@@ -194,6 +194,16 @@ def _is_local(reference: Reference, document: StoredDocument) -> bool:
         labels = selector.get("matchLabels") if isinstance(selector, dict) else None
         return bool(labels or spec.get("targetRef") or spec.get("targetRefs"))
     return kind in _ROUTES or kind in _SETTINGS
+
+
+def _list_words(reference: Reference, document: StoredDocument) -> set[str]:
+    """Return words that include the services that a local document may depend on without having an entry for them."""
+    parts: list[object] = []
+    if reference[:2] in _ROUTES:
+        parts = [document.value.get("spec"), document.answers]
+    elif reference[:2] == (security.GROUP, "AuthorizationPolicy"):
+        parts = list_selections(document.answers or {})
+    return set(_WORD.findall(str(parts).lower()))
 
 
 def _is_local_entry(key: EntryKey) -> bool:

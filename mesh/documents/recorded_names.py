@@ -63,6 +63,11 @@ def _query_key(name: str, arguments: Sequence[object]) -> str:
     return json.dumps([name, *labels], ensure_ascii=False, separators=(",", ":"), default=msgspec.structs.astuple)
 
 
+def list_selections(results: RecordedResults) -> list[Any]:
+    """Return the results that name the workloads that a document applies to."""
+    return [result for query, result in results.items() if query.startswith(('["selection"', '["targeted"'))]
+
+
 class _QueriedNames(Names):
     """Names that resolve each lookup with one call of `query`."""
 

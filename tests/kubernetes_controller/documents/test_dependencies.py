@@ -12,6 +12,7 @@ from tests.mesh.documents.fake_cluster import Written
 
 DOCUMENT = "---\napiVersion: %s.istio.io/v1\nkind: %s\nmetadata: {name: %s}\nspec: %s\n"
 ROUTE = "{hosts: [%s], http: [{route: [{destination: {host: %s}}]}]}"
+TIMEOUT = "{requestTimeout: 3s}"
 ENTRY = "{hosts: [api.example.com], ports: [{number: 80, name: http, protocol: HTTP}]}"
 
 
@@ -55,6 +56,59 @@ def test_a_file_translates_the_documents_of_its_services(translated: set[str], c
     translated.clear()
     cluster.write(change)
     assert translated == expected
+
+
+def test_a_new_delegate_reaches_the_document_that_waits_for_it() -> None:
+    cluster, rules = (
+        Written(),
+        "{match: [{uri: {prefix: /x}}], delegate: {name: x}}, {route: [{destination: {host: a}}]}",
+    )
+    cluster.write(DOCUMENT % ("networking", "VirtualService", "a", f"{{hosts: [a], http: [{rules}]}}"))
+    cluster.write(DOCUMENT % ("networking", "VirtualService", "x", "{http: [{route: [{destination: {host: b}}]}]}"))
+    assert cluster.entries[EntryKey("service-router", "a")].routes[0].destination.service == "b"
+
+
+def test_a_rule_for_a_wildcard_takes_the_place_of_a_deleted_one() -> None:
+    cluster, spec = Written(), "{host: '%s.example.com', trafficPolicy: {loadBalancer: {simple: %s}}}"
+    own = DOCUMENT % ("networking", "DestinationRule", "api", spec % ("api", "RANDOM"))
+    hosts = DOCUMENT % ("networking", "ServiceEntry", "api", ENTRY.replace("[api", "[db.example.com, api"))
+    cluster.write(hosts + own + DOCUMENT % ("networking", "DestinationRule", "all", spec % ("*", "LEAST_REQUEST")))
+    cluster.delete(own)
+    assert cluster.entries[EntryKey("service-resolver", "api-example-com")].load_balancer.policy == "least_request"
+
+
+def test_a_timeout_reaches_a_route_through_a_manual_splitter() -> None:
+    cluster = Written()
+    cluster.put(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    cluster.put(Kind="service-splitter", Name="b", Splits=[{"Service": "c", "Weight": 100}])
+    cluster.write(route("a", "b").replace("{route:", "{match: [{uri: {prefix: /x}}], route:"))
+    assert cluster.entries[EntryKey("service-router", "a")].routes[0].destination.request_timeout == -1
+    cluster.write(
+        "{apiVersion: consul.hashicorp.com/v1, kind: ServiceResolver, metadata: {name: c}, spec: " + TIMEOUT + "}"
+    )
+    assert cluster.entries[EntryKey("service-router", "a")].routes[0].destination.request_timeout == 0
+
+
+async def test_a_route_follows_a_host_for_which_it_had_no_entry() -> None:
+    cluster = SimulatedCluster()
+    for name in "ab":
+        cluster.add_service(f"default/{name}")
+    cluster.apply("VirtualService", "default/a", ROUTE % ("a, b", "a"))
+    for protocol in ("tcp", "http"):
+        cluster.apply("ServiceDefaults", "default/b", {"protocol": protocol})
+        await cluster.sync()
+        assert (EntryKey("service-router", "b") in cluster.servers.entries) == (protocol == "http")
+
+
+async def test_a_policy_for_a_namespace_notices_the_intentions_of_its_services() -> None:
+    cluster = SimulatedCluster(is_mirrored=True)
+    cluster.add_service("shop/a")
+    cluster.add_pod("shop/a")
+    cluster.apply("AuthorizationPolicy", "shop/nothing", "{action: ALLOW}")
+    await cluster.sync()
+    cluster.apply("ServiceIntentions", "shop/a", "{destination: {name: a}, sources: [{name: b, action: allow}]}")
+    await cluster.sync()
+    assert "does not keep b from calling shop/a" in str(cluster.list_statuses("shop"))
 
 
 async def test_the_controller_has_only_changes_and_problems_translated(translated: set[str]) -> None:
