@@ -607,7 +607,8 @@ class _Compilation:
         for key, reason in error.reasons.items():
             text = f"generates the entry {key}, which is refused: {reason}"
             if not self._submission.partly:
-                self._add_problem([None], f"{key}: {reason}")
+                submitted = sorted(filter(self._is_submitted, generated.documents(key)))
+                self._add_problem(submitted or [None], text if submitted else f"{key}: {reason}")
                 continue
             if not generated.documents(key) <= self._documents.keys():
                 continue  # One was just excluded for another entry; the next round shows whether that helps.

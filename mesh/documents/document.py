@@ -205,9 +205,12 @@ class Fields:
         """Return the nanoseconds of a duration such as 1.5s; 0 when it is missing."""
         text = self.string(name)
         try:
-            return parse_duration(text) if text else 0
+            nanoseconds = parse_duration(text) if text else 0
         except DurationError:
             raise self.refuse(name, f"must be a duration such as 5s, not {text[:64]!r}") from None
+        if nanoseconds < 0:
+            raise self.refuse(name, "must not be negative")
+        return nanoseconds
 
     def object(self, name: str) -> "Fields | None":
         """Return an object, None when it is missing."""

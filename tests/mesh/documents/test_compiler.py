@@ -366,3 +366,12 @@ def test_a_denial_of_some_requests_does_not_lift_one_of_all_namespaces(destinati
     cluster.write(deny(ADMIN))
     (source,) = [item for item in cluster.entries["service-intentions", "web", ""].sources if not item.namespace]
     assert (source.name, source.action, source.permissions) == ("*", "deny", None)
+
+
+@pytest.mark.parametrize(
+    ("route", "reason"), [(PLAIN, 'a subset named "v1"'), ("{timeout: -3s, " + PLAIN[1:], "must not be negative")]
+)
+def test_a_refusal_names_the_document(route: str, reason: str) -> None:
+    with pytest.raises(Rejected, match=reason) as refusal:
+        Written().write(ROUTES % ("web", route))
+    assert {problem.document[1].name for problem in refusal.value.problems} == {"web"}

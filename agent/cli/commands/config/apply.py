@@ -58,6 +58,8 @@ def _submit(flags: Flags, documents: Sequence[SourceDocument], **body: Any) -> d
             raise CommandError(
                 "Error: the servers of this cluster do not support documents yet: upgrade all of them"
             ) from None
+        if str(error).partition("\n")[0].endswith("EOF") and not body.get("DryRun"):
+            raise CommandError(f"{error}\nA part of the change may be written: repeat the command.") from None
         raise
     general_problems = []
     for problem in reply["Problems"]:

@@ -1,8 +1,10 @@
 """`config apply` and `config write` with files of several entries, against a real agent."""
 
 import json
+import threading
 import time
 from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import NamedTuple
 
@@ -254,3 +256,15 @@ def test_a_files_format_is_detected_from_its_first_characters(text: str, kinds: 
     (tmp_path / "entry").write_text(text)
     found = read_documents(str(tmp_path / "entry"))
     assert [one.value.get("Kind") or one.value["kind"] for one in found] == kinds
+
+
+def test_a_lost_connection_advises_to_repeat_the_command(tmp_path, capsys) -> None:
+    class Handler(BaseHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+
+    (tmp_path / "web.hcl").write_text('Kind = "service-defaults"\nName = "web"')
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        assert run(["config", "apply", f"-http-addr=127.0.0.1:{server.server_port}", "-owner=a", str(tmp_path)]) == 1
+    assert "A part of the change may be written: repeat the command." in capsys.readouterr().err
