@@ -370,9 +370,8 @@ async def _list_changed(before: dict[EntryKey, Any], after: dict[EntryKey, Any])
     changed = list(before.keys() ^ after.keys())
     for key in (key for key in before.keys() & after.keys() if before[key] is not after[key]):
         await checkpoint()
-        if key.kind != EntryKind.BOUND_API_GATEWAY and strip_server_fields(before[key]) != strip_server_fields(
-            after[key]
-        ):
+        is_status = key.kind == EntryKind.BOUND_API_GATEWAY
+        if not is_status and strip_server_fields(before[key]) != strip_server_fields(after[key]):
             changed.append(key)
     return changed
 

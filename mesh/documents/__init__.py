@@ -1,6 +1,7 @@
 """Documents of other meshes and of Kubernetes, translated into configuration entries. Pure.
 
     compiler           `compile_entries(state, submission)`: the changes of entries that a submission causes
+    dependencies       the documents that a change has to translate
     generated_entries  the entries that documents generate, and the documents of each
     state              the documents of a cluster, manual changes of entries, and submissions
     submissions        submissions as JSON, and the rows in which documents are stored
