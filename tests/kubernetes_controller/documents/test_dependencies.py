@@ -12,6 +12,7 @@ from tests.mesh.documents.fake_cluster import Written
 
 DOCUMENT = "---\napiVersion: %s.istio.io/v1\nkind: %s\nmetadata: {name: %s}\nspec: %s\n"
 ROUTE = "{hosts: [%s], http: [{route: [{destination: {host: %s}}]}]}"
+UNUSED = "{match: [{gateways: [other]}], route: [{destination: {host: d}}]}, "
 TIMEOUT = "{requestTimeout: 3s}"
 ENTRY = "{hosts: [api.example.com], ports: [{number: 80, name: http, protocol: HTTP}]}"
 
@@ -45,6 +46,8 @@ def translated(monkeypatch: pytest.MonkeyPatch) -> set[str]:
         (route("c"), {"c", "to-c"}),
         (route("b"), {"a", "b"}),
         (route("c", "b"), {"a", "b", "c", "to-c"}),
+        (route("c").replace("{route:", UNUSED + "{route:"), {"c", "to-c", "d"}),
+        (DOCUMENT % ("networking", "DestinationRule", "all", "{host: '*.local'}"), {"a", "b", "c", "d", "to-c", "all"}),
         (policy("c", "d"), {"c", "to-c"}),
         (policy("d", "c"), {"d", "to-d"}),
         (DOCUMENT % ("networking", "ServiceEntry", "api", ENTRY), {"a", "b", "c", "d", "to-c", "api"}),
