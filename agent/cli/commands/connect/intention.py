@@ -90,7 +90,9 @@ def _warn_of_policies(api: ApiClient, denial: dict[str, Any]) -> None:
     scope = {"ns": denial["DestinationNS"]} if denial.get("DestinationNS") else {}
     try:
         policies = api.get("/v1/config/workload-policy", **scope) or ()
-    except ApiError:  # Consul and older agents have no such kind.
+    except ApiError as error:
+        if "invalid config entry kind" not in str(error):  # Consul and older agents have no policies.
+            print_notes([f"Workload policies, which may take precedence, were not checked: {printable(str(error))}"])
         return
     rules = {policy["Name"]: policy.get("Authorization") or {} for policy in policies}
     names = [name for name, x in rules.items() if x.get("Action") == "allow" and x.get("Rules") and not x.get("DryRun")]

@@ -60,6 +60,9 @@ def test_a_dry_run_of_an_entry_keeps_its_output_and_exit_code(api: FakeApi, tmp_
 
 def test_a_denial_for_all_services_names_the_policies_that_come_first(api: FakeApi) -> None:
     api.responses["/v1/connect/intentions"] = {"ID": "a"}
+    api.responses["/v1/config/workload-policy"] = 500
+    assert "were not checked" in api.run("intention", "create", "-deny", "web", "*").err
+    api.responses["/v1/config/workload-policy"] = []
     assert api.run("intention", "create", "-deny", "web", "*")[::2] == (0, "")
     policies = {"open": {"Action": "allow", "Rules": [{}]}, "nothing": {"Action": "allow"}, "mode": None}
     api.responses["/v1/config/workload-policy"] = [{"Name": name, "Authorization": x} for name, x in policies.items()]
