@@ -62,6 +62,9 @@ class Dependencies:
         self._edges: dict[Node, list[Node]] = defaultdict(list)
         self._reached: set[Node] = set()
         self._changed = set(self._find_changed())
+        submitted = (((submission.source, reference), item) for reference, item in submission.documents.items())
+        self._versions = [*state.documents.items(), *(pair for pair in submitted if pair[0] in self._changed)]
+        """The stored documents, and the new versions of the changed ones."""
         self._changed_entries = {*submission.entries, *submission.removed_entries, *submission.abandoned}
         self._changed_entries.update(submission.delta.entries if submission.delta is not None else ())
         self._is_everything = self._needs_everything()
@@ -113,16 +116,12 @@ class Dependencies:
 
     def _needs_everything(self) -> bool:
         state, submission = self._state, self._submission
-        submitted = [((submission.source, reference), item) for reference, item in submission.documents.items()]
         return (
             not state.is_complete
             or (submission.partly and submission.delta is None)
             or any((submission.source, reference) not in state.documents for reference in submission.removed)
             or any(becomes_intentions(item[1], stored) for item, stored in state.documents.items())
-            or any(
-                item in self._changed and not _is_local(item[1], stored)
-                for item, stored in (*state.documents.items(), *submitted)
-            )
+            or any(item in self._changed and not _is_local(item[1], stored) for item, stored in self._versions)
             or not all(map(_is_local_entry, self._changed_entries))
             or any(
                 not (_is_local_entry(key) or self._changed.isdisjoint(x.documents)) for key, x in state.records.items()
@@ -145,8 +144,7 @@ class Dependencies:
             if key.kind in ROUTING_KINDS:  # Timeouts and protocols follow manual routes, too.
                 link(key, _list_services(key, entry))
         described = {node for node in edges if isinstance(node, str)}
-        changed = [((submission.source, reference), item) for reference, item in submission.documents.items()]
-        for item, stored in (*state.documents.items(), *(pair for pair in changed if pair[0] in self._changed)):
+        for item, stored in self._versions:
             words = _list_words(item[1], stored)
             edges[item] += words & described
             for word in words:
