@@ -42,7 +42,7 @@ def random_document(random: Random, namespaces: list[str]) -> tuple[str, str, st
     scope = {"selector": {"matchLabels": selector}}
     source = {"source": {"principals": [f"cluster.local/ns/default/sa/{third}"]}}
     rule = random.choice(({"from": [source]}, {"to": [{"operation": {"methods": ["GET"]}}]}, {"unknown": 1}))
-    backends = [{"backendRefs": [{"name": name, "port": 8080} for name in {one, other}]}]
+    backends = [{"backendRefs": [{"name": name, "port": 8080} for name in sorted({one, other})]}]
     parents = [{"kind": "Service", "group": "", "name": one}]
     intention = random.choice(({"action": "allow"}, {"permissions": [{"action": "allow", "http": {"pathExact": "/"}}]}))
     local = [
@@ -121,7 +121,7 @@ def test_a_change_of_files_gives_what_all_documents_give(seed: int) -> None:
         with contextlib.suppress(Rejected):
             if (chance := random.random()) < 0.08:
                 cluster.put(**random_entry(random))
-                cluster.is_complete = False  # Only a related change follows it; translating all would at once.
+                cluster.is_complete = False  # Otherwise only the full translation would notice it.
             elif chance < 0.25 and written:
                 cluster.delete(written.pop(random.randrange(len(written))))
             else:
