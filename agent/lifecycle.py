@@ -207,6 +207,8 @@ async def _open_ports(agent: Agent) -> None:
 def _format_port_error(error: OSError, protocol: str, address: str) -> str:
     is_own_error = error.errno == errno.EEXIST  # Raised by our code, not by the system.
     hint = ". Is another agent running here? Try `lictor members`" if error.errno == errno.EADDRINUSE else ""
+    if error.errno == errno.EADDRNOTAVAIL:
+        hint = ". This host does not have that address. If `lictor cluster` has set it up, run `lictor cluster start`"
     reason = error.strerror if is_own_error else system_text(error)
     return f"failed to start {protocol}: listen on {address}: {reason}{hint}"
 

@@ -3,8 +3,10 @@
 import hashlib
 import re
 import uuid
+from collections.abc import Iterable
 from typing import NamedTuple
 
+from model.acl.identities import GLOBAL_MANAGEMENT_ID
 from model.structs.acl import ACLNodeIdentity, ACLServiceIdentity, ACLTemplatedPolicy, ACLToken
 
 SERVER, CLIENT = "server", "client"
@@ -13,6 +15,9 @@ MAX_ADDRESSES = 7
 NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 """The names that a node identity accepts, and that fit into a DNS label."""
 NODE_NAME_RULE = "at most 63 lower-case letters, digits, - and _, beginning and ending with a letter or digit"
+
+SECRETS_KEY = "lictor-cluster-secrets"
+"""The system metadata with `ClusterSecrets` as JSON. Only archives have this row, never the state."""
 
 _PREFIX = "LICTOR1"
 _ADDRESS = r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+]):[0-9]{1,5}"
@@ -65,9 +70,47 @@ def user_accessor(node: str) -> str:
     return str(uuid.uuid5(_ACCESSORS, f"user/{node}"))
 
 
+def replication_accessor(node: str) -> str:
+    """Return the accessor ID of the token with which a server of a secondary datacenter reads the primary one."""
+    return str(uuid.uuid5(_ACCESSORS, f"replication/{node}"))
+
+
+def backup_accessor(node: str) -> str:
+    """Return the accessor ID of the token of a host's snapshot agent."""
+    return str(uuid.uuid5(_ACCESSORS, f"backup/{node}"))
+
+
+def operator_accessor(name: str) -> str:
+    """Return the accessor ID of an operator's token."""
+    return str(uuid.uuid5(_ACCESSORS, f"operator/{name}"))
+
+
 def sidecar_accessor(node: str, service: str) -> str:
     """Return the accessor ID of the token for a service's sidecars on a host."""
     return str(uuid.uuid5(_ACCESSORS, f"sidecar/{node}/{service}"))
+
+
+def group_by_host(tokens: Iterable[ACLToken]) -> dict[str, list[ACLToken]]:
+    """Return the tokens of each invited host. That of its agent, which reserves its name, is the last."""
+    by_accessor = {token.accessor_id: token for token in tokens}
+    sidecars: dict[str, list[str]] = {}
+    names = []
+    for accessor, token in by_accessor.items():
+        names += [item.node_name for item in token.node_identities or () if agent_accessor(item.node_name) == accessor]
+        node = token.description.rpartition(" ")[2]
+        if any(sidecar_accessor(node, item.service_name) == accessor for item in token.service_identities or ()):
+            sidecars.setdefault(node, []).append(accessor)
+
+    def list_tokens(node: str) -> list[ACLToken]:
+        others = (user_accessor(node), replication_accessor(node), backup_accessor(node), *sidecars.get(node, ()))
+        return [by_accessor[accessor] for accessor in (*others, agent_accessor(node)) if accessor in by_accessor]
+
+    return {node: list_tokens(node) for node in names}
+
+
+def is_management(token: ACLToken) -> bool:
+    """Return whether a token is linked to the policy `global-management`."""
+    return any(link.id == GLOBAL_MANAGEMENT_ID for link in token.policies or ())
 
 
 def agent_token(node: str, datacenter: str, secret: str) -> ACLToken:

@@ -97,6 +97,8 @@ from model.structs.catalog_rpc import (
 from model.structs.cluster import (
     ClusterAuthority,
     CreatedInvitation,
+    HostStatus,
+    HostStatusRequest,
     IndexedInvitations,
     InvitationRequest,
     JoinRequest,
@@ -285,6 +287,7 @@ METHODS: dict[str, Method] = {
         Method("Catalog.ServiceNodes", ServiceSpecificRequest, IndexedServiceNodes),
         Method("Catalog.VirtualIPForService", ServiceSpecificRequest, str),
         Method("Cluster.Authority", Empty, ClusterAuthority),
+        Method("Cluster.HostStatus", HostStatusRequest, HostStatus),
         Method("Cluster.Invite", InvitationRequest, CreatedInvitation),
         Method("Cluster.IsRemoved", RemovalRequest, bool),
         Method("Cluster.Join", JoinRequest, JoinResponse),

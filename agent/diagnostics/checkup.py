@@ -12,10 +12,11 @@ from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
-from agent.diagnostics.snapshot_agents import SnapshotAgent
+from agent.diagnostics.snapshot_agents import BackupAge, SnapshotAgent
 from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
 from model.feature_gates import RESTRICT_PROXY_CODE
+from model.go.durations import SECOND, format_duration
 from model.namespaces import split_namespace
 
 MAX_CLOCK_OFFSET = 10.0
@@ -75,6 +76,7 @@ class Facts(NamedTuple):
     snapshot_agents: Sequence[SnapshotAgent] = ()
     sees_snapshot_agents: bool = True
     """Whether the caller may read the services and nodes of the expected snapshot agents."""
+    backup_age: BackupAge | None = None
     audit_sinks: Sequence[AuditSinkState] = ()
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
@@ -308,6 +310,10 @@ def _check_snapshots(facts: Facts) -> Iterator[Finding]:
             advice = f"If this service saves your snapshots, specify it with -snapshot-service. {finding.advice}"
             finding = finding._replace(result=Result.WARNING, advice=advice)
         yield finding
+    if (age := facts.backup_age) is not None and age.is_overdue:
+        since, interval = (format_duration(round(seconds) * SECOND) for seconds in age)
+        advice = "Run `lictor cluster backup` on a server. If you want none, run `lictor cluster backup -off`."
+        yield Finding(Result.FAULT, "snapshots", f"the last one is {since} old; they are due every {interval}", advice)
     if not by_service and not facts.sees_snapshot_agents:
         advice = "If snapshot agents run, give the token service:read for their service, and node:read."
         yield Finding(Result.WARNING, "snapshots", "not checked: the token may not see snapshot agents", advice)

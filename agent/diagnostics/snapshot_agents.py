@@ -1,12 +1,20 @@
-"""The state of snapshot agents, as their checks in the catalog show it. Pure."""
+"""The state of snapshot agents, as their checks in the catalog and their lock show it. Pure."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
 
+import msgspec
+
+from model.go.durations import SECOND
 from model.kinds import PASSING, SERF_HEALTH
 from model.structs.catalog import CheckServiceNode
 
 DEFAULT_SERVICE = "consul-snapshot"
+DEFAULT_LOCK_KEY = "consul-snapshot/lock"
+INTERVAL_FIELD = "interval"
+"""In the lock's value, whose other fields are the stores."""
+GRACE_PERIOD = 300.0
+"""Seconds beyond two intervals after which the last snapshot is too old."""
 MAX_OUTPUT = 500
 """Maximum characters of a check's output to show."""
 ALIVE_CHECK = "Consul Snapshot Agent Alive"
@@ -26,6 +34,27 @@ class SnapshotAgent(NamedTuple):
     is_saving: bool | None = None
     output: str = ""
     is_expected: bool = True
+
+
+class BackupAge(NamedTuple):
+    """The seconds since the last scheduled snapshot, in the store where that is longest, and between two of them."""
+
+    seconds: float
+    interval: float
+
+    @property
+    def is_overdue(self) -> bool:
+        return self.seconds > 2 * self.interval + GRACE_PERIOD
+
+
+def read_age(lock_value: bytes, now: float) -> BackupAge | None:
+    """Return the age of the snapshots from the value of their lock; None if no store has one, or it does not say."""
+    try:
+        stores = msgspec.json.decode(lock_value, type=dict[str, int])
+        interval = stores.pop(INTERVAL_FIELD) / SECOND
+        return BackupAge(max(0.0, now - min(filter(None, stores.values())) / SECOND), interval)
+    except (msgspec.MsgspecError, KeyError, ValueError, OverflowError):
+        return None
 
 
 def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[SnapshotAgent]:

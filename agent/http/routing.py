@@ -34,6 +34,7 @@ from model.errors import (
 )
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, Style, decode_json, encode_json
+from model.invitations import user_accessor
 from model.namespaces import NAMESPACES_IN_JSON, Stored, check_name, stored
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
@@ -193,6 +194,17 @@ class ApiRequest:
     async def require(self, resource: Resource, access: Access, name: str = "") -> None:
         """Raise RpcError unless the request's token may do this."""
         (await self.authorizer()).require(resource, access, name)
+
+    async def require_own_host(self, resource: Resource) -> bool:
+        """Require `write` for this agent or its node, or else the token that `lictor cluster join` has stored here.
+
+        Returns whether it is the latter, whose user can read the agent's token and stop it anyway. Raises RpcError.
+        """
+        authz, node = await self.authorizer(), self.agent.config.node_name
+        if authz.accessor == user_accessor(node):
+            return True
+        authz.require(resource, "write", node)
+        return False
 
     def filtered_headers(self, hidden: bool) -> dict[str, str]:
         """Return the header that marks the agent's own responses as having rows hidden by ACLs."""

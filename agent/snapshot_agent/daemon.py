@@ -12,12 +12,15 @@ from collections.abc import Awaitable, Coroutine
 from functools import partial
 from typing import Any, BinaryIO, NamedTuple
 
+import msgspec
+
 from agent.cli.async_kv import HttpKv
 from agent.cli.client import read_api_config
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
-from agent.cli.snapshot_files import download
+from agent.cli.snapshots.encryption import parse_recipients
+from agent.cli.snapshots.files import download, encrypted_for
 from agent.clouds.errors import CloudError
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
 from agent.snapshot_agent.login import Login, LoginClient
@@ -67,6 +70,8 @@ def agent(flags: Flags) -> int:
     """Save snapshots until a signal arrives, or a single one with an interval of 0."""
     limit_arguments(flags)
     settings = read_settings(flags)
+    if flags["once"]:
+        settings = msgspec.structs.replace(settings, snapshot=msgspec.structs.replace(settings.snapshot, interval="0"))
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}
     config = read_api_config({**flags.values, **connection, "stale": False})
@@ -126,6 +131,7 @@ class SnapshotSaver:
 
     def __init__(self, settings: Settings, api: ApiClient, stores: list[SnapshotStore]) -> None:
         self._settings = settings.snapshot
+        self._recipients = parse_recipients(settings.snapshot.encrypt_to)
         self._api = api
         self.stores = {f"{number}:{store.name}": store for number, store in enumerate(stores)}
         """The stores by unique keys: buckets at different endpoints may have the same name."""
@@ -182,7 +188,8 @@ class SnapshotSaver:
             with tempfile.NamedTemporaryFile(dir=scratch) as named:
                 target = writer.enter_context(open(named.name, "r+b"))
                 files: dict[str, BinaryIO] = {key: readers.enter_context(open(named.name, "rb")) for key in keys}
-            download(self._api, target, ReservingWriter(target, scratch).write)
+            with encrypted_for(self._recipients, target, scratch) as plain:
+                download(self._api, plain, ReservingWriter(plain, scratch).write)
             writer.close()
             readers.pop_all()
         return files

@@ -9,6 +9,8 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from agent.diagnostics.snapshot_agents import INTERVAL_FIELD
+
 
 class Outcome(NamedTuple):
     """The result of saving a snapshot to one store. On success, `problem` is set if older ones could not be deleted."""
@@ -107,8 +109,12 @@ class Schedule:
         return max(state.last_snapshot for state in self._stores.values())
 
     def dump(self) -> bytes:
-        """Return the last snapshot of each store, for the next lock holder: not all stores can be listed."""
-        return json.dumps({store: state.last_snapshot for store, state in self._stores.items()}).encode()
+        """Return the last snapshot of each store, for the next lock holder: not all stores can be listed.
+
+        With the interval, `agent.diagnostics.snapshot_agents.read_age` can tell whether they are too old.
+        """
+        last_snapshots = {store: state.last_snapshot for store, state in self._stores.items()}
+        return json.dumps({**last_snapshots, INTERVAL_FIELD: self._interval}).encode()
 
     def load(self, value: bytes) -> None:
         """Load the result of an earlier holder's `dump`; any other value is ignored."""

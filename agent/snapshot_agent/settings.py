@@ -9,6 +9,7 @@ from agent.cli.flags import Flags
 from agent.config.schema import merge_values
 from agent.config.settings import ConfigError
 from agent.config.sources import read_sources
+from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY
 from agent.snapshot_agent.azure_blob import AzureBlobSettings
 from agent.snapshot_agent.s3 import S3Settings
 from model.go.durations import SECOND, DurationError, parse_duration
@@ -123,9 +124,10 @@ class SnapshotSettings(_Stanza, frozen=True):
     stale: bool = False
     service: str = "consul-snapshot"
     deregister_after: str = "72h"
-    lock_key: str = "consul-snapshot/lock"
+    lock_key: str = DEFAULT_LOCK_KEY
     max_failures: int = 3
     local_scratch_path: str = ""
+    encrypt_to: list[str] = []
 
 
 class Settings(_Stanza, frozen=True):
@@ -189,6 +191,7 @@ _KEYS = {
         ("interval", "retain", "service", "deregister-after", "lock-key", "max-failures", "local-scratch-path"),
         "snapshot",
     ),
+    "encrypt-to": "snapshot",
     "syslog-facility": "log",
 }
 """Flags that map to a key of the same name, and their stanzas."""
@@ -226,7 +229,7 @@ def _read_flags(flags: Flags) -> dict[str, Any]:
     """Return the flags that are set, in the format of the files."""
     result: dict[str, Any] = {}
     for name, value in flags.values.items():
-        if value is None or value is False or value in ("", {}):
+        if value is None or value is False or value in ("", {}, []):
             continue
         if name in CONNECTION:
             result[CONNECTION[name]] = value

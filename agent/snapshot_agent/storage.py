@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
-from agent.cli.snapshot_files import CHUNK_SIZE, open_private
+from agent.cli.snapshots.files import CHUNK_SIZE, open_private
 from agent.clouds.api_requests import ErrorResponse
 from agent.clouds.errors import CloudError
 from agent.snapshot_agent.azure_blob import AzureContainer

@@ -39,6 +39,10 @@ class Authorizer(Protocol):
         """The token's own namespace."""
 
     @property
+    def accessor(self) -> str:
+        """The token's accessor ID; "" without access control."""
+
+    @property
     def account(self) -> str:
         """The Kubernetes service account that the token's certificates name, as `NAMESPACE/NAME`; "" for none."""
 
@@ -95,7 +99,7 @@ class AllowAll:
 
     allows_all = True
     home: Final = ""
-    account = ""
+    accessor = account = ""
 
     def within(self, namespace: Stored) -> "AllowAll":
         """Return itself."""

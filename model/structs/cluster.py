@@ -8,7 +8,10 @@ from model.structs.base import Meta
 
 
 class Invitation(Wire, frozen=True):
-    """An invitation without its secret. `max_uses` 0 is unlimited; clients may run the `services`."""
+    """An invitation without its secret. `max_uses` 0 is unlimited; clients may run the `services`.
+
+    With `replace`, a host may take the name and the services of one that is no longer a member.
+    """
 
     id: str = ""
     role: str = ""
@@ -16,6 +19,7 @@ class Invitation(Wire, frozen=True):
     expiration_time: GoTime = GoTime()
     max_uses: int = 0
     uses: int = 0
+    replace: bool = False
 
 
 class InvitationRequest(Wire, frozen=True):
@@ -25,6 +29,7 @@ class InvitationRequest(Wire, frozen=True):
     services: list[str] | None = None
     ttl: Duration = 0
     max_uses: int = 0
+    replace: bool = False
     datacenter: Annotated[str, HIDDEN] = ""
     token: Annotated[str, HIDDEN] = ""
 
@@ -55,6 +60,18 @@ class ClusterAuthority(Wire, frozen=True):
     certificate: str = ""
     datacenter: str = ""
     domain: str = ""
+    primary_datacenter: str = ""
+
+
+class ClusterSecrets(Wire, frozen=True):
+    """What the first server of a datacenter needs besides the state. The CAs and their key are PEM."""
+
+    datacenter: str = ""
+    primary_datacenter: str = ""
+    domain: str = ""
+    gossip_key: str = ""
+    authorities: str = ""
+    authority_key: str = ""
 
 
 class JoinRequest(Wire, frozen=True):
@@ -62,7 +79,7 @@ class JoinRequest(Wire, frozen=True):
 
     The host chooses the secrets of its tokens, so that it alone can repeat a call whose reply was lost. With `dry_run`
     nothing is changed; the leader then connects to the `ports` at `address`. `node_id` is set only if the host's
-    configuration fixes it.
+    configuration fixes it. With `new_datacenter`, the host is the first server of that one.
     """
 
     datacenter: str = ""
@@ -76,16 +93,40 @@ class JoinRequest(Wire, frozen=True):
     user_secret: str = ""
     dry_run: bool = False
     node_id: str = ""
+    new_datacenter: str = ""
+    replication_secret: str = ""
 
 
 class JoinResponse(Wire, frozen=True):
-    """What a host needs to join. `servers` are gossip addresses; only servers get `authority_key`."""
+    """What a host needs to join. `servers` are gossip addresses; only servers get `authority_key`.
+
+    `primary_servers` are addresses in the WAN pool, for a server of a secondary datacenter.
+    """
 
     servers: list[str] | None = None
     services: list[str] | None = None
     gossip_key: str = ""
     authorities: str = ""
     authority_key: str = ""
+    primary_servers: list[str] | None = None
+
+
+class HostStatusRequest(Wire, frozen=True):
+    """Arguments of `Cluster.HostStatus`: what a host has in its files, and the address that it has now."""
+
+    datacenter: str = ""
+    node: str = ""
+    node_id: str = ""
+    address: str = ""
+    agent_secret: str = ""
+
+
+class HostStatus(Wire, frozen=True):
+    """What the cluster knows of a host. `original` is the address of another running agent with its name."""
+
+    is_admitted: bool = False
+    original: str = ""
+    servers: list[str] | None = None
 
 
 class SidecarTokenRequest(Wire, frozen=True):

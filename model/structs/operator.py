@@ -399,6 +399,8 @@ class SnapshotRequest(Wire, frozen=True):
     token: str = ""
     only_default: Annotated[bool, WIRE_OMIT] = False
     """Whether a save leaves out all namespaces but `default`."""
+    keep_token: Annotated[bool, WIRE_OMIT] = False
+    """Whether `token` stays valid after a restore of a snapshot that lacks it."""
 
 
 class SnapshotResponse(Meta, frozen=True):

@@ -7,8 +7,9 @@ import logging
 
 import msgspec
 
-from gossip.core import Status
+from gossip.core import Member, Status
 from model.acl.identities import GLOBAL_MANAGEMENT_ID
+from model.commands import CommandType
 from model.errors import PermissionDenied, RpcError
 from model.go.errors import format_address
 from model.invitations import (
@@ -17,32 +18,49 @@ from model.invitations import (
     SERVER,
     agent_accessor,
     agent_token,
+    group_by_host,
+    is_management,
+    replication_accessor,
     sidecar_token,
     user_accessor,
 )
 from model.structs.acl import ACLLink, ACLServiceIdentity, ACLToken
 from model.structs.base import Empty
-from model.structs.cluster import ClusterAuthority, Invitation, JoinRequest, JoinResponse, SidecarTokenRequest
+from model.structs.catalog_rpc import DeregisterRequest
+from model.structs.cluster import (
+    ClusterAuthority,
+    HostStatus,
+    HostStatusRequest,
+    JoinRequest,
+    JoinResponse,
+    SidecarTokenRequest,
+)
+from server.endpoints.acl.host_tokens import create_host_token, delete_host_tokens
 from server.endpoints.acl.invitations import HOST_POLICY, authenticate, require_offer, require_usable, store_invitation
-from server.endpoints.acl.removals import delete_tombstones
-from server.endpoints.acl.tokens import create_token
+from server.endpoints.acl.removals import delete_tombstones, is_removed
 from server.endpoints.acl.validation import check_enabled, is_uuid
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local, write
-from server.query.writes import confirm_leadership, serialize_writes
+from server.query.writes import confirm_leadership, propose, serialize_writes
 
 log = logging.getLogger("lictor.cluster")
 
-MAX_PORTS = 2
+MAX_PORTS = 3
 DIAL_TIMEOUT = 3.0
+PROBE_TIMEOUT = 1.0
 
 
 @local("Cluster.Authority")
 async def read_authority(context: Context, args: Empty) -> ClusterAuthority:
     """Return the agents' CA, which a new host compares with the fingerprint in its invitation."""
     offer = require_offer(context)
-    return ClusterAuthority(certificate=offer.authority, datacenter=context.datacenter, domain=offer.domain)
+    return ClusterAuthority(
+        certificate=offer.authority,
+        datacenter=context.datacenter,
+        domain=offer.domain,
+        primary_datacenter=context.primary_datacenter,
+    )
 
 
 @write("Cluster.Join")
@@ -56,7 +74,10 @@ async def join(context: Context, args: JoinRequest) -> JoinResponse:
         raise RpcError(f"Node: must be {NODE_NAME_RULE}")
     if not is_uuid(args.agent_secret) or not is_uuid(args.user_secret) or args.agent_secret == args.user_secret:
         raise RpcError("AgentSecret, UserSecret: must be two different UUIDs")
-    reply = JoinResponse(servers=offer.join_addresses(), services=invitation.services)
+    reply = JoinResponse(servers=offer.join_addresses())
+    if _needs_replication(context, args):
+        _check_secondary(context, args)
+        reply = msgspec.structs.replace(reply, primary_servers=_list_wan_addresses(context, context.primary_datacenter))
     if args.dry_run:
         await confirm_leadership(context)
         await _check_admission(context, args)
@@ -65,26 +86,68 @@ async def join(context: Context, args: JoinRequest) -> JoinResponse:
     key = await asyncio.to_thread(offer.read_key) if invitation.role == SERVER else ""
     await _admit(context, args)
     gossip_key = base64.b64encode(offer.gossip_key()).decode()
-    return msgspec.structs.replace(reply, gossip_key=gossip_key, authorities=offer.authorities, authority_key=key)
+    services = _list_services(context, args.node)
+    return msgspec.structs.replace(
+        reply, services=services, gossip_key=gossip_key, authorities=offer.authorities, authority_key=key
+    )
 
 
-async def _check_admission(context: Context, args: JoinRequest) -> None:
-    """Raise RpcError unless the invitation can be used, and nothing has the host's name."""
+def _needs_replication(context: Context, args: JoinRequest) -> bool:
+    return bool(args.new_datacenter) or (args.role == SERVER and context.datacenter != context.primary_datacenter)
+
+
+def _check_secondary(context: Context, args: JoinRequest) -> None:
+    """Raise RpcError unless the host can be a server of a secondary datacenter."""
+    if args.role != SERVER:
+        raise PermissionDenied("a new datacenter needs an invitation for servers")
+    if not is_uuid(args.replication_secret):
+        raise RpcError("ReplicationSecret: must be a UUID; the host needs lictor 0.8 or later")
+    if not (name := args.new_datacenter):
+        return
+    if not NODE_NAME.fullmatch(name):
+        raise RpcError(f"NewDatacenter: must be {NODE_NAME_RULE}")
+    if name in (context.datacenter, context.primary_datacenter) or _list_wan_addresses(context, name):
+        raise RpcError(f"the datacenter {name} exists. Join it with an invitation from one of its servers")
+
+
+def _list_wan_addresses(context: Context, datacenter: str) -> list[str]:
+    alive = (member for member in context.wan_members() if member.status is Status.ALIVE)
+    return sorted(format_address(item.address, item.port) for item in alive if item.tags.get("dc") == datacenter)
+
+
+def _list_services(context: Context, node: str) -> list[str]:
+    token, _ = context.fsm.store.acl.token(user_accessor(node))
+    return [identity.service_name for identity in (token and token.service_identities) or ()]
+
+
+async def _check_admission(context: Context, args: JoinRequest) -> bool:
+    """Return whether the host replaces another. Raises RpcError for an unusable invitation or a taken name."""
     invitation = authenticate(context, args.invitation_id, args.invitation_secret)
     require_usable(context, invitation)
     store, name = context.fsm.store, args.node
     if invitation.role != SERVER and store.acl.policy_by_name(HOST_POLICY)[0] is None:
         raise RpcError(f"the ACL policy {HOST_POLICY} was deleted: `lictor cluster invite` creates it again")
-    members = await context.lan_members()
-    if (
-        any(member.name.lower() == name and member.status is not Status.LEFT for member in members)
-        or store.catalog.node(name) is not None
-        or any(store.acl.token(accessor)[0] is not None for accessor in (agent_accessor(name), user_accessor(name)))
-    ):
-        raise RpcError(
-            f"the name {name} is taken. Choose another with -node, or, if that host is gone, run "
-            f"`lictor cluster remove {name}` on a server"
-        )
+    if await _find_member(context, name) is None:
+        agent, user = (store.acl.token(accessor(name))[0] for accessor in (agent_accessor, user_accessor))
+        if agent is None and user is None and (args.new_datacenter or store.catalog.node(name) is None):
+            return False
+        if (
+            invitation.replace
+            and agent is not None
+            and agent.create_index <= invitation.index  # A name is replaced once.
+            and [item.datacenter for item in agent.node_identities or ()] == [context.datacenter]
+            and (invitation.role == SERVER or (user is not None and not is_management(user)))
+        ):
+            return True
+    raise RpcError(
+        f"the name {name} is taken. Choose another with -node, or, if that host is gone, run "
+        f"`lictor cluster remove {name}` on a server"
+    )
+
+
+async def _find_member(context: Context, name: str) -> Member | None:
+    members = (member for member in await context.lan_members() if member.status is not Status.LEFT)
+    return next((member for member in members if member.name.lower() == name), None)
 
 
 async def _check_ports(context: Context, args: JoinRequest) -> None:
@@ -96,15 +159,21 @@ async def _check_ports(context: Context, args: JoinRequest) -> None:
     if len(args.ports or ()) > MAX_PORTS or not all(0 < port < 65536 for port in args.ports or ()):
         raise RpcError(f"Ports: must be at most {MAX_PORTS}, from 1 to 65535")
     for port in args.ports or ():
-        try:
-            async with asyncio.timeout(DIAL_TIMEOUT):
-                _, writer = await asyncio.open_connection(address, port)
-            writer.close()
-        except OSError:
+        if not await _can_connect(address, port, DIAL_TIMEOUT):
             raise RpcError(
                 f"server {context.node_name} cannot connect to this host at {format_address(address, port)}. Open "
-                f"port {port} in the firewall, or choose another address with -bind"
-            ) from None
+                f"port {port} in the firewall, or choose another address with -bind, or behind NAT with -advertise"
+            )
+
+
+async def _can_connect(address: str, port: int, seconds: float) -> bool:
+    try:
+        async with asyncio.timeout(seconds):
+            _, writer = await asyncio.open_connection(address, port)
+    except OSError:
+        return False
+    writer.close()
+    return True
 
 
 @serialize_writes
@@ -113,31 +182,63 @@ async def _admit(context: Context, args: JoinRequest) -> None:
     acl = context.fsm.store.acl
     invitation = authenticate(context, args.invitation_id, args.invitation_secret)
     origin = f" (invitation {invitation.id})"
-    token = agent_token(args.node, context.datacenter, args.agent_secret)
+    token = agent_token(args.node, args.new_datacenter or context.datacenter, args.agent_secret)
     token = msgspec.structs.replace(token, description=token.description + origin)
-    earlier = acl.token_by_secret(args.agent_secret)
+    earlier, services = acl.token_by_secret(args.agent_secret), set(invitation.services or ())
     if earlier is None or (earlier.accessor_id, earlier.description) != (token.accessor_id, token.description):
-        await _check_admission(context, args)
+        if await _check_admission(context, args):
+            services.update(_list_services(context, args.node))
+            tokens = await asyncio.to_thread(group_by_host, acl.tokens.snapshot())
+            await delete_host_tokens(context, [item.accessor_id for item in tokens[args.node]])
+            await propose(context, CommandType.DEREGISTER, DeregisterRequest(node=args.node))
         await store_invitation(context, msgspec.structs.replace(invitation, uses=invitation.uses + 1))
-        await create_token(context, token)
+        await create_host_token(context, token)
     else:
         require_usable(context, msgspec.structs.replace(invitation, max_uses=0))  # This use is already counted.
         if acl.token(user_accessor(args.node))[0] is not None:
             return
     if invitation.role == SERVER:
         await delete_tombstones(context, args.node, args.node_id)
-    await create_token(context, _user_token(invitation, args, origin))
+    if _needs_replication(context, args) and acl.token_by_secret(args.replication_secret) is None:
+        await create_host_token(context, _replication_token(args))
+    await create_host_token(context, _user_token(args, sorted(services), origin))
     log.info("admitted a host: node=%s role=%s invitation=%s", args.node, invitation.role, invitation.id)
 
 
-def _user_token(invitation: Invitation, args: JoinRequest, origin: str) -> ACLToken:
+def _replication_token(args: JoinRequest) -> ACLToken:
+    return ACLToken(
+        accessor_id=replication_accessor(args.node),
+        secret_id=args.replication_secret,
+        description=f"Replication by {args.node}",
+        policies=[ACLLink(id=GLOBAL_MANAGEMENT_ID)],
+    )
+
+
+def _user_token(args: JoinRequest, services: list[str], origin: str) -> ACLToken:
     return ACLToken(
         accessor_id=user_accessor(args.node),
         secret_id=args.user_secret,
         description=f"Commands on {args.node}{origin}",
-        policies=[ACLLink(id=GLOBAL_MANAGEMENT_ID) if invitation.role == SERVER else ACLLink(name=HOST_POLICY)],
-        service_identities=[ACLServiceIdentity(service_name=name) for name in invitation.services or ()],
+        policies=[ACLLink(id=GLOBAL_MANAGEMENT_ID) if args.role == SERVER else ACLLink(name=HOST_POLICY)],
+        service_identities=[ACLServiceIdentity(service_name=name) for name in services],
     )
+
+
+@write("Cluster.HostStatus")
+async def read_host_status(context: Context, args: HostStatusRequest) -> HostStatus:
+    """Return whether a host that is set up still belongs to the cluster, and whether it is a copy of another."""
+    offer = require_offer(context)
+    await confirm_leadership(context)  # A host that is not admitted sets its data aside.
+    token = context.fsm.store.acl.token_by_secret(args.agent_secret)
+    if token is None or is_removed(context, args.node, args.node_id):
+        return HostStatus()
+    if token.accessor_id != agent_accessor(args.node):
+        raise RpcError("the agent has another token than the one that it was admitted with")
+    member, original = await _find_member(context, args.node), ""
+    # A host that has just moved is still a member at its old address, where nothing responds.
+    if member is not None and member.status is Status.ALIVE and member.address != args.address:
+        original = member.address if await _can_connect(member.address, member.port, PROBE_TIMEOUT) else ""
+    return HostStatus(is_admitted=True, original=original, servers=offer.join_addresses())
 
 
 @write("Cluster.SidecarToken")
@@ -166,4 +267,4 @@ async def _find_or_create_sidecar_token(context: Context, args: SidecarTokenRequ
         raise RpcError("the node was not set up by `lictor cluster`")
     token = sidecar_token(args.node, args.service)
     existing, _ = context.fsm.store.acl.token(token.accessor_id)
-    return (existing or await create_token(context, token)).secret_id
+    return (existing or await create_host_token(context, token)).secret_id

@@ -47,19 +47,21 @@ _ASK_AGAIN = "Create a new one with `lictor cluster invite` on a server"
 
 
 class StoredInvitation(Invitation, frozen=True):
-    """An invitation with the SHA-256 of its secret."""
+    """An invitation with the SHA-256 of its secret, and the state's index at its creation."""
 
     secret_hash: str = ""
+    index: int = 0
 
 
 def require_offer(context: Context) -> JoinOffer:
     """Return what this server gives to new hosts. Raises RpcError if it admits none."""
-    if context.join_offer is None or context.datacenter != context.primary_datacenter:
+    if context.join_offer is None:
         raise RpcError(
-            f"server {context.node_name} admits no hosts by invitation: that needs the primary datacenter, and the "
-            "settings that `lictor cluster init` writes (ACLs, encrypt, auto_encrypt.allow_tls and "
-            "tls.internal_rpc.ca_key_file)"
+            f"server {context.node_name} admits no hosts by invitation: that needs the settings that `lictor cluster "
+            "init` writes (ACLs, encrypt, auto_encrypt.allow_tls and tls.internal_rpc.ca_key_file)"
         )
+    if context.datacenter != context.primary_datacenter and not context.acl.settings.token_replication:
+        raise RpcError(f"server {context.node_name} admits no hosts by invitation without acl.enable_token_replication")
     return context.join_offer
 
 
@@ -83,7 +85,10 @@ async def invite(context: Context, args: InvitationRequest) -> CreatedInvitation
     if args.role == CLIENT and context.fsm.store.acl.policy_by_name(HOST_POLICY)[0] is None:
         policy = ACLPolicy(name=HOST_POLICY, description="For the commands on invited clients", rules=_HOST_RULES)
         try:
-            await context.call("ACL.PolicySet", ACLPolicySetRequest(policy=policy, token=args.token))
+            await context.call(
+                "ACL.PolicySet",
+                ACLPolicySetRequest(policy=policy, datacenter=context.primary_datacenter, token=args.token),
+            )
         except RpcError:
             if context.fsm.store.acl.policy_by_name(HOST_POLICY)[0] is None:  # Otherwise another call was quicker.
                 raise
@@ -107,7 +112,9 @@ async def _create(context: Context, args: InvitationRequest) -> CreatedInvitatio
         services=sorted(set(args.services or ())),
         expiration_time=GoTime.from_unix_nanoseconds(context.now_nanoseconds() + args.ttl),
         max_uses=args.max_uses,
+        replace=args.replace,
         secret_hash=_hash(secret),
+        index=context.fsm.store.indexes.highest(),
     )
     await store_invitation(context, stored)
     addresses = sorted(member.address for member in context.server_members() if member.status == "alive")

@@ -22,20 +22,22 @@ from server.query.context import Context
 from server.query.registry import local, write
 from server.query.writes import confirm_leadership, propose, serialize_writes
 
+PREFIX = "lictor-removed/"
 CALL_TIMEOUT = 1.0
 POLL_INTERVAL = 2.0
 REMOVED = (
-    "this server was removed with `lictor cluster remove`. Run `lictor cluster stop`. To use the host again, delete "
-    "its cluster.hcl and its data directory, and join with an invitation"
+    "this server was removed with `lictor cluster remove`, or by a restore. To use the host again, run "
+    "`lictor cluster join -server` with a new invitation"
 )
 
 
 def _name_key(node: str) -> str:
-    return f"lictor-removed/name/{NodeName(node)}"
+    return f"{PREFIX}name/{NodeName(node)}"
 
 
-def _id_key(node_id: str) -> str:
-    return f"lictor-removed/id/{node_id.lower()}"
+def id_key(node_id: str) -> str:
+    """Return the key of the tombstone of a node ID."""
+    return f"{PREFIX}id/{node_id.lower()}"
 
 
 def _is_invited(context: Context, node: str) -> bool:
@@ -48,9 +50,7 @@ def is_removed(context: Context, node: str, node_id: str) -> bool:
         return False
     metadata = context.fsm.store.metadata
     # A leader before 0.8 admits a host without deleting the tombstone of its name.
-    return bool(
-        metadata.value(_id_key(node_id)) or (metadata.value(_name_key(node)) and not _is_invited(context, node))
-    )
+    return bool(metadata.value(id_key(node_id)) or (metadata.value(_name_key(node)) and not _is_invited(context, node)))
 
 
 @write("Cluster.RecordRemoval")
@@ -66,7 +66,7 @@ async def record_removal(context: Context, args: RemovalRequest) -> list[str]:
 
 @serialize_writes
 async def _write_tombstones(context: Context, node: str) -> None:
-    keys = [_id_key(member.id) for member in context.server_members() if member.name == node]
+    keys = [id_key(member.id) for member in context.server_members() if member.name == node]
     if _is_invited(context, node):
         keys.append(_name_key(node))
     for key in keys:
@@ -76,7 +76,7 @@ async def _write_tombstones(context: Context, node: str) -> None:
 
 async def delete_tombstones(context: Context, node: str, node_id: str) -> None:
     """Let a newly invited server use a name and an ID; the caller is serialized by `serialize_writes`."""
-    for key in filter(context.fsm.store.metadata.value, (_name_key(node), _id_key(node_id))):
+    for key in filter(context.fsm.store.metadata.value, (_name_key(node), id_key(node_id))):
         entry = SystemMetadataEntry(key=key)
         await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="delete", entry=entry))
 

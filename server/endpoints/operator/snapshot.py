@@ -6,26 +6,36 @@ nothing.
 """
 
 import asyncio
+import base64
 import io
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import IO, BinaryIO, cast
 
+from model.codec.wire import pack
+from model.commands import CommandType
 from model.compat.log_formats import CURRENT_FORMAT
 from model.errors import RpcError
 from model.go.errors import go_text
+from model.go.json import encode_json
+from model.invitations import SECRETS_KEY
 from model.structs.base import Query
-from model.structs.operator import SnapshotRequest, SnapshotResponse
+from model.structs.cluster import ClusterSecrets
+from model.structs.operator import SnapshotRequest, SnapshotResponse, SystemMetadataEntry
 from rpc.snapshot_stream import RESTORE, SAVE, spool
+from server.acl.agent_offers import JoinOffer
 from server.compat.older_servers import find_older_servers
 from server.endpoints.namespaces.default_archive import keep_default
 from server.endpoints.namespaces.obstacles import find_older_agents, require_none
+from server.endpoints.operator.restored_access import capture_membership, keep_access
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.raft.errors import RaftError
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
 from server.state import stash
+from server.state.store import Store
 
 log = logging.getLogger("lictor.snapshot")
 
@@ -53,7 +63,7 @@ async def handle_snapshot(
         raise RpcError(f"unrecognized snapshot op {request.op}")
     if request.allow_stale:
         raise RpcError("stale not allowed for restore")
-    await _restore(context, archive, request.token)
+    await _restore(context, archive, request)
     return SnapshotResponse(known_leader=True), spool()
 
 
@@ -78,6 +88,8 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
     write = context.fsm.export() if is_enabled else context.fsm.export_archive()  # The stash is only for Consul.
     if is_enabled and request.only_default:
         write = await asyncio.to_thread(_export_default, context, write)
+    elif context.join_offer is not None:
+        write = partial(_write_with_secrets, context, context.join_offer, context.join_offer.gossip_key(), write)
     saved = spool()
     try:
         await asyncio.to_thread(write_archive, cast(BinaryIO, saved), meta, write, context.now_nanoseconds() / 1e9)
@@ -90,6 +102,27 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
     return response, saved
 
 
+def _write_with_secrets(
+    context: Context, offer: JoinOffer, gossip_key: bytes, write: Callable[[BinaryIO], None], target: BinaryIO
+) -> None:
+    """Write the records, and one more with what `lictor cluster init -restore` needs besides them."""
+    write(target)
+    try:
+        secrets = ClusterSecrets(
+            datacenter=context.datacenter,
+            primary_datacenter=context.primary_datacenter,
+            domain=offer.domain,
+            gossip_key=base64.b64encode(gossip_key).decode(),
+            authorities=offer.authorities,
+            authority_key=offer.read_key(),
+        )
+    except RpcError as error:
+        log.warning("saving a snapshot without the agents' CA: error=%s", error)
+        return
+    row = SystemMetadataEntry(key=SECRETS_KEY, value=encode_json(secrets).decode())
+    target.write(bytes((CommandType.SYSTEM_METADATA,)) + pack(row))
+
+
 def _export_default(context: Context, write: Callable[[BinaryIO], None]) -> Callable[[BinaryIO], None]:
     """Return the writer of an ordinary archive with what `write` has in `default`. Raises RpcError."""
     state, settings = io.BytesIO(), context.acl.settings
@@ -99,10 +132,12 @@ def _export_default(context: Context, write: Callable[[BinaryIO], None]) -> Call
     return Fsm(store).export_archive()
 
 
-def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tuple[int, bytes, bool]:
+def _read_archive(
+    context: Context, archive: IO[bytes], can_unstash: bool, adapt: Callable[[Store, ArchiveMeta], bool]
+) -> tuple[int, bytes, bool]:
     """Return the archive's index, its records with the stash in the tables, and whether it has namespaces.
 
-    All of it is validated. Raises RpcError.
+    All of it is validated. `adapt` returns whether it has changed the state. Raises RpcError.
     """
     try:
         meta, state = read_archive(cast(BinaryIO, archive))
@@ -112,23 +147,26 @@ def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tu
         records = state.read()
     store, _ = context.fsm.decode(io.BytesIO(records))
     recoveries = list(stash.unstash(store)) if can_unstash else []
-    if not recoveries:
+    if not adapt(store, meta) and not recoveries:
         return meta.index, records, store.namespaces.enabled
     for key, recovery in recoveries:
         if recovery.lost_fields:
             log.warning("%s", stash.describe_loss(key, recovery))
-    unstashed = io.BytesIO()
-    Fsm(store).export()(unstashed)
-    return meta.index, unstashed.getvalue(), store.namespaces.enabled
+    changed = io.BytesIO()
+    Fsm(store).export()(changed)
+    return meta.index, changed.getvalue(), store.namespaces.enabled
 
 
-async def _restore(context: Context, archive: IO[bytes], token: str) -> None:
+async def _restore(context: Context, archive: IO[bytes], request: SnapshotRequest) -> None:
     # Older servers may not read what the stash holds: then `server.leader.stash_recovery` waits for their upgrade.
     can_unstash = not find_older_servers(context, CURRENT_FORMAT)
-    index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash)
+    membership = capture_membership(context)
+    caller = context.fsm.store.acl.token_by_secret(request.token) if request.keep_token or membership else None
+    adapt = partial(keep_access, caller=caller, membership=membership)
+    index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash, adapt)
     if has_namespaces and not context.fsm.store.namespaces.enabled:
         try:
-            require_none(await find_older_agents(context, token))
+            require_none(await find_older_agents(context, request.token))
         except RpcError as error:
             raise error.prefixed("The snapshot has namespaces. ") from None
     try:

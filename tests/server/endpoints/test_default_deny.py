@@ -227,6 +227,7 @@ CASES: dict[str, list[Case]] = {
     "ConnectCA.Roots": [Case(PUBLIC, unknown=PUBLIC)],
     "ConnectCA.Sign": [Case(REFUSED, {"csr": f"{{{whose}_csr}}"}) for whose in ("service", "agent", "server")],
     "Cluster.Authority": [Case(PUBLIC, unknown=PUBLIC)],
+    "Cluster.HostStatus": [Case(PUBLIC, unknown=PUBLIC)],
     "Cluster.Invite": [Case(REFUSED, {"role": "server", "ttl": 10**12})],
     "Cluster.Join": [Case(REFUSED, {"role": "server", "node": "new"})],
     "Cluster.ListInvitations": [Case(REFUSED)],

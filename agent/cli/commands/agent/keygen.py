@@ -1,15 +1,22 @@
-"""`keygen`: generates a key for gossip encryption."""
+"""`keygen`: generates a key for gossip encryption, or for snapshots."""
 
+import base64
 import os
+import sys
 
 from agent.cli.flags import Flags
 
-"""The oldest and the newest supported protocol between agents; the oldest is used."""
-
 
 def keygen(flags: Flags) -> int:
-    """Generate a gossip key."""
-    import base64
+    """Generate a key."""
+    if not flags["age"]:
+        print(base64.b64encode(os.urandom(32)).decode())
+        return 0
+    from agent.cli.snapshots.encryption import create_identity
 
-    print(base64.b64encode(os.urandom(32)).decode())
+    private_key, public_key = create_identity()
+    print(f"# public key: {public_key}\n{private_key}")
+    print(
+        f"Keep the private key away from the cluster. Encrypt snapshots with -encrypt-to={public_key}", file=sys.stderr
+    )
     return 0

@@ -151,12 +151,17 @@ Tells the agent to join the cluster of the agents at the given addresses. One ad
     "keygen": Command(
         ".keygen",
         "keygen",
-        "Creates a key for gossip encryption",
-        (),
+        "Creates a key for gossip encryption, or for snapshots",
+        (
+            Flag(
+                "age", "Print a private key for snapshots instead, and its public key to standard error.", "bool", False
+            ),
+        ),
         """
 Prints a new random key of 32 bytes in base64, for the setting `encrypt` of all agents.
 
     $ lictor keygen
+    $ (umask 077; lictor keygen -age >backup.key)
 """,
     ),
     "keyring": Command(

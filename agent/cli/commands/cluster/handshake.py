@@ -1,9 +1,11 @@
-"""The calls of a new host to the servers in its invitation. Nothing secret is sent before a server is verified."""
+"""The calls of a host to the servers, without its agent. Nothing secret is sent before a server is verified."""
 
 import asyncio
+import contextlib
 import socket
 import ssl
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple, cast
 
 from agent.cli.errors import CommandError
 from gossip.addresses import split_target
@@ -12,14 +14,15 @@ from model.codec.wire import Wire
 from model.errors import RpcError
 from model.invitations import InvitationText, fingerprint
 from model.structs.base import Empty
-from model.structs.cluster import ClusterAuthority, JoinRequest, JoinResponse
+from model.structs.cluster import ClusterAuthority, HostStatus, HostStatusRequest, JoinRequest, JoinResponse
 from rpc.contexts import client_context, skip_verification
 from rpc.dial import Dialer
 from rpc.insecure import call_insecure
 from rpc.security import Security, TlsRules
 
 CONNECT_TIMEOUT = 5.0
-CALL_TIMEOUT = 20.0
+CALL_TIMEOUT = 30.0
+STATUS_TIMEOUT = 3.0
 
 
 class VerifiedServer(NamedTuple):
@@ -30,12 +33,7 @@ class VerifiedServer(NamedTuple):
 
     def call(self, method: str, args: Wire) -> Any:
         """Make a call. Raises RpcError, OSError."""
-        context = client_context()
-        context.load_verify_locations(cadata=self.authority.certificate)
-        context.check_hostname, context.hostname_checks_common_name = True, False
-        name = naming.servers_name(self.authority.datacenter, self.authority.domain)
-        dialer = Dialer(security=Security(TlsRules(server_name=name)))
-        return asyncio.run(call_insecure(dialer, self.address, context, method, args, CALL_TIMEOUT))
+        return asyncio.run(_call(self.address, self.authority, method, args, CALL_TIMEOUT))
 
     def join(self, request: JoinRequest) -> JoinResponse:
         """Ask for admission. Raises RpcError, OSError."""
@@ -49,6 +47,29 @@ class VerifiedServer(NamedTuple):
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect(target)
             return str(probe.getsockname()[0])
+
+
+async def _call(address: str, authority: ClusterAuthority, method: str, args: Wire, seconds: float) -> Any:
+    """Make a call to a server, if its certificate is from `authority`. Raises RpcError, OSError."""
+    context = client_context()
+    context.load_verify_locations(cadata=authority.certificate)
+    context.check_hostname, context.hostname_checks_common_name = True, False
+    name = naming.servers_name(authority.datacenter, authority.domain)
+    dialer = Dialer(security=Security(TlsRules(server_name=name)))
+    return await call_insecure(dialer, address, context, method, args, seconds)
+
+
+def query_status(addresses: Iterable[str], authority: ClusterAuthority, args: HostStatusRequest) -> HostStatus | None:
+    """Return the first reply of the servers at `addresses`; None without a leader, or with one before 0.8."""
+
+    async def query() -> HostStatus | None:
+        calls = [_call(address, authority, "Cluster.HostStatus", args, STATUS_TIMEOUT) for address in set(addresses)]
+        for call in asyncio.as_completed(calls):
+            with contextlib.suppress(RpcError, OSError):
+                return cast(HostStatus, await call)
+        return None
+
+    return asyncio.run(query())
 
 
 def find_server(invitation: InvitationText) -> VerifiedServer:

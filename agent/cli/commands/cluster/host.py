@@ -1,41 +1,27 @@
 """The directories and files of a host that `lictor cluster` sets up."""
 
 import contextlib
-import json
 import os
 import pwd
 import shutil
 import socket
 import tempfile
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import NamedTuple
 
+from agent.cli.commands.cluster.config_file import Settings, change_file, compose_file
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output_files import write_files
 from agent.cli.stored_token import ADDRESS_FILE, TOKEN_FILE, StoredToken, find_user_directory
 from agent.config.load import read_files
-from agent.config.settings import Config, ConfigError, Ports
+from agent.config.settings import Config, ConfigError
 from model.go.errors import format_address, go_text
 
 SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR = Path("/etc/lictor.d"), Path("/var/lib/lictor")
-CENTURY = "876000h"
-_IGNORED_DATA = frozenset({"lost+found", "lock", "logs"})
-
-
-class Settings(NamedTuple):
-    """What differs between the configuration files of hosts."""
-
-    node: str
-    address: str
-    is_server: bool
-    datacenter: str
-    gossip_key: str
-    agent_secret: str
-    domain: str = "consul"
-    servers: tuple[str, ...] = ()
-    server_port: int = Ports().server
+_PREVIOUS = "previous"
+_IGNORED_DATA = frozenset({"lost+found", "lock", "logs", _PREVIOUS})
 
 
 class Host:
@@ -52,13 +38,15 @@ class Host:
             state = os.environ.get("XDG_STATE_HOME", "")
             config_dir = user_directory / "agent.d"
             data_dir = Path(state if os.path.isabs(state) else Path.home() / ".local/state", "lictor")
-        self.config_dir = Path(os.path.abspath(flags["config-dir"] or config_dir))
+        self.config_dir = Path(os.path.abspath(flags.values.get("config-dir") or config_dir))
         self.data_dir = Path(os.path.abspath(flags.values.get("data-dir") or data_dir))
         self.config_file = self.config_dir / "cluster.hcl"
         self.init_file = self.config_dir / "cluster-init.hcl"
         """Exists only while `init` is unfinished."""
         self.ca_file = self.config_dir / "cluster-tls" / "ca.pem"
         self.ca_key_file = self.ca_file.with_name("ca-key.pem")
+        self.backup_dir = self.config_dir / "cluster-backup"
+        """The configuration of the snapshot agent; exists only if `cluster backup` has set one up."""
 
     def is_set_up(self) -> bool:
         return os.path.exists(self.config_file)
@@ -74,14 +62,18 @@ class Host:
 
     def compose(self, settings: Settings) -> str:
         """Return the text of the configuration file."""
-        values = {
-            "ca_file": self.ca_file,
-            "ca_key_file": self.ca_key_file,
-            "data_dir": self.data_dir,
-            **settings._asdict(),
-        }
-        quoted = {name: json.dumps(value, default=str, ensure_ascii=False) for name, value in values.items()}
-        return (_COMMON + (_SERVER if settings.is_server else _CLIENT)).format(**quoted, century=f'"{CENTURY}"')
+        return compose_file(settings, self.data_dir, self.ca_file, self.ca_key_file)
+
+    def change_config(self, values: Mapping[str, object]) -> Config:
+        """Change top-level settings in the configuration file; returns the result. Raises CommandError, OSError."""
+        text, owner = self.config_file.read_text(), self.config_file.stat()
+        write_files({self.config_file: change_file(text, values).encode()})
+        os.chown(self.config_file, owner.st_uid, owner.st_gid)
+        config = self.read_config()
+        for key, value in values.items():
+            if isinstance(value, str) and value and getattr(config, key) != value:
+                raise CommandError(f"Another file in {self.config_dir} sets {key}: change it to {value} there")
+        return config
 
     def preview(self, settings: Settings) -> Config:
         """Return the configuration that the agent would have. Raises CommandError if other files undo the settings."""
@@ -89,6 +81,7 @@ class Host:
             draft = Path(directory, self.config_file.name)
             draft.write_text(self.compose(settings))
             others = [path for suffix in ("hcl", "json") for path in self.config_dir.glob(f"*.{suffix}")]
+            others = [path for path in others if path != self.config_file]
             alone = _list_essentials(_read_config([("file", str(draft))]))
             config = _read_config([("file", str(path)) for path in sorted((*others, draft), key=lambda p: p.name)])
         if changed := [key for key, value in _list_essentials(config).items() if value != alone[key]]:
@@ -135,7 +128,7 @@ class Host:
     def erase(self) -> None:
         """Remove what an unfinished `init` has written; the data directory was empty before."""
         for path in self.data_dir.iterdir() if self.data_dir.is_dir() else ():
-            if path.name == "lost+found":
+            if path.name in ("lost+found", _PREVIOUS):
                 continue
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path)
@@ -145,6 +138,24 @@ class Host:
             path.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
             self.ca_file.parent.rmdir()
+
+    def set_aside(self) -> Path:
+        """Move all that belongs to the host's identity into a new directory, which is returned. Raises OSError."""
+        (self.data_dir / _PREVIOUS).mkdir(0o700, parents=True, exist_ok=True)
+        directory = Path(tempfile.mkdtemp(prefix=time.strftime("%Y-%m-%d-"), dir=self.data_dir / _PREVIOUS))
+        data = [path for path in self.data_dir.iterdir() if path.name not in _IGNORED_DATA]
+        for path in filter(Path.exists, (*data, self.backup_dir, self.config_file, self.ca_file.parent)):
+            shutil.move(path, directory)
+        return directory
+
+    def read_node_id(self) -> str:
+        """Return the ID of the host's node; "" before its agent has started."""
+        path = self.data_dir / "node-id"
+        return path.read_text(errors="replace").strip() if path.exists() else ""
+
+    @property
+    def token_file(self) -> Path:
+        return self._user_directory / TOKEN_FILE
 
     def store_token(self, token: StoredToken) -> Path:
         """Store a token for this user, and for the one who ran sudo; returns the latter's file. Raises OSError."""
@@ -178,6 +189,7 @@ def hold_ports(config: Config) -> Iterator[None]:
         (config.http_addrs, ports.http),
         (config.dns_addrs, ports.dns),
         (config.grpc_addrs, ports.grpc),
+        (config.grpc_tls_addrs, ports.grpc_tls),
     ):
         places += [(host, port) for host in hosts if not host.startswith("unix://")]
     with contextlib.ExitStack() as stack:
@@ -189,7 +201,9 @@ def hold_ports(config: Config) -> Iterator[None]:
                 stack.enter_context(socket.create_server((host, port), family=family))
             except OSError as error:
                 reason = os.strerror(error.errno or 0).lower()
-                cure = "Stop the program that uses it, such as another agent" if "in use" in reason else "Check -bind"
+                cure = "Stop the program that uses it, such as another agent"
+                if "in use" not in reason:
+                    cure = f"Check -bind. If the other hosts reach this one through NAT, use -advertise={host} instead"
                 raise CommandError(f"Cannot listen on {format_address(host, port)}: {reason}. {cure}") from None
         yield
 
@@ -244,86 +258,3 @@ def _acting_as(user: pwd.struct_passwd) -> Iterator[None]:
         os.seteuid(0)
         os.setegid(group)
         os.setgroups(groups)
-
-
-_COMMON = """\
-# Written by `lictor cluster`, which never changes it again. It contains secrets.
-# You can edit it, or add settings in other files of this directory.
-
-node_name  = {node}
-datacenter = {datacenter}
-domain     = {domain}
-server     = {is_server}
-data_dir   = {data_dir}
-bind_addr  = {address}
-
-retry_join       = {servers}
-remember_servers = true
-
-# The first gossip key; the agent keeps the current ones in its data directory.
-encrypt = {gossip_key}
-
-acl {{
-  enabled        = true
-  default_policy = "deny"
-  tokens {{
-    agent = {agent_secret}
-    dns   = {agent_secret}
-  }}
-}}
-
-ui_config {{
-  enabled = true
-}}
-
-"""
-_SERVER = """\
-# HTTP, gRPC and DNS listen on 127.0.0.1 only.
-ports {{
-  grpc = 8502
-}}
-
-# The server issues its own certificate, and those of the clients.
-tls {{
-  internal_rpc {{
-    ca_file                = {ca_file}
-    ca_key_file            = {ca_key_file}
-    verify_incoming        = true
-    verify_outgoing        = true
-    verify_server_hostname = true
-  }}
-}}
-auto_encrypt {{
-  allow_tls = true
-}}
-
-connect {{
-  enabled = true
-  ca_config {{
-    root_cert_ttl = {century}
-  }}
-}}
-
-# The cluster starts again however long it was off.
-server_rejoin_age_max = {century}
-"""
-_CLIENT = """\
-# HTTP, gRPC and DNS listen on 127.0.0.1 only. `server` is the port of the servers.
-ports {{
-  grpc   = 8502
-  server = {server_port}
-}}
-
-# The agent gets its certificate from the servers.
-tls {{
-  internal_rpc {{
-    ca_file                = {ca_file}
-    verify_incoming        = true
-    verify_outgoing        = true
-    verify_server_hostname = true
-  }}
-}}
-auto_encrypt {{
-  tls = true
-}}
-"""

@@ -23,7 +23,8 @@ def invite(flags: Flags) -> int:
         raise CommandError("This command takes no arguments: use -server to invite servers")
     check_services(flags["service"])
     role = SERVER if flags["server"] else CLIENT
-    invitation = request_invitation(create_client(flags), role, flags["service"], flags["ttl"], flags["uses"])
+    options = (flags[name] for name in ("service", "ttl", "uses", "replace"))
+    invitation = request_invitation(create_client(flags), role, *options)
     if flags["format"] == "json":
         return print_json(invitation)
     print(invitation["Text"], flush=True)
@@ -65,11 +66,16 @@ def revoke(flags: Flags) -> int:
 
 
 def request_invitation(
-    api: ApiClient, role: str, services: Sequence[str] = (), ttl: int = DEFAULT_TTL, uses: int = 0
+    api: ApiClient,
+    role: str,
+    services: Sequence[str] = (),
+    ttl: int = DEFAULT_TTL,
+    uses: int = 0,
+    replace: bool = False,
 ) -> dict[str, Any]:
     """Create an invitation. Raises ApiError."""
     body = {"Role": role, "Services": list(services), "TTL": format_duration(ttl), "MaxUses": uses}
-    return dict(api.put("/v1/cluster/invitation", body))
+    return dict(api.put("/v1/cluster/invitation", {**body, "Replace": True} if replace else body))
 
 
 def check_services(names: Sequence[str]) -> None:

@@ -11,7 +11,15 @@ from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.errors import UnknownMethod
-from model.invitations import NODE_NAME, NODE_NAME_RULE, agent_accessor, sidecar_accessor, user_accessor
+from model.invitations import (
+    NODE_NAME,
+    NODE_NAME_RULE,
+    agent_accessor,
+    backup_accessor,
+    replication_accessor,
+    sidecar_accessor,
+    user_accessor,
+)
 
 REMOVAL_TIMEOUT = 30.0
 _ALIVE = 1
@@ -56,6 +64,7 @@ def remove(flags: Flags) -> int:
     node, api = flags.arguments[0], create_client(flags)
     _check_name(node)
     tokens = _list_tokens(api)
+    _refuse_other_datacenter(api, node, tokens)
     member = next((item for item in api.get("/v1/agent/members") if item["Name"] == node), None)
     if member is not None and member["Status"] == _ALIVE and not flags["force"]:
         raise CommandError(
@@ -66,7 +75,7 @@ def remove(flags: Flags) -> int:
     if member is None or member["Tags"].get("role") == "consul":  # A client does not start without its token.
         _record_removal(api, node)
     # The user's token goes first, as it can create those of sidecars; the agent's last, as it reserves the name.
-    deleted = _delete_tokens(api, tokens, {user_accessor(node)})
+    deleted = _delete_tokens(api, tokens, {user_accessor(node), replication_accessor(node), backup_accessor(node)})
     tokens = _list_tokens(api)
     services = {item["ServiceName"] for token in tokens.values() for item in token.get("ServiceIdentities") or ()}
     deleted += _delete_tokens(api, tokens, {sidecar_accessor(node, service) for service in services})
@@ -93,6 +102,17 @@ def remove(flags: Flags) -> int:
         time.sleep(0.2)
     print(f"Removed {node} and its {deleted} tokens. A new host can join with this name.")
     return 0
+
+
+def _refuse_other_datacenter(api: ApiClient, node: str, tokens: dict[str, dict[str, Any]]) -> None:
+    """Raise CommandError for a host of another datacenter that has a server, as only that knows whether it is alive."""
+    own = api.get("/v1/agent/self")["Config"]["Datacenter"]
+    for identity in tokens.get(agent_accessor(node), {}).get("NodeIdentities") or ():
+        if (datacenter := identity["Datacenter"]) != own and any(
+            item["Status"] == _ALIVE and item["Tags"].get("dc") == datacenter
+            for item in api.get("/v1/agent/members", wan="1")
+        ):
+            raise CommandError(f"{node} belongs to the datacenter {datacenter}: run this on a server there")
 
 
 def _record_removal(api: ApiClient, node: str) -> None:

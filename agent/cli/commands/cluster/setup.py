@@ -1,377 +1,276 @@
-"""`cluster init`, `join`, `start` and `stop`."""
+"""`cluster init` and `cluster join`."""
 
-import base64
 import contextlib
 import ipaddress
-import os
-import secrets
-import signal
-import socket
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
+from typing import Any
 
-from agent.cli.client import read_api_config
-from agent.cli.commands.cluster.handshake import VerifiedServer, check_gossip_ports, find_server
-from agent.cli.commands.cluster.host import Host, Settings, find_http_address, hold_ports
+from agent.cli.commands.cluster.addresses import choose_first_address, read_address
+from agent.cli.commands.cluster.admission import (
+    INVITATION_VARIABLE,
+    Admission,
+    choose_name,
+    create_gossip_key,
+    read_invitation,
+)
+from agent.cli.commands.cluster.config_file import Settings
+from agent.cli.commands.cluster.existing_host import NotAdmitted, resume
+from agent.cli.commands.cluster.host import Host, find_http_address, hold_ports
 from agent.cli.commands.cluster.invitations import check_services, format_join_command, request_invitation
-from agent.cli.commands.cluster.supervisors import Supervisor, choose_supervisor
+from agent.cli.commands.cluster.local_agent import LocalAgent, defer_interrupts, explain_interrupt
+from agent.cli.commands.cluster.restore import Backup, open_backup
+from agent.cli.commands.cluster.supervisors import choose_supervisors
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from agent.cli.output import print_json
 from agent.cli.stored_token import StoredToken
-from agent.config.addresses import ANY, find_advertise_address, parse_address
-from agent.config.settings import Config, ConfigError
-from agent.host.data_dir import find_configured_id
+from agent.config.interfaces import list_host_addresses
+from agent.config.settings import Config
 from agent.security.server_certificate import CLOCK_SKEW
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiError
 from mesh.identity.agent_ca import create_authority
-from model.errors import RpcError
 from model.go.errors import go_text
 from model.go.json import to_json
-from model.invitations import (
-    CLIENT,
-    MAX_TEXT,
-    NODE_NAME,
-    NODE_NAME_RULE,
-    SERVER,
-    InvitationText,
-    agent_token,
-    fingerprint,
-    parse_invitation,
-)
-from model.structs.cluster import JoinRequest, JoinResponse
+from model.invitations import CLIENT, SERVER, InvitationText, agent_token, fingerprint
+from model.structs.cluster import ClusterSecrets
 from rpc.contexts import client_context
 
 AUTHORITY_DAYS = 36_500
-START_TIMEOUT = 90.0
-INVITATION_VARIABLE = "LICTOR_INVITATION"
+Result = dict[str, Any]
+"""The fields for -format=json that only the command knows."""
 
 
 def init(flags: Flags) -> int:
-    """Make this host the first server of a new cluster."""
-    _refuse_arguments(flags)
+    """Make this host the first server of a new cluster, or of a further datacenter."""
     check_services(flags["service"])
-    host = Host(flags)
-    if host.init_file.exists():
-        print("Removing what an unfinished `lictor cluster init` has left.")
-        unfinished = Host(flags)
-        if unfinished.is_set_up():
-            unfinished.read_config()
-            choose_supervisor(unfinished).stop()
-            unfinished.erase()
+    if (host := Host(flags)).init_file.exists():
+        print("Removing what an unfinished `lictor cluster init` has left.", file=sys.stderr)
+        if host.is_set_up():
+            host.read_config()
+            choose_supervisors(host)[0].stop()
+            host.erase()
         host.init_file.unlink(missing_ok=True)
-    if host.is_set_up():
-        _resume(host, flags, is_server=True)
-        print("Invite more hosts with `lictor cluster invite`.")
-        return 0
-    key = base64.b64encode(secrets.token_bytes(32)).decode()
-    address = _choose_address(flags, lambda: find_advertise_address("0.0.0.0"))
-    settings = Settings(_choose_name(flags), address, True, flags["datacenter"] or "dc1", key, str(uuid.uuid4()))
-    host.check_unused()
-    config = host.preview(settings)
-    with hold_ports(config):
-        pass
-    supervisor, token = choose_supervisor(host), StoredToken(str(uuid.uuid4()), find_http_address(config))
-    authority = create_authority(time.time() - 2 * CLOCK_SKEW, AUTHORITY_DAYS, common_name="lictor agent CA")
-    api = _connect(token)
-    try:
-        host.write(settings, authority.certificate, authority.key, supervisor.find_account(), is_first=True)
-        with _deferred_interrupts():
-            supervisor.start()
-        _wait_for(supervisor, "elected itself", lambda: bool(api.with_token("").get("/v1/status/leader")))
-        api.with_token("").put("/v1/acl/bootstrap", {"BootstrapSecret": token.secret})
-        api.put("/v1/acl/token", to_json(agent_token(config.node_name, config.datacenter, settings.agent_secret)))
-        api.put("/v1/agent/reload")  # Repeats at once what was refused without the token.
-        _wait_until_registered(supervisor, config, api)
-        invitations = [request_invitation(api, SERVER), request_invitation(api, CLIENT, flags["service"])]
-        with _deferred_interrupts():
-            token_file = host.store_token(token)
-            host.init_file.unlink()
-    except BaseException:
-        if host.init_file.exists() or not host.is_set_up():
-            with _deferred_interrupts():
-                supervisor.stop()
-                host.erase()
-                print("No cluster was created, and nothing is left. Run the command again.", file=sys.stderr)
-        raise
-    print(f"{config.node_name} is the first server of a new cluster, at {config.advertise_addr}.")
-    print(f"Its configuration is in {host.config_dir}, and your management token in {token_file}.")
-    print(supervisor.describe())
-    if ipaddress.ip_address(config.advertise_addr).is_loopback:
-        print("Other hosts cannot reach this address; for a cluster of several hosts, start anew with -bind.")
-    for_servers, for_clients = map(format_join_command, invitations)
-    print(f"\nTo add a server (three or five in all survive failures), run this on its host:\n\n    {for_servers}")
-    print(f"\nTo add a client:\n\n    {for_clients}")
-    print("\nKeep both secret. They are valid for 24 hours; `lictor cluster invite` creates others.")
-    return 0
+    return _run(_init, flags)
 
 
 def join(flags: Flags) -> int:
     """Make this host a server or a client of the cluster in an invitation."""
-    invitation, is_server = _read_invitation(flags), bool(flags["server"])
-    if (invitation.role == SERVER) != is_server:
+    return _run(_join, flags)
+
+
+def _run(set_up: Callable[[LocalAgent, Flags], Result], flags: Flags) -> int:
+    with contextlib.redirect_stdout(sys.stderr if flags["format"] == "json" else sys.stdout):
+        agent = LocalAgent(flags)
+        result = set_up(agent, flags)
+    if flags["format"] == "json":
+        config = agent.require_config()
+        facts = {
+            "Node": config.node_name,
+            "Role": SERVER if config.server else CLIENT,
+            "Datacenter": config.datacenter,
+            "Address": config.advertise_addr,
+            "ConfigDir": str(agent.host.config_dir),
+            "TokenFile": str(agent.host.token_file),
+        }
+        print_json({**facts, **result})
+    return agent.wait_in_foreground()
+
+
+def _init(agent: LocalAgent, flags: Flags) -> Result:
+    host, invitation = agent.host, read_invitation(flags, may_use_variable=False)
+    if host.is_set_up():
+        if flags["restore"]:
+            raise CommandError(
+                f"This host is already set up in {host.config_dir}, and nothing was restored. To replace the data of "
+                f"its cluster, run: lictor snapshot restore {flags['restore']}"
+            )
+        is_changed = resume(agent, flags, is_server=True)
+        print("Invite more hosts with `lictor cluster invite`.")
+        return {"Changed": is_changed}
+    host.check_unused()
+    with open_backup(flags) as backup:
+        invitations = _create_first_server(agent, flags, invitation, backup)
+    config = agent.require_config()
+    if ipaddress.ip_address(config.advertise_addr).is_loopback:
+        print("Other hosts cannot reach this address. To change it: lictor cluster start -bind=ADDRESS")
+    if invitations:
+        for_servers, for_clients = map(format_join_command, invitations)
+        print(f"\nTo add a server (three or five in all survive failures), run this on its host:\n\n    {for_servers}")
+        print(f"\nTo add a client:\n\n    {for_clients}")
+        print("\nKeep both secret. They are valid for 24 hours; `lictor cluster invite` creates others.")
+    else:
+        print(f"Invite more hosts with `lictor cluster invite{' -replace' * bool(backup)}`.")
+    print(
+        "\nNext, run `lictor cluster backup`, and keep its snapshots away from these hosts. If all hosts are lost, a\n"
+        "snapshot (with its key, if you encrypt it) is all that `lictor cluster init -restore` needs."
+    )
+    return {"Changed": True, "Invitations": {item["Role"].capitalize(): item["Text"] for item in invitations}}
+
+
+def _create_first_server(
+    agent: LocalAgent, flags: Flags, invitation: InvitationText | None, backup: Backup | None
+) -> list[dict[str, Any]]:
+    """Set up the host completely or not at all; returns invitations for servers and for clients."""
+    host, admission = agent.host, None
+    datacenter = backup.choose_datacenter(flags, invitation) if backup else flags["datacenter"]
+    if invitation is None:
+        settings, secrets = _prepare_primary(flags, datacenter or "dc1", backup.secrets if backup else None)
+        config, secret = host.preview(settings), str(uuid.uuid4())
+        with hold_ports(config):
+            authorities, key = secrets.authorities, secrets.authority_key
+    elif invitation.role != SERVER or not datacenter:
+        raise CommandError(
+            "With an invitation, `init` adds a datacenter: that takes one for servers, and -datacenter=NAME. To add "
+            "this host to an existing datacenter, use `lictor cluster join`"
+        )
+    else:
+        admission = Admission(host, flags, invitation, datacenter)
+        reply = admission.complete()
+        settings, config, secret = admission.settings, admission.config, admission.request.user_secret
+        authorities, key = reply.authorities, reply.authority_key
+    agent.config = config
+    api = agent.connect(secret)
+    try:
+        host.write(settings, authorities, key, agent.supervisor.find_account(), is_first=True)
+        with defer_interrupts():
+            agent.start()
+        agent.wait_for("elected itself", lambda: bool(api.with_token("").get("/v1/status/leader")))
+        if admission is None:
+            api.with_token("").put("/v1/acl/bootstrap", {"BootstrapSecret": secret})
+            api.put("/v1/acl/token", to_json(agent_token(config.node_name, config.datacenter, settings.agent_secret)))
+        else:
+            agent.wait_for("received the tokens", lambda: bool(api.get("/v1/acl/replication")["ReplicatedTokenIndex"]))
+        _register(agent, api)
+        if backup:
+            backup.restore(agent, secret)
+            _register(agent, api)
+        invitations = []
+        if agent.foreground is None:  # Otherwise the output is a log.
+            for role, services in ((SERVER, []), (CLIENT, flags["service"])):
+                invitations.append(request_invitation(api, role, services, replace=bool(backup)))
+        with defer_interrupts():
+            token_file = host.store_token(StoredToken(secret, find_http_address(config)))
+            host.init_file.unlink()
+    except BaseException:
+        if host.init_file.exists() or not host.is_set_up():
+            with defer_interrupts():
+                agent.stop()
+                host.erase()
+                advice = admission.advise_removal() if admission else ""
+                print(f"No cluster was created, and nothing is left. Run the command again. {advice}", file=sys.stderr)
+        raise
+    what = f"the datacenter {datacenter}" if admission else "the restored cluster" if backup else "a new cluster"
+    print(f"{config.node_name} is the first server of {what}, at {config.advertise_addr}.")
+    print(f"Its configuration is in {host.config_dir}, and your management token in {token_file}.")
+    print(agent.supervisor.describe())
+    if backup:
+        print(backup.describe(config.node_name))
+    return invitations
+
+
+def _prepare_primary(flags: Flags, datacenter: str, secrets: ClusterSecrets | None) -> tuple[Settings, ClusterSecrets]:
+    """Return the settings of a cluster's first server, and its secrets: new ones, unless a snapshot has them."""
+    if secrets is None:
+        authority = create_authority(time.time() - 2 * CLOCK_SKEW, AUTHORITY_DAYS, common_name="lictor agent CA")
+        secrets = ClusterSecrets(
+            domain="consul",
+            gossip_key=create_gossip_key(),
+            authorities=authority.certificate,
+            authority_key=authority.key,
+        )
+    settings = Settings(
+        node=choose_name(flags),
+        address=read_address(flags, "bind") or choose_first_address(list_host_addresses()),
+        is_server=True,
+        datacenter=datacenter,
+        gossip_key=secrets.gossip_key,
+        agent_secret=str(uuid.uuid4()),
+        domain=secrets.domain,
+        advertise_addr=read_address(flags, "advertise"),
+    )
+    return settings, secrets
+
+
+def _register(agent: LocalAgent, api: ApiClient) -> None:
+    # A reload repeats at once what was refused without the token.
+    agent.wait_for("accepted its token", lambda: api.put("/v1/agent/reload") is None)
+    agent.wait_until_registered(api)
+
+
+def _join(agent: LocalAgent, flags: Flags) -> Result:
+    host, invitation, is_server = agent.host, read_invitation(flags), bool(flags["server"])
+    if invitation is not None and (invitation.role == SERVER) != is_server:
         cure = "Create one with `lictor cluster invite -server`" if is_server else "Add -server"
         raise CommandError(f"This invitation is for a {invitation.role}. {cure}")
-    host = Host(flags)
-    if host.is_set_up():
-        if not _has_authority(host, invitation):
-            raise CommandError(
-                f"This host belongs to another cluster. To leave that, run `lictor cluster stop`, and remove "
-                f"{host.config_file} and the data directory {host.read_config().data_dir}"
-            )
-        _resume(host, flags, is_server)
-        return 0
-    try:
-        server, settings, config, request = _prepare_join(host, flags, invitation)
-    except KeyboardInterrupt:
-        print("Interrupted. Nothing was changed.", file=sys.stderr)
-        raise
-    supervisor, token = choose_supervisor(host), StoredToken(request.user_secret, find_http_address(config))
-    account = supervisor.find_account()
-    with _explained_interrupt(), _deferred_interrupts():
-        reply = _request_admission(server, request)
-        try:
-            token_file = host.store_token(token)
-            settings = settings._replace(gossip_key=reply.gossip_key, servers=tuple(reply.servers or ()))
-            host.write(settings, reply.authorities, reply.authority_key, account)
-        except OSError as error:
-            raise CommandError(f"Cannot write the files: {go_text(error)}. {_free_name(request.node)}") from None
-        supervisor.start()
-    with _explained_interrupt():
-        api = _connect(token)
-        _wait_until_registered(supervisor, config, api)
-        if is_server and not config.read_replica:
-            _wait_for(supervisor, "become a voter", lambda: _is_voter(config.node_name, api))
-    print(f"{config.node_name} has joined the cluster as a {invitation.role}, at {config.advertise_addr}.")
-    print(f"Its configuration is in {host.config_dir}, and your {'management ' * is_server}token in {token_file}.")
-    print(supervisor.describe())
-    if not is_server:
-        allowed = f"may run the services {', '.join(reply.services)}" if reply.services else "may not run services yet"
-        print(f"This host {allowed}. To allow one, run on a server: lictor cluster allow {config.node_name} SERVICE")
-    return 0
-
-
-def start(flags: Flags) -> int:
-    """Start this host's agent, and wait until it responds."""
-    host, config = _require_host(flags)
-    supervisor, api = choose_supervisor(host), _connect(StoredToken("", find_http_address(config)))
-    supervisor.start()
-    # A client opens its ports once a server has issued its certificate. A server must not wait for a quorum here.
-    _wait_for(supervisor, "opened its ports", lambda: api.request("GET", "/").status > 0)
-    print(supervisor.describe())
-    return 0
-
-
-def stop(flags: Flags) -> int:
-    """Stop this host's agent."""
-    was_running = choose_supervisor(_require_host(flags)[0]).stop()
-    print(f"The agent {'has stopped' if was_running else 'is not running'}. `lictor cluster start` starts it.")
-    return 0
-
-
-def _prepare_join(
-    host: Host, flags: Flags, invitation: InvitationText
-) -> tuple[VerifiedServer, Settings, Config, JoinRequest]:
-    """Check everything that can be checked without a change, here and on the servers. Raises CommandError."""
-    node = _choose_name(flags)
-    host.check_unused()
-    server = find_server(invitation)
-    settings = Settings(
-        node=node,
-        address=_choose_address(flags, server.find_source_address),
-        is_server=invitation.role == SERVER,
-        datacenter=server.authority.datacenter,
-        gossip_key=base64.b64encode(secrets.token_bytes(32)).decode(),  # A stand-in until the host is admitted.
-        agent_secret=str(uuid.uuid4()),
-        domain=server.authority.domain,
-        servers=(server.address,),
-        server_port=int(server.address.rpartition(":")[2]),
-    )
-    config = host.preview(settings)
-
-    def compose_request(dry_run: bool) -> JoinRequest:
-        return JoinRequest(
-            datacenter=settings.datacenter,
-            invitation_id=invitation.id,
-            invitation_secret=invitation.secret,
-            role=invitation.role,
-            node=node,
-            address=config.advertise_addr,
-            ports=[config.ports.serf_lan, *([config.ports.server] if config.server else [])],
-            agent_secret=settings.agent_secret,
-            user_secret=str(uuid.uuid4()),
-            dry_run=dry_run,
-            node_id=find_configured_id(config),
-        )
-
-    with hold_ports(config):
-        try:
-            reply = server.join(compose_request(dry_run=True))
-        except (RpcError, OSError) as error:
-            raise CommandError(f"Cannot join: {_describe(error)}") from None
-    check_gossip_ports(reply.servers or [])
-    return server, settings, config, compose_request(dry_run=False)
-
-
-def _request_admission(server: VerifiedServer, request: JoinRequest) -> JoinResponse:
-    """Use the invitation. A failed call may have had an effect, and is completed by repeating it."""
-    for attempts_left in (2, 1, 0):
-        try:
-            return server.join(request)
-        except (RpcError, OSError) as error:
-            problem = _describe(error)
-            time.sleep(min(1, attempts_left))
-    raise CommandError(f"Cannot join: {problem}\nNothing was written here. {_free_name(request.node)}")
-
-
-def _describe(error: Exception) -> str:
-    return str(error).replace("rpc error making call: ", "").removeprefix("Permission denied: ")
-
-
-def _free_name(node: str) -> str:
-    return f"If the next attempt finds the name taken, run `lictor cluster remove {node}` on a server."
-
-
-def _resume(host: Host, flags: Flags, is_server: bool) -> None:
-    """Make sure that the agent of a host that is set up runs. Raises CommandError if the flags ask for another."""
-    data_dir, config = host.data_dir, host.read_config()
-    wanted = {
-        "node": (flags["node"], config.node_name),
-        "bind": (_choose_address(flags, lambda: ""), config.bind_addr),
-        "datacenter": (flags.values.get("datacenter"), config.datacenter),
-        "data-dir": (flags["data-dir"] and str(data_dir), config.data_dir),
-    }
-    state = f"{config.node_name} is already set up as a {SERVER if config.server else CLIENT} in {host.config_dir}"
-    differences = [f", with -{name}={actual}" for name, (given, actual) in wanted.items() if given and given != actual]
-    if differences or config.server != is_server:
-        raise CommandError(f"{state}{''.join(differences)}. Nothing was changed; see docs/cluster.md to replace a host")
-    if config.server and not config.retry_join and not host.has_data():
+    if (config := agent.config) is None:
+        host.check_unused()
+    elif invitation is not None and not _has_authority(config, invitation):
         raise CommandError(
-            f"{state}, but its data in {host.data_dir} is gone. Restore it, or remove {host.config_file} and then "
-            "create a new cluster or join the remaining servers"
+            "This host belongs to another cluster. To leave that, and delete its data here, run: "
+            f"lictor cluster stop && rm -r {host.config_file} {config.data_dir}"
         )
-    supervisor = choose_supervisor(host)
-    supervisor.start()
-    api = _connect(StoredToken(config.acl.tokens.agent, find_http_address(config)))
-    with _explained_interrupt():
-        _wait_until_registered(supervisor, config, api)
-    print(f"{state}, and its agent is running. Nothing was changed.")
-
-
-def _require_host(flags: Flags) -> tuple[Host, Config]:
-    _refuse_arguments(flags)
-    host = Host(flags)
-    if not host.is_set_up():
-        raise CommandError(
-            f"There is no {host.config_file}: run `lictor cluster init` or `join` first, or use the user and the "
-            "-config-dir with which this host was set up"
-        )
-    if host.init_file.exists():
-        raise CommandError("`lictor cluster init` has not finished: run it again")
-    return host, host.read_config()
-
-
-def _refuse_arguments(flags: Flags) -> None:
-    if flags.arguments:
-        raise CommandError("This command takes no arguments")
-
-
-def _read_invitation(flags: Flags) -> InvitationText:
-    file = flags["invitation-file"]
-    if len(flags.arguments) + bool(file) > 1:
-        raise CommandError("Specify one invitation: as an argument, or with -invitation-file")
-    text = flags.arguments[0] if flags.arguments else os.environ.get(INVITATION_VARIABLE, "")
-    if file:
-        with contextlib.nullcontext(sys.stdin.buffer) if file == "-" else Path(file).open("rb") as source:
-            text = source.read(MAX_TEXT + 1).decode(errors="replace")
-    elif not text:
+    else:
+        try:
+            return {"Changed": resume(agent, flags, is_server, invitation)}
+        except NotAdmitted as error:
+            if invitation is None:
+                raise
+            if config.server and agent.supervisor.is_running():  # It may still have a vote.
+                raise CommandError(f"{error.reason}. Run `lictor cluster stop`, and then this command again") from None
+            print(f"{error.reason}, so it joins as a new host.")
+            agent.stop()
+    if invitation is None:
         raise CommandError(
             f"Specify an invitation: as an argument, with -invitation-file, or in {INVITATION_VARIABLE}. "
             "`lictor cluster invite` on a server creates one"
         )
     try:
-        return parse_invitation(text.strip().strip("'\""))  # Environment files may keep the quotes.
-    except ValueError as error:
-        raise CommandError(f"Invalid invitation: {error}. Copy all of what `lictor cluster invite` prints") from None
+        admission = Admission(host, flags, invitation)
+    except KeyboardInterrupt:
+        print("Interrupted. Nothing was changed.", file=sys.stderr)
+        raise
+    _admit(agent, admission)
+    return {"Changed": True}
 
 
-def _has_authority(host: Host, invitation: InvitationText) -> bool:
+def _admit(agent: LocalAgent, admission: Admission) -> None:
+    """Use the invitation, write the files, and wait until the agent is a member."""
+    host, config, account = agent.host, admission.config, agent.supervisor.find_account()
+    token = StoredToken(admission.request.user_secret, find_http_address(config))
+    with explain_interrupt(), defer_interrupts():
+        reply = admission.complete()
+        try:
+            if host.is_set_up():
+                print(f"Its earlier configuration, data and registrations are in {host.set_aside()}.")
+            token_file = host.store_token(token)
+            host.write(admission.settings, reply.authorities, reply.authority_key, account)
+        except OSError as error:
+            raise CommandError(f"Cannot write the files: {go_text(error)}. {admission.advise_removal()}") from None
+        agent.config = config
+        agent.start()
+    with explain_interrupt():
+        api = agent.connect(token.secret)
+        agent.wait_until_registered(api)
+        if config.server and not config.read_replica:
+            agent.wait_for("become a voter", lambda: _is_voter(config.node_name, api))
+    role = admission.request.role
+    print(f"{config.node_name} has joined the cluster as a {role}, at {config.advertise_addr}.")
+    print(f"Its configuration is in {host.config_dir}, and your {'management ' * config.server}token in {token_file}.")
+    print(agent.supervisor.describe())
+    if not config.server:
+        allowed = f"may run the services {', '.join(reply.services)}" if reply.services else "may not run services yet"
+        print(f"This host {allowed}. To allow one, run on a server: lictor cluster allow {config.node_name} SERVICE")
+
+
+def _has_authority(config: Config, invitation: InvitationText) -> bool:
     context = client_context()
-    context.load_verify_locations(host.read_config().tls.internal_rpc.ca_file)
+    context.load_verify_locations(config.tls.internal_rpc.ca_file)
     return invitation.fingerprint in map(fingerprint, context.get_ca_certs(binary_form=True))
-
-
-def _choose_name(flags: Flags) -> str:
-    name: str = flags["node"] or socket.gethostname().partition(".")[0].lower()
-    if not NODE_NAME.fullmatch(name):
-        raise CommandError(f"{name!r} cannot be the name of a node. Choose one with -node: {NODE_NAME_RULE}")
-    return name
-
-
-def _choose_address(flags: Flags, find_default: Callable[[], str]) -> str:
-    try:
-        address = parse_address("-bind", flags["bind"]) if flags["bind"] else find_default()
-    except ConfigError as error:
-        raise CommandError(str(error)) from None
-    if address in ANY:
-        raise CommandError("-bind: specify the address at which the other hosts reach this one")
-    return address
-
-
-def _connect(token: StoredToken) -> ApiClient:
-    return ApiClient(read_api_config({"http-addr": token.address, "token": token.secret}, {}), timeout=15)
-
-
-def _wait_until_registered(supervisor: Supervisor, config: Config, api: ApiClient) -> None:
-    def is_registered() -> bool:
-        entry = api.get(f"/v1/catalog/node/{config.node_name}")
-        return bool(entry and entry["Node"]["TaggedAddresses"])  # The leader registers members without them.
-
-    _wait_for(supervisor, "joined the cluster", is_registered)
 
 
 def _is_voter(node: str, api: ApiClient) -> bool:
     servers = api.get("/v1/operator/raft/configuration")["Servers"]
     return any(server["Node"] == node and server["Voter"] for server in servers)
-
-
-def _wait_for(supervisor: Supervisor, what: str, is_done: Callable[[], bool]) -> None:
-    deadline, problem = time.monotonic() + START_TIMEOUT, ""
-    while not supervisor.has_exited() and time.monotonic() < deadline:
-        try:
-            if is_done():
-                return
-            problem = ""
-        except ApiError as error:
-            problem = f": {str(error).splitlines()[0]}"
-        time.sleep(0.1)
-    state = "has exited" if supervisor.has_exited() else f"has not {what} in {START_TIMEOUT:.0f} seconds{problem}"
-    log = "".join(f"\n  {line}" for line in supervisor.read_log())
-    raise CommandError(f"The agent {state}. Its log ends with:{log}\nRemove the cause, and run the command again.")
-
-
-@contextlib.contextmanager
-def _deferred_interrupts() -> Iterator[None]:
-    """Finish a step that must not be left half done, and only then react to signals."""
-    received: list[int] = []
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    handlers = [signal.signal(number, lambda caught, _: received.append(caught)) for number in numbers]
-    try:
-        yield
-    finally:
-        for number, handler in zip(numbers, handlers, strict=True):
-            signal.signal(number, handler)
-    for caught in received[:1]:
-        signal.raise_signal(caught)
-
-
-@contextlib.contextmanager
-def _explained_interrupt() -> Iterator[None]:
-    try:
-        yield
-    except KeyboardInterrupt:
-        print("Interrupted. The agent is set up and goes on joining; run the command again to wait.", file=sys.stderr)
-        raise

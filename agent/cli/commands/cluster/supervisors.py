@@ -1,5 +1,6 @@
-"""Starts and stops a host's agent: as a systemd unit, or as a process in the background."""
+"""Starts and stops a host's agent and its snapshot agent: as systemd units, in the background, or in the foreground."""
 
+import contextlib
 import fcntl
 import os
 import re
@@ -9,7 +10,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from agent.cli.commands.cluster.host import SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR, Host
 from agent.cli.errors import CommandError
@@ -17,9 +18,10 @@ from eventloop.launcher import COMMAND_LINE, compose_command
 from model.durable_files import write_atomically
 
 STOP_TIMEOUT = 40.0
-UNIT = "lictor.service"
-_UNIT_FILE = Path("/etc/systemd/system", UNIT)
-_UNIT_TEXT = """\
+_PRIVATE_VARIABLES = ("LICTOR_INVITATION", "CONSUL_NAMESPACE")
+"""Variables of the user who starts a process, which must not reach it."""
+_UNIT_DIRECTORY = Path("/etc/systemd/system")
+_AGENT_UNIT = """\
 # Written by `lictor cluster`. The unit of lictor's Debian package also runs without root, and is more restricted.
 [Unit]
 Description=lictor, service discovery and mesh
@@ -40,13 +42,32 @@ LimitNOFILE=65536
 [Install]
 WantedBy=multi-user.target
 """
+_BACKUP_UNIT = """\
+# Written by `lictor cluster backup`.
+[Unit]
+Description=lictor's scheduled snapshots
+After=lictor.service
+PartOf=lictor.service
+
+[Service]
+ExecStart={command}
+Restart=always
+RestartSec=10
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=lictor.service
+"""
 
 
 class Supervisor(Protocol):
-    """A way to run the agent. Its methods raise CommandError."""
+    """A way to run the agent, or the snapshot agent. Its methods raise CommandError."""
 
     def find_account(self) -> str:
         """Return the user that the agent runs as; "" for the current one."""
+
+    def is_running(self) -> bool:
+        """Return whether the agent is running."""
 
     def start(self) -> None:
         """Start the agent unless it is running, without waiting for it."""
@@ -64,39 +85,48 @@ class Supervisor(Protocol):
         """Return the last lines of the agent's log."""
 
 
-def choose_supervisor(host: Host) -> Supervisor:
-    """Return systemd for root and the system's directories, if it runs; otherwise a process."""
+def choose_supervisors(host: Host) -> tuple[Supervisor, Supervisor]:
+    """Return those of the agent and the snapshot agent: systemd for root and the system's directories, if it runs."""
     is_system = os.geteuid() == 0 and (host.config_dir, host.data_dir) == (SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR)
-    has_systemd = os.path.isdir("/run/systemd/system") and shutil.which("systemctl")
-    return SystemdUnit(host) if is_system and has_systemd else BackgroundProcess(host)
+    if is_system and os.path.isdir("/run/systemd/system") and shutil.which("systemctl"):
+        return (
+            SystemdUnit("lictor", _AGENT_UNIT, ["agent", f"-config-dir={host.config_dir}"]),
+            SystemdUnit("lictor-backup", _BACKUP_UNIT, ["snapshot", "agent", f"-config-dir={host.backup_dir}"]),
+        )
+    return BackgroundProcess(host), BackgroundBackup(host)
 
 
-def _compose_agent_command(host: Host, fallback: list[str]) -> list[str]:
-    """Return the agent's command. It uses the script `lictor` if that is running, which names the process."""
+def _find_program(fallback: list[str]) -> list[str]:
+    """Return the script `lictor` if that is running, which names the process."""
     script = Path(sys.argv[0]).absolute()
-    program = [str(script)] if script.name == "lictor" and script.is_file() else fallback
-    return [*program, "agent", f"-config-dir={host.config_dir}"]
+    return [str(script)] if script.name == "lictor" and script.is_file() else fallback
 
 
 class SystemdUnit:
-    """The unit `lictor.service`, which is written if no package has installed it."""
+    """A unit, which is written from `text` if no package has installed it."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, name: str, text: str, arguments: list[str]) -> None:
+        self._name = name
+        self._unit = f"{name}.service"
+        self._text = text
+        self._arguments = arguments
 
     def find_account(self) -> str:
         account = self._show("User")
         return "" if account == "root" else account
 
+    def is_running(self) -> bool:
+        return self._show("ActiveState") not in ("inactive", "failed") and not self.has_exited()
+
     def start(self) -> None:
         if self._show("LoadState") == "not-found":
             # The unit outlives this release, so it names no internal module.
-            agent = _compose_agent_command(self._host, [sys.executable, "-P", "-m", "lictor"])
-            words = (re.sub(r'(["\\])', r"\\\1", word).replace("%", "%%") for word in agent)
+            arguments = [*_find_program([sys.executable, "-P", "-m", "lictor"]), *self._arguments]
+            words = (re.sub(r'(["\\])', r"\\\1", word).replace("%", "%%") for word in arguments)
             command = " ".join(f'"{word}"' if " " in word else word for word in words)
-            write_atomically(_UNIT_FILE, _UNIT_TEXT.format(command=command).encode(), 0o644)
+            write_atomically(_UNIT_DIRECTORY / self._unit, self._text.format(command=command).encode(), 0o644)
             _run("systemctl", "daemon-reload")
-        _run("systemctl", "enable", "--now", "--no-block", UNIT)
+        _run("systemctl", "enable", "--now", "--no-block", self._unit)
 
     def has_exited(self) -> bool:
         return self._show("SubState") in ("failed", "auto-restart")
@@ -105,49 +135,56 @@ class SystemdUnit:
         if self._show("LoadState") == "not-found":
             return False
         was_running = self._show("ActiveState") not in ("inactive", "failed")
-        _run("systemctl", "disable", "--now", UNIT)
+        _run("systemctl", "disable", "--now", self._unit)
         return was_running
 
     def describe(self) -> str:
-        return "The agent runs as the systemd unit lictor; `journalctl -u lictor` shows its log."
+        return f"It runs as the systemd unit {self._name}; `journalctl -u {self._name}` shows its log."
 
     def read_log(self) -> list[str]:
         try:
-            return _run("journalctl", "--unit", UNIT, "--lines=5", "--output=cat", "--no-pager").splitlines()
+            return _run("journalctl", "--unit", self._unit, "--lines=5", "--output=cat", "--no-pager").splitlines()
         except CommandError:
             return []
 
     def _show(self, name: str) -> str:
-        return _run("systemctl", "show", "--value", f"--property={name}", UNIT).strip()
+        return _run("systemctl", "show", "--value", f"--property={name}", self._unit).strip()
 
 
 class BackgroundProcess:
     """A process in a session of its own, with its log and its PID in the data directory."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, name: str = "agent", lock: str = "lock") -> None:
         self._host = host
-        self._logs = host.data_dir / "logs"
-        self._pid_file = host.data_dir / "agent.pid"
+        self._log = host.data_dir / "logs" / f"{name}.log"
+        self._errors = self._log.with_name("stderr.log")
+        self._pid_file = host.data_dir / f"{name}.pid"
+        self._lock_file = host.data_dir / lock
         self._process: subprocess.Popen[bytes] | None = None
 
     def find_account(self) -> str:
         return ""
 
+    def is_running(self) -> bool:
+        try:
+            with self._lock_file.open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except FileNotFoundError:
+            return False
+        except BlockingIOError:
+            return True
+        return False
+
     def start(self) -> None:
-        if self._is_running():
-            return
-        self._logs.mkdir(0o700, parents=True, exist_ok=True)
-        options = (f"-pid-file={self._pid_file}", f"-log-file={self._logs / 'agent.log'}", "-log-rotate-max-files=7")
-        with (self._logs / "stderr.log").open("wb") as errors:
-            self._process = subprocess.Popen(
-                [*_compose_agent_command(self._host, compose_command(COMMAND_LINE)), *options],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=errors,
-                cwd="/",
-                env={name: value for name, value in os.environ.items() if name != "LICTOR_INVITATION"},
-                start_new_session=True,
-            )
+        if not self.is_running():
+            self._log.parent.mkdir(0o700, parents=True, exist_ok=True)
+            self._process = self._spawn()
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        options = (f"-pid-file={self._pid_file}", f"-log-file={self._log}", "-log-rotate-max-files=7")
+        with self._errors.open("wb") as errors:
+            arguments = ["agent", f"-config-dir={self._host.config_dir}", *options]
+            return _start_process(arguments, stdout=subprocess.DEVNULL, stderr=errors)
 
     def has_exited(self) -> bool:
         return self._process is not None and self._process.poll() is not None
@@ -157,44 +194,89 @@ class BackgroundProcess:
             self._process.kill()  # Only an unfinished `init` stops the process that it has started.
             self._process.wait()
             return True
-        if not self._is_running():
+        if not self.is_running():
             return False
         try:
             os.kill(int(self._pid_file.read_text()), signal.SIGTERM)
         except (OSError, ValueError):
             raise CommandError("This agent was not started by `lictor cluster`: stop it as it was started") from None
         deadline = time.monotonic() + STOP_TIMEOUT
-        while self._is_running():
+        while self.is_running():
             if time.monotonic() > deadline:
-                raise CommandError(f"The agent has not stopped: see {self._logs / 'agent.log'}")
+                raise CommandError(f"The agent has not stopped: see {self._log}")
             time.sleep(0.1)
         return True
 
     def describe(self) -> str:
-        return (
-            f"The agent runs in the background, and logs to {self._logs / 'agent.log'}.\n"
-            "After a reboot, start it with `lictor cluster start`."
-        )
+        return f"It runs in the background, and logs to {self._log}. After a reboot, run `lictor cluster start`."
 
     def read_log(self) -> list[str]:
         lines: list[str] = []
-        for path in (self._logs / "agent.log", self._logs / "stderr.log"):
+        for path in (self._log, self._errors):
             if path.exists():
                 with path.open("rb") as file:
                     file.seek(max(0, path.stat().st_size - 8192))
                     lines += file.read().decode(errors="replace").splitlines()
         return lines[-5:]
 
-    def _is_running(self) -> bool:
-        """Return whether an agent has locked the data directory."""
-        try:
-            with (self._host.data_dir / "lock").open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except FileNotFoundError:
-            return False
-        except BlockingIOError:
-            return True
-        return False
+
+class BackgroundBackup(BackgroundProcess):
+    """The snapshot agent. It inherits a lock, which shows that it is running."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host, "backup", "backup.lock")
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        with self._lock_file.open("wb") as lock, self._log.open("wb") as log:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            arguments = ["snapshot", "agent", f"-config-dir={self._host.backup_dir}"]
+            process = _start_process(arguments, stdout=log, stderr=log, pass_fds=[lock.fileno()])
+        self._pid_file.write_text(str(process.pid))
+        return process
+
+
+class ForegroundProcess(BackgroundProcess):
+    """A child that logs to standard output, and gets this process's signals."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            signal.signal(number, self._forward)
+
+    def _forward(self, number: int, frame: object) -> None:
+        if self._process is None:
+            raise KeyboardInterrupt
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self._process.pid, number)
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        return _start_process(["agent", f"-config-dir={self._host.config_dir}", f"-pid-file={self._pid_file}"])
+
+    def wait(self) -> int:
+        """Return the agent's exit code. As a container's first process, this also reaps orphans."""
+        assert self._process is not None
+        while self._process.returncode is None:
+            pid, status = os.wait()
+            if pid == self._process.pid:
+                self._process.returncode = os.waitstatus_to_exitcode(status)
+        return self._process.returncode if self._process.returncode >= 0 else 128 - self._process.returncode
+
+    def describe(self) -> str:
+        return "It runs until this command is stopped."
+
+    def read_log(self) -> list[str]:
+        return []
+
+
+def _start_process(arguments: list[str], **options: Any) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        [*_find_program(compose_command(COMMAND_LINE)), *arguments],
+        stdin=subprocess.DEVNULL,
+        cwd="/",
+        env={name: value for name, value in os.environ.items() if name not in _PRIVATE_VARIABLES},
+        start_new_session=True,
+        **options,
+    )
 
 
 def _run(*words: str) -> str:

@@ -1,15 +1,22 @@
 """The flags and help texts of the commands in this package."""
 
-from agent.cli.command import CLIENT, FORMAT, Command, Flag
+from agent.cli.command import CLIENT, ENCRYPT_TO, FORMAT, IDENTITY_FILE, Command, Flag
 
 _CONFIG_DIR = Flag(
     "config-dir",
     "Directory of the agent's configuration. Default: /etc/lictor.d for root, otherwise ~/.config/lictor/agent.d.",
     names="file",
 )
-_HOST = (
-    Flag("bind", "Address at which the other hosts reach this one. Needed if it has several."),
+_START = (
+    Flag("advertise", "Address at which the other hosts reach this one, if that is behind one-to-one NAT."),
+    Flag("bind", "Address of this host for the cluster. Needed if it has several."),
     _CONFIG_DIR,
+    Flag("foreground", "Keep running until the agent stops, with its log on standard output.", "bool", False),
+)
+_HOST = (
+    *_START,
+    FORMAT,
+    Flag("invitation-file", "File with the invitation; - for standard input.", names="file"),
     Flag(
         "data-dir",
         "Directory of the agent's data. Default: /var/lib/lictor for root, otherwise ~/.local/state/lictor.",
@@ -48,18 +55,51 @@ Lets the token on an invited client register services and run their sidecars. Ru
         "Error changing the host's token",
         ("node", "service"),
     ),
+    "cluster backup": Command(
+        ".backup",
+        "backup",
+        "Sets up scheduled snapshots",
+        (
+            _CONFIG_DIR,
+            Flag("config-file", "File of `lictor snapshot agent` with buckets, in place of a directory.", names="file"),
+            ENCRYPT_TO,
+            Flag("interval", "Time between two snapshots (1h)."),
+            Flag("off", "Save no more snapshots on this host.", "bool", False),
+            Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
+        ),
+        """
+Saves a snapshot now, and then runs `lictor snapshot agent` whenever this host's agent runs. Run it on a server; with
+several, another takes over when one fails. Each call replaces all settings of this host. The default directory is
+/var/backups/lictor for root, otherwise ~/.local/state/lictor-backups.
+
+    $ lictor cluster backup -encrypt-to=age1... /mnt/backups
+""",
+        "[DIRECTORY]",
+        (CLIENT,),
+        "Error setting up backups",
+        ("file",),
+    ),
     "cluster init": Command(
         ".setup",
         "init",
         "Makes this host the first server of a new cluster",
-        (*_HOST, Flag("datacenter", "Name of the datacenter. Default: dc1."), _SERVICE),
+        (
+            *_HOST,
+            Flag("datacenter", "Name of the datacenter. Default: dc1, or that of the snapshot."),
+            IDENTITY_FILE,
+            Flag("restore", "Snapshot of a lost cluster, which this one continues.", names="file"),
+            _SERVICE,
+        ),
         """
 Writes the configuration of a secured server, starts it, stores a management token for your later commands, and prints
 the commands with which other hosts join. As root it uses the systemd unit; otherwise the agent runs in the background.
-On a host that is already set up, it changes nothing.
+On a host that is already set up, it only starts the agent. With an invitation for servers, it adds a datacenter.
 
     $ lictor cluster init -service=web -service=api
+    $ lictor cluster init -restore=backup.snap
+    $ lictor cluster init -datacenter=dc2 INVITATION
 """,
+        "[INVITATION]",
         failed="Error creating the cluster",
     ),
     "cluster invitations": Command(
@@ -78,6 +118,7 @@ On a host that is already set up, it changes nothing.
         "Creates an invitation for servers or clients",
         (
             FORMAT,
+            Flag("replace", "Let hosts take the names and services of former members.", "bool", False),
             Flag("server", "Invite servers instead of clients. A server gets all of the secrets.", "bool", False),
             _SERVICE,
             Flag("ttl", "How long the invitation is valid; at most 8760h.", "duration", 24 * 3600 * 10**9),
@@ -98,17 +139,36 @@ Creates an invitation for `lictor cluster join`, and prints only its text to sta
         "Joins a cluster with an invitation",
         (
             *_HOST,
-            Flag("invitation-file", "File with the invitation; - for standard input.", names="file"),
             Flag("server", "Join as a server; needs an invitation for servers.", "bool", False),
         ),
         """
 Verifies the cluster by the invitation's fingerprint, tests the ports, writes the agent's configuration, starts it, and
-stores a token for your later commands. On a host that has already joined, it changes nothing.
+stores a token for your later commands. On a host that has already joined, it only starts the agent. One that was
+removed, or is a copy of another, joins as a new host.
 
 Other users of this host can see arguments. To hide the invitation, use -invitation-file or LICTOR_INVITATION.
 """,
         "[INVITATION]",
         failed="Error joining the cluster",
+    ),
+    "cluster operator": Command(
+        ".operators",
+        "operator",
+        "Gives another operator a management token",
+        (
+            Flag("remove", "Delete the operator's token instead.", "bool", False),
+            Flag("store", "Read a token from standard input, and store it for your later commands.", "bool", False),
+        ),
+        """
+Prints the management token of an operator, and creates it on first use. Run it on a server. The audit log and
+`lictor acl token list` tell operators apart by their tokens.
+
+    $ lictor cluster operator on-call
+    $ lictor cluster operator -store
+""",
+        "[NAME]",
+        (CLIENT,),
+        "Error changing the operator's token",
     ),
     "cluster remove": Command(
         ".nodes",
@@ -132,14 +192,17 @@ Other users of this host can see arguments. To hide the invitation, use -invitat
         "Error revoking the invitation",
     ),
     "cluster start": Command(
-        ".setup",
+        ".existing_host",
         "start",
         "Starts this host's agent",
-        (_CONFIG_DIR,),
-        "Starts the agent that `init` or `join` has set up, unless it is running. Run it after a reboot.",
+        _START,
+        """
+Starts the agent that `init` or `join` has set up, unless it is running. Run it after a reboot, and after the host's
+address has changed: it takes the new one, or asks for -bind.
+""",
     ),
     "cluster stop": Command(
-        ".setup",
+        ".existing_host",
         "stop",
         "Stops this host's agent",
         (_CONFIG_DIR,),

@@ -32,7 +32,7 @@ from agent.cli.commands.migrate.findings import (
 from agent.cli.commands.migrate.manifests import are_manifests, read_cluster, read_manifests
 from agent.cli.flags import Flags
 from agent.cli.output import fail
-from agent.cli.snapshot_files import download
+from agent.cli.snapshots.files import download
 from agent.cli.terminal import printable, printable_lines
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError

@@ -1,5 +1,6 @@
 """`snapshot save|restore|inspect`: the cluster's complete state as one file."""
 
+import contextlib
 import json
 import os
 import sys
@@ -12,10 +13,13 @@ import msgpack
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import fail
-from agent.cli.progress import describe_download, format_megabytes, show_progress
-from agent.cli.snapshot_files import download, open_private
+from agent.cli.output import confirm, fail
+from agent.cli.progress import describe_download, show_progress
+from agent.cli.snapshots.encryption import parse_recipients
+from agent.cli.snapshots.files import download, encrypted_for, open_private, open_snapshot, upload
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.commands import CommandType
 from model.durable_files import sync_directory
 from model.go.errors import go_text
@@ -27,6 +31,11 @@ _ONLY_DEFAULT = (
     "It lacks all other namespaces, the intentions from their services, the default policies and roles of default,"
     " and its quotas."
 )
+_OTHER_CLUSTER = """\
+Warning: this snapshot is of another cluster. It replaces all data, the mesh's CA, and the tokens and policies.
+The token of this command stays valid, as do the management tokens and those of hosts if `lictor cluster` has set them
+up. All other programs and agents need tokens of the snapshot afterwards.
+To rebuild a lost cluster, `lictor cluster init -restore=FILE` on a new host is simpler."""
 
 RECORD_NAMES = {
     CommandType.NAMESPACE: "Namespace",
@@ -90,12 +99,15 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
 
 
 def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
+    recipients = parse_recipients(flags["encrypt-to"])
     try:
-        with (
-            open(unverified, "w+b", opener=open_private) as target,
-            show_progress(lambda: f"Saving: {describe_download(os.fstat(target.fileno()).st_size)}"),
-        ):
-            meta = download(create_client(flags).within(""), target, only_namespace=flags["namespace"])
+        with open(unverified, "w+b", opener=open_private) as target:
+            with (
+                encrypted_for(recipients, target, file.parent) as plain,
+                show_progress(lambda: f"Saving: {describe_download(os.fstat(plain.fileno()).st_size)}"),
+            ):
+                meta = download(create_client(flags).within(""), plain, only_namespace=flags["namespace"])
+            target.flush()
             sync_file(target.fileno())
     except OSError as error:
         return fail(f"Error creating snapshot file: {go_text(error)}")
@@ -113,22 +125,30 @@ def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
 
 def restore(flags: Flags) -> int:
     """Replace the cluster's state with that of a snapshot."""
-    file = _parse_file_argument(flags)
-    try:
-        source = file.open("rb")
-    except OSError as error:
-        return fail(f"Error opening snapshot file: {go_text(error)}")
-    with source, show_progress(lambda: _describe_upload(source)):
-        create_client(flags).request("PUT", "/v1/snapshot", {}, source).require(200)
+    api = create_client(flags)
+    with open_snapshot(_parse_file_argument(flags), flags["identity-file"]) as source:
+        if _is_of_other_cluster(api, source):
+            print(_OTHER_CLUSTER, file=sys.stderr, flush=True)
+            if sys.stdin.isatty() and not flags["yes"] and not confirm("restore"):
+                return fail("Nothing was changed.")
+        upload(api, source)
     print("Restored snapshot")
     return 0
 
 
-def _describe_upload(source: BinaryIO) -> str:
-    sent, size = source.tell(), os.fstat(source.fileno()).st_size
-    if sent < size:
-        return f"Restoring: {format_megabytes(sent)} of {format_megabytes(size)} sent"
-    return "Restoring: waiting for the servers"
+def _is_of_other_cluster(api: ApiClient, source: BinaryIO) -> bool:
+    """Return whether a restore would replace the tokens of this cluster by those of another."""
+    from agent.cli.snapshots.origin import read_origin  # It imports the servers' state, which is slow.
+
+    try:
+        api.get("/v1/acl/token/self")
+        origin = read_origin(source)
+    except (ApiError, ArchiveError):  # ACLs are off, or else the restore will report this.
+        return False
+    with contextlib.suppress(ApiError):  # The mesh is off.
+        if origin.cluster_id and (trust_domain := api.get("/v1/connect/ca/roots")["TrustDomain"]):
+            return not trust_domain.startswith(origin.cluster_id)
+    return api.token not in origin.tokens
 
 
 def inspect(flags: Flags) -> int:
@@ -140,7 +160,7 @@ def inspect(flags: Flags) -> int:
         return fail("Error: -kvdepth must be at least 1")
     keys = KeyCounts(flags["kvdepth"], flags["kvfilter"]) if flags["kvdetails"] else None
     try:
-        with file.open("rb") as source:
+        with open_snapshot(file, flags["identity-file"]) as source:
             meta, state = _read_metadata(file, source)
             with state:
                 tally = count_records(state, keys)  # type: ignore[arg-type]

@@ -1,6 +1,6 @@
 """The flags and help texts of the commands in this package."""
 
-from agent.cli.command import BOTH, CLIENT, FORMAT, TENANT, Command, Flag
+from agent.cli.command import BOTH, CLIENT, ENCRYPT_TO, FORMAT, IDENTITY_FILE, TENANT, Command, Flag
 
 GROUPS = {
     "operator": (
@@ -398,6 +398,7 @@ namespaces together. A server's internal work is not listed.
             Flag("config-dir", "Directory with JSON configuration files.", "list", names="file"),
             Flag("config-file", "JSON configuration file.", "list", names="file"),
             Flag("deregister-after", "Time after which the service of a dead agent is removed; 0: never (72h)."),
+            ENCRYPT_TO,
             Flag("gcs-bucket", "Google Cloud Storage bucket for snapshots; replaces -local-path."),
             Flag("interval", "Time between two snapshots; 0: take a single one and exit (1h)."),
             Flag("local-path", "Directory for snapshots (the working directory).", names="file"),
@@ -409,6 +410,7 @@ namespaces together. A server's internal work is not listed.
             Flag("login-bearer-token-file", "File with the credential; replaces -login-bearer-token.", names="file"),
             Flag("login-meta", "Metadata of the login, stored with the token.", "map"),
             Flag("max-failures", "Failures after which another agent takes over (3).", "int", None),
+            Flag("once", "Check all settings, save a single snapshot, and exit.", "bool", False),
             Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
             Flag("service", "Service name under which the agent registers itself (consul-snapshot)."),
             Flag("syslog", "Also log to syslog.", "bool", False),
@@ -434,6 +436,7 @@ The lock, the service and the auth method are those of -namespace; a snapshot al
         "Shows what a snapshot file contains",
         (
             FORMAT,
+            IDENTITY_FILE,
             Flag("kvdepth", "With -kvdetails, group keys by this many parts between slashes.", "int", 2),
             Flag("kvdetails", "Show the size of groups of keys.", "bool", False),
             Flag("kvfilter", "With -kvdetails, only keys with this prefix."),
@@ -452,9 +455,10 @@ read as a raw snapshot from a server's data directory, with meta.json beside it.
         ".snapshot",
         "restore",
         "Restores the cluster's state from a snapshot file",
-        (),
+        (IDENTITY_FILE, Flag("yes", "Do not ask before restoring a snapshot of another cluster.", "bool", False)),
         """
-Replaces the whole state of the cluster with the snapshot. Everything written after the snapshot is lost.
+Replaces the whole state of the cluster with the snapshot. Everything written after the snapshot is lost, except the
+token of this command. If all servers are lost, use `lictor cluster init -restore` instead.
 
     $ lictor snapshot restore backup.snap
 """,
@@ -475,6 +479,7 @@ Replaces the whole state of the cluster with the snapshot. Everything written af
                 "list",
                 names="|version|dc|node|status|",
             ),
+            ENCRYPT_TO,
             Flag("namespace", "With default: leave out all other namespaces.", names="|default|"),
         ),
         """

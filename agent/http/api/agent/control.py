@@ -109,7 +109,7 @@ async def force_leave(request: ApiRequest) -> ApiResponse:
 @route("PUT", "/v1/agent/leave", Operation())
 async def leave(request: ApiRequest) -> ApiResponse:
     """Leave the cluster and stop."""
-    await request.require("agent", "write", request.agent.config.node_name)
+    await request.require_own_host("agent")
     await request.agent.leave()
     request.agent.request_stop()
     return ApiResponse()
@@ -118,7 +118,7 @@ async def leave(request: ApiRequest) -> ApiResponse:
 @route("PUT", "/v1/agent/reload", Operation())
 async def reload(request: ApiRequest) -> ApiResponse:
     """Reload the configuration."""
-    await request.require("agent", "write", request.agent.config.node_name)
+    await request.require_own_host("agent")
     problem = await request.agent.reload()
     if problem:
         raise HttpError(500, problem)

@@ -227,6 +227,6 @@ async def service_maintenance(request: ApiRequest) -> ApiResponse:
 async def node_maintenance(request: ApiRequest) -> ApiResponse:
     """Start or end maintenance of this node."""
     enable, agent = _parse_flag(request, "enable"), request.agent
-    await request.require("node", "write", agent.config.node_name)
-    plan = partial(agent.registrations.plan_maintenance, THE_NODE, enable, request.param("reason"), request.own_token)
+    token = agent.tokens.agent if await request.require_own_host("node") else request.own_token
+    plan = partial(agent.registrations.plan_maintenance, THE_NODE, enable, request.param("reason"), token)
     return await commit_and_sync(request, plan)

@@ -19,6 +19,7 @@ _ONLY_NAMESPACE = Param(
     "Leave out all other namespaces, so that Consul and releases before 0.7 can restore the archive.",
     choice=(DEFAULT_NAMESPACE,),
 )
+_KEEP_TOKEN = Param("keep-token", "If the snapshot lacks the request's token, keep it as a management token.", "flag")
 
 MAX_ARCHIVE = 1 << 30
 """Maximum archive size that the API accepts, in bytes."""
@@ -52,10 +53,10 @@ async def save(request: ApiRequest) -> ApiResponse:
     return api_response
 
 
-@route("PUT", "/v1/snapshot", Operation(query=WRITE, body=ARCHIVE))
+@route("PUT", "/v1/snapshot", Operation(query=(*WRITE, _KEEP_TOKEN), body=ARCHIVE))
 async def restore(request: ApiRequest) -> ApiResponse:
     """Restore a snapshot, which replaces the state of all servers."""
-    args = _snapshot_request(request, RESTORE)
+    args = msgspec.structs.replace(_snapshot_request(request, RESTORE), keep_token=request.has(_KEEP_TOKEN.name))
     if args.datacenter == request.agent.config.datacenter:
         await request.require("acl", "write")  # Checked before reading a possibly huge archive.
     with tempfile.SpooledTemporaryFile(max_size=_IN_MEMORY) as archive:

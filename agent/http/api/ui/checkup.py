@@ -21,9 +21,12 @@ from agent.diagnostics.membership import JoinFacts
 from agent.diagnostics.security import LoopbackFacts, TokenState
 from agent.diagnostics.snapshot_agents import (
     ALIVE_CHECK,
+    DEFAULT_LOCK_KEY,
     DEFAULT_SERVICE,
     MAX_OUTPUT,
+    BackupAge,
     SnapshotAgent,
+    read_age,
     read_snapshot_agents,
 )
 from agent.http.api.ui.checkup_security import (
@@ -56,6 +59,7 @@ from model.structs.catalog_rpc import (
     ServiceSpecificRequest,
 )
 from model.structs.config_rpc import ConfigEntryQuery
+from model.structs.kv import KeyRequest
 from model.structs.operator import RaftStats
 
 PROBE_TIMEOUT = 4.0
@@ -88,9 +92,10 @@ async def check(request: ApiRequest) -> dict[str, object]:
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
-        facts, snapshot_agents, restricts_proxy_code, loopback = await asyncio.gather(
+        facts, snapshot_agents, backup_age, restricts_proxy_code, loopback = await asyncio.gather(
             collect_facts(agent, members, sidecars, sees_nodes),
             _find_snapshot_agents(request),
+            _find_backup_age(request),
             _find_proxy_code_gate(request),
             _find_loopback_pods(request),
         )
@@ -102,6 +107,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
             for row in snapshot_agents
         ],
         sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
+        backup_age=backup_age,
         restricts_proxy_code=restricts_proxy_code,
         loopback=loopback,
         sync=sync,
@@ -308,6 +314,22 @@ async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
                 found = read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
                 agents += [row._replace(service=qualified(row.service, namespace)) for row in found]
     return agents
+
+
+async def _find_backup_age(request: ApiRequest) -> BackupAge | None:
+    """Return the age of the scheduled snapshots; None without any, or if the caller may not read their lock."""
+    with contextlib.suppress(RpcError, TimeoutError):
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            agent = request.agent
+            args = KeyRequest(
+                datacenter=agent.config.datacenter,
+                allow_stale=True,
+                key=DEFAULT_LOCK_KEY,
+                namespace=agent.namespaces.named(""),
+            )
+            for entry in (await request.call("KVS.Get", args)).entries or ():
+                return read_age(entry.value or b"", time.time())
+    return None
 
 
 async def _find_loopback_pods(request: ApiRequest) -> LoopbackFacts:

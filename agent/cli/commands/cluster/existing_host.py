@@ -1,0 +1,157 @@
+"""A host that is set up: `cluster start` and `stop`, and what `init` and `join` do when they are repeated."""
+
+from pathlib import Path
+
+from agent.cli.commands.cluster.addresses import follow_address, read_address
+from agent.cli.commands.cluster.handshake import query_status
+from agent.cli.commands.cluster.host import Host
+from agent.cli.commands.cluster.local_agent import LocalAgent, explain_interrupt
+from agent.cli.errors import CommandError
+from agent.cli.flags import Flags, limit_arguments
+from agent.cluster.known_servers import add_known_servers
+from agent.config.settings import Config
+from agent.security.auto_encrypt import server_address
+from model.invitations import CLIENT, SERVER, InvitationText
+from model.structs.cluster import ClusterAuthority, HostStatus, HostStatusRequest
+
+
+class NotAdmitted(CommandError):
+    """The host has the files of a member, but needs an invitation: it was removed, or is a copy of another."""
+
+    def __init__(self, reason: str, config: Config, flags: str = "") -> None:
+        server = " -server" * config.server
+        super().__init__(
+            f"{reason}. Run `lictor cluster invite{server}` on a server, and here: "
+            f"lictor cluster join{server} {flags}INVITATION"
+        )
+        self.reason = reason
+
+
+def start(flags: Flags) -> int:
+    """Start this host's agent, and wait until it responds."""
+    agent = open_agent(flags)
+    _start(agent, flags, _require_admission(agent, flags))
+    api = agent.connect("")
+    if agent.foreground is None:
+        # A client opens its ports once a server has issued its certificate. A server must not wait for a quorum here.
+        agent.wait_for("opened its ports", lambda: api.request("GET", "/").status > 0)
+        print("The agent is running.")
+    return agent.wait_in_foreground()
+
+
+def stop(flags: Flags) -> int:
+    """Stop this host's agent."""
+    was_running = open_agent(flags).stop()
+    print(f"The agent {'has stopped' if was_running else 'is not running'}. `lictor cluster start` starts it.")
+    return 0
+
+
+def open_agent(flags: Flags, arguments: int = 0) -> LocalAgent:
+    """Return the agent of a host that is set up. Raises CommandError."""
+    limit_arguments(flags, arguments)
+    agent = LocalAgent(flags)
+    agent.require_config()
+    if agent.host.init_file.exists():
+        raise CommandError("`lictor cluster init` has not finished: run it again")
+    return agent
+
+
+def resume(agent: LocalAgent, flags: Flags, is_server: bool, invitation: InvitationText | None = None) -> bool:
+    """Make sure that the agent runs, and is a member; returns whether that took a change.
+
+    Raises NotAdmitted, or CommandError if the flags ask for another host.
+    """
+    host, config = agent.host, agent.require_config()
+    state = f"{config.node_name} is already set up as a {SERVER if config.server else CLIENT} in {host.config_dir}"
+
+    def refuse_differences(wanted: dict[str, tuple[object, str]], is_other_role: bool = False) -> None:
+        differences = [f", with -{name}={has}" for name, (given, has) in wanted.items() if given and given != has]
+        if differences or is_other_role:
+            raise CommandError(
+                f"{state}{''.join(differences)}. Nothing was changed; see docs/cluster.md to replace a host"
+            )
+
+    refuse_differences({"data-dir": (flags["data-dir"] and str(Host(flags).data_dir), config.data_dir)})
+    status = _require_admission(agent, flags, invitation.addresses if invitation else ())
+    refuse_differences(
+        {"node": (flags["node"], config.node_name), "datacenter": (flags.values.get("datacenter"), config.datacenter)},
+        config.server != is_server,
+    )
+    if config.server and not config.retry_join and not host.has_data():
+        raise CommandError(
+            f"{state}, but its data in {host.data_dir} is gone. Remove {host.config_file}, and then join the "
+            "remaining servers, or run `lictor cluster init -restore=SNAPSHOT`"
+        )
+    was_running = agent.supervisor.is_running()
+    is_changed = _start(agent, flags, status)
+    if agent.foreground is None:  # Otherwise it must not depend on the other hosts.
+        with explain_interrupt():
+            agent.wait_until_registered(agent.connect(config.acl.tokens.agent))
+    unchanged = " Nothing was changed." if was_running else " Nothing was changed in its configuration."
+    print(f"{state}, and its agent {'is running' if was_running else 'was started'}.{'' if is_changed else unchanged}")
+    return is_changed or not was_running
+
+
+def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str, ...] = ()) -> HostStatus | None:
+    """Return what the servers know of this host; None if they do not respond. Raises NotAdmitted."""
+    config = agent.require_config()
+    if not config.acl.tokens.agent:
+        return None
+    # The original of a copied server may be the only one.
+    known = [*add_known_servers(config, agent.host.data_dir).retry_join, *[config.advertise_addr] * config.server]
+    authority = ClusterAuthority(
+        certificate=Path(config.tls.internal_rpc.ca_file).read_text(),
+        datacenter=config.datacenter,
+        domain=config.domain.rstrip("."),
+    )
+    bind, advertise = _choose_addresses(config, flags)
+    args = HostStatusRequest(
+        datacenter=config.datacenter,
+        node=config.node_name,
+        node_id=agent.host.read_node_id(),
+        address=advertise or bind,
+        agent_secret=config.acl.tokens.agent,
+    )
+    status = query_status(
+        [*more_servers, *(server_address(item, config.ports.server) for item in known)], authority, args
+    )
+    if status is not None and not status.is_admitted:
+        raise NotAdmitted(f"{config.node_name} was removed from the cluster", config)
+    if status is not None and status.original:
+        reason = f"This host is a copy of {config.node_name}, which is running at {status.original}"
+        raise NotAdmitted(reason, config, "-node=NEW_NAME ")
+    return status
+
+
+def _choose_addresses(config: Config, flags: Flags) -> tuple[str, str]:
+    """Return the address to listen on ("" if unknown), and the one to advertise if that is another."""
+    advertise = config.advertise_addr if config.advertise_addr != config.bind_addr else ""
+    return read_address(flags, "bind") or follow_address(config.bind_addr), read_address(
+        flags, "advertise"
+    ) or advertise
+
+
+def _start(agent: LocalAgent, flags: Flags, status: HostStatus | None) -> bool:
+    """Start the agent, with the current addresses of this host and the servers; returns whether they are new."""
+    config = agent.require_config()
+    bind, advertise = _choose_addresses(config, flags)
+    if not bind or follow_address(bind) != bind:
+        raise CommandError(
+            f"This host does not have the address {bind or config.bind_addr}. If its network is down, bring that up. "
+            "Otherwise run: lictor cluster start -bind=ADDRESS"
+        )
+    changes: dict[str, object] = {}
+    if bind != config.bind_addr:
+        changes["bind_addr"] = bind
+    if advertise and advertise != config.advertise_addr:
+        changes["advertise_addr"] = advertise
+    known = add_known_servers(config, agent.host.data_dir).retry_join
+    if status is not None and status.servers and not config.server and set(status.servers).isdisjoint(known):
+        changes["retry_join"] = status.servers
+    if changes:
+        agent.stop()
+        agent.config = agent.host.change_config(changes)
+        for key, value in changes.items():
+            print(f"Changed {key} in {agent.host.config_file} to {value}.")
+    agent.start()
+    return bool(changes)

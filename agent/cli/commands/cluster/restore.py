@@ -1,0 +1,76 @@
+"""`cluster init -restore`: the snapshot that a new cluster starts from."""
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from agent.cli.commands.cluster.local_agent import LocalAgent
+from agent.cli.errors import CommandError
+from agent.cli.flags import Flags
+from agent.cli.snapshots.files import open_snapshot, upload
+from agent.cli.snapshots.origin import read_origin
+from agent.cli.terminal import printable
+from agent.diagnostics.findings import shorten
+from model.invitations import InvitationText
+from server.snapshot_archive import ArchiveError
+
+RESTORE_TIMEOUT = 3600.0
+
+
+class Backup:
+    """A verified snapshot. `secrets` is None if `cluster init` has not made its cluster, or a release before 0.8."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        """Raises ArchiveError."""
+        self._file = file
+        self._origin = read_origin(file)
+        self.secrets = self._origin.secrets
+
+    def choose_datacenter(self, flags: Flags, invitation: InvitationText | None) -> str:
+        """Return the snapshot's datacenter; "" if it names none. Raises CommandError if the command contradicts it."""
+        datacenter = self._origin.datacenter or str(flags["datacenter"])
+        if flags["datacenter"] not in ("", datacenter):
+            raise CommandError(f"-datacenter: the snapshot is of {printable(datacenter)}, which cannot be renamed")
+        primary = self.secrets.primary_datacenter if self.secrets else None
+        if primary not in (None, datacenter) and invitation is None:
+            raise CommandError(
+                f"The snapshot is of the secondary datacenter {printable(datacenter)}. Add an invitation from "
+                "`lictor cluster invite -server` in the primary one"
+            )
+        if primary == datacenter and invitation is not None:
+            raise CommandError("The snapshot is of a primary datacenter, which needs no invitation")
+        return datacenter
+
+    def restore(self, agent: LocalAgent, secret: str) -> None:
+        """Replace the state of the new cluster. Raises ApiError."""
+        upload(agent.connect(secret, RESTORE_TIMEOUT), self._file)
+
+    def describe(self, node: str) -> str:
+        """Return what the operator must do about the other hosts."""
+        lines = ["All data and tokens of the snapshot are restored. Its invitations have ended."]
+        if others := sorted(set(self._origin.hosts) - {node}):
+            lines.append(
+                f"Its other hosts were {printable(shorten(others, 10))}. Run the commands below on them, or on new "
+                "hosts with these\nnames, which get their services. `lictor cluster remove NAME` deletes the tokens of "
+                "one that is gone."
+            )
+        if self.secrets is None:
+            lines.append("The snapshot has no gossip key and no CA for agents, so these are new.")
+        return "\n".join(lines)
+
+
+@contextlib.contextmanager
+def open_backup(flags: Flags) -> Iterator[Backup | None]:
+    """Provide the snapshot in -restore, if there is one. Raises CommandError."""
+    if not flags["restore"]:
+        if flags["identity-file"]:
+            raise CommandError("-identity-file needs -restore")
+        yield None
+        return
+    with open_snapshot(Path(flags["restore"]), flags["identity-file"]) as file:
+        try:
+            backup = Backup(file)
+        except ArchiveError as error:
+            raise CommandError(f"Cannot restore {flags['restore']}: {error}. Nothing was changed") from None
+        yield backup

@@ -1,0 +1,1 @@
+"""Snapshot files, as the commands and the snapshot agent read and write them."""

@@ -1,0 +1,49 @@
+"""Reads from an archive which cluster it is of."""
+
+from typing import BinaryIO, NamedTuple, cast
+
+import msgpack
+
+from model.codec.wire import WireError, from_wire
+from model.commands import CommandType
+from model.go.json import JsonError, decode_json
+from model.invitations import SECRETS_KEY, group_by_host
+from model.structs.acl import ACLToken
+from model.structs.cluster import ClusterSecrets
+from server.fsm import read_records
+from server.snapshot_archive import ArchiveError, read_archive
+
+
+class Origin(NamedTuple):
+    """The cluster of a snapshot: the ID in its mesh's trust domain, its invited hosts, and its tokens' secrets."""
+
+    cluster_id: str
+    datacenter: str
+    hosts: list[str]
+    tokens: set[str]
+    secrets: ClusterSecrets | None
+
+
+def read_origin(source: BinaryIO) -> Origin:
+    """Verify an archive, and return its origin. Raises ArchiveError."""
+    cluster_id, datacenter, tokens, secrets = "", "", [], None
+    with read_archive(source)[1] as state:
+        try:
+            for kind, value in read_records(cast(BinaryIO, state))[1]:
+                if kind == CommandType.REGISTER and not value.get("PeerName"):
+                    datacenter = datacenter or str(value.get("Datacenter") or "")
+                elif kind == CommandType.CA_CONFIG:
+                    cluster_id = str(value.get("ClusterID") or "")
+                elif kind == CommandType.ACL_TOKEN:
+                    tokens.append(from_wire(ACLToken, value))
+                elif kind == CommandType.SYSTEM_METADATA and value.get("Key") == SECRETS_KEY:
+                    secrets = decode_json(ClusterSecrets, value["Value"].encode(), unknown="ignore")
+        except (ValueError, WireError, JsonError, AttributeError, KeyError, msgpack.UnpackException) as error:
+            raise ArchiveError(f"its state cannot be read: {error}") from None
+    datacenter = secrets.datacenter if secrets else datacenter
+    hosts = [
+        name
+        for name, group in group_by_host(tokens).items()
+        if any(identity.datacenter == datacenter for identity in group[-1].node_identities or ())
+    ]
+    return Origin(cluster_id, datacenter, hosts, {token.secret_id for token in tokens}, secrets)

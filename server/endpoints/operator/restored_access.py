@@ -1,0 +1,92 @@
+"""What a restore keeps of the state that it replaces, so that it locks out neither the operator nor the hosts."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import msgspec
+
+from model.acl.hashes import token_hash
+from model.acl.identities import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID
+from model.invitations import SECRETS_KEY, group_by_host, is_management
+from model.structs.acl import ACLLink, ACLPolicy, ACLToken
+from model.structs.operator import SystemMetadataEntry
+from server.endpoints.acl import invitations, removals
+from server.query.context import Context
+from server.snapshot_archive import ArchiveMeta
+from server.state.store import Store
+
+
+class Membership(NamedTuple):
+    """The hosts of a cluster that admits them by invitation: `metadata` has its invitations and tombstones."""
+
+    cluster_id: str
+    server_ids: frozenset[str]
+    tokens: Iterable[ACLToken]
+    host_policy: ACLPolicy | None
+    metadata: list[SystemMetadataEntry]
+
+
+def capture_membership(context: Context) -> Membership | None:
+    """Return the current hosts; None for a cluster without invitations."""
+    if context.join_offer is None:
+        return None
+    store = context.fsm.store
+    return Membership(
+        _find_cluster_id(store),
+        frozenset(server.id for server in context.raft.servers),
+        store.acl.tokens.snapshot(),
+        store.acl.policy_by_name(invitations.HOST_POLICY)[0],
+        [row for prefix in (invitations.PREFIX, removals.PREFIX) for row in store.metadata.rows.with_prefix(prefix)],
+    )
+
+
+def keep_access(store: Store, meta: ArchiveMeta, caller: ACLToken | None, membership: Membership | None) -> bool:
+    """Change the store of an archive, before it is restored; returns whether it may differ from the archive now."""
+    is_changed = store.metadata.rows.delete(SECRETS_KEY) is not None or membership is not None
+    if membership is not None:
+        _keep_membership(store, meta, membership)
+    if caller is not None and caller.accessor_id != ANONYMOUS_ID and not store.acl.token_by_secret(caller.secret_id):
+        # Its policies are not in the archive. With acl:write, it could create a management token anyway.
+        links = [ACLLink(id=GLOBAL_MANAGEMENT_ID)]
+        _put_token(store, msgspec.structs.replace(caller, policies=links, roles=None, auth_method=""))
+        is_changed = True
+    store.journal.commit()
+    return is_changed
+
+
+def _keep_membership(store: Store, meta: ArchiveMeta, membership: Membership) -> None:
+    tokens = list(membership.tokens)
+    hosts, archived_hosts = group_by_host(tokens), group_by_host(store.acl.tokens)
+    kept = [token for group in hosts.values() for token in group]
+    store.metadata.rows.delete_prefix(invitations.PREFIX)
+    if _find_cluster_id(store) != membership.cluster_id:
+        # The other cluster's clients may have survived it, and keep their tokens. Its servers must not return.
+        archived_hosts = {name: group for name, group in archived_hosts.items() if name in hosts}
+        kept += [token for token in tokens if is_management(token) and not token.auth_method]
+        for server in meta.servers:
+            if server.id not in membership.server_ids:
+                store.metadata.rows.put(SystemMetadataEntry(key=removals.id_key(server.id), value=server.address))
+    for token in (token for group in archived_hosts.values() for token in group):
+        store.acl.tokens.delete(token.accessor_id)
+    for row in membership.metadata:
+        store.metadata.rows.put(row)
+    renamed = {}
+    if (policy := membership.host_policy) is not None:
+        if (archived := store.acl.policy_by_name(policy.name)[0]) is None:
+            store.acl.policies.put(policy)
+        else:
+            renamed[policy.id] = ACLLink(id=archived.id, name=archived.name)
+    for token in kept:
+        links = [renamed.get(link.id, link) for link in token.policies or ()]
+        _put_token(store, msgspec.structs.replace(token, policies=links or None))
+
+
+def _put_token(store: Store, token: ACLToken) -> None:
+    if (namesake := store.acl.token_by_secret(token.secret_id)) is not None:
+        store.acl.tokens.delete(namesake.accessor_id)
+    store.acl.tokens.put(msgspec.structs.replace(token, hash=token_hash(token)))
+
+
+def _find_cluster_id(store: Store) -> str:
+    config = store.connect_ca.config
+    return config.cluster_id if config is not None else ""
