@@ -306,6 +306,8 @@ class Server(GossipPools):
         self._gossip = Gossip(settings, options.bind or config.bind, snapshot_path, options.rejoin_after_leave)
         self._gossip.on_event(self._on_gossip_event)
         await self._gossip.start()
+        if self._leader_loop is not None:  # A single server may lead already, and have a new address.
+            self._leader_loop.on_member_event(MemberEvent(EventKind.JOIN, self._gossip.local))
         self.spawn("rejoining the pool", self._rejoin)
         self.spawn("advertising namespaces", lambda: self._advertise_namespaces(self._gossip_tags(wan_port)))
 

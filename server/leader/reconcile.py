@@ -25,7 +25,7 @@ from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
-from server.endpoints.acl.removals import is_removed
+from server.endpoints.acl.removals import is_removed, is_replaced_by
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.driver import RaftNode
@@ -176,7 +176,7 @@ class Reconciler:
             self._removals.pop(member.name, None)
             if member.status is Status.ALIVE:
                 await self._add_to_raft(member)
-                await self._deregister_predecessor(member)
+                await self._replace_predecessor(member)
             request = missing_registration(self._context.fsm.store, member, self._context.datacenter)
             if request is not None:
                 log.info("member %s: %s", "joined" if member.status is Status.ALIVE else "failed", member.name)
@@ -226,6 +226,9 @@ class Reconciler:
                 self._excluded.add(server.id)
                 log.warning("a server lacks namespaces and cannot take part in Raft, upgrade it: name=%s", server.name)
             return
+        is_invited = current is None and self._context.join_offer is not None
+        if is_invited and await is_replaced_by(self._context, self._raft.id, server.address):
+            return  # This server stops in a moment, and must not overwrite the log of its successors.
         # A new server starts as a non-voter; autopilot promotes it once it has been stable.
         is_voter = current is not None and current.voter and server.voter
         if current is not None and current.address == server.address and current.voter == is_voter:
@@ -244,19 +247,26 @@ class Reconciler:
         except ConfigurationError as error:
             log.info("cannot add a server to Raft yet: name=%s error=%s", server.name, error)
 
-    async def _deregister_predecessor(self, member: Member) -> None:
+    async def _replace_predecessor(self, member: Member) -> None:
         """Remove the node of an agent that came back without its data, and so with a new ID.
 
         A pool has one live member per name, so the agent with the old ID is gone, and with it what it had
-        registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed.
+        registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed:
+        the node then only loses its ID, which would reserve the name for good.
         """
         key, node_id = NodeName(member.name), member.tags.get("id", "").lower()
         before, self._ids[key] = self._ids.get(key, node_id), node_id
-        node = self._context.fsm.store.catalog.node(member.name)
-        if node is not None and before and node.id.lower() == before != node_id:
+        catalog = self._context.fsm.store.catalog
+        node = catalog.node(member.name)
+        if node is None or not node_id or node.id.lower() in ("", node_id):
+            return
+        if node.id.lower() == before:
             log.info("deregistering member: member=%s reason=lost its data", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
+        elif catalog.check(member.name, SERF_HEALTH) is not None:  # Otherwise it is an external node.
+            release = RegisterRequest(datacenter=self._context.datacenter, node=member.name, address=member.address)
+            await propose(self._context, CommandType.REGISTER, release)
 
     async def _is_consul(self, server: ServerInfo) -> bool:
         """Return whether a server is one of Consul's, which report no disk. One that does not respond counts as

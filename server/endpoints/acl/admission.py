@@ -127,7 +127,8 @@ async def _check_admission(context: Context, args: JoinRequest) -> bool:
     store, name = context.fsm.store, args.node
     if invitation.role != SERVER and store.acl.policy_by_name(HOST_POLICY)[0] is None:
         raise RpcError(f"the ACL policy {HOST_POLICY} was deleted: `lictor cluster invite` creates it again")
-    if await _find_member(context, name) is None:
+    member = await _find_member(context, name)
+    if member is None or (invitation.replace and is_removed(context, name, member.tags.get("id", ""))):
         agent, user = (store.acl.token(accessor(name))[0] for accessor in (agent_accessor, user_accessor))
         if agent is None and user is None and (args.new_datacenter or store.catalog.node(name) is None):
             return False

@@ -13,6 +13,7 @@ from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.invitations import NODE_NAME, NODE_NAME_RULE, agent_accessor
 from model.names import NodeName
+from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.cluster import RemovalRequest
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import find_older_servers
@@ -103,13 +104,24 @@ async def query_removal(context: Context, node_id: str, addresses: Iterable[str]
     return any(await asyncio.gather(*map(query, addresses)))
 
 
+async def is_replaced_by(context: Context, node_id: str, address: str) -> bool:
+    """Return whether the server at `address` belongs to a cluster that was restored in place of this server's."""
+    with contextlib.suppress(OSError, RpcError):
+        async with asyncio.timeout(CALL_TIMEOUT):
+            args = DCSpecificRequest(datacenter=context.datacenter, allow_stale=True)
+            leader = await context.forward("Status.Leader", args, address)
+        return bool(leader) and await query_removal(context, node_id, [leader])
+    return False
+
+
 async def wait_for_removal(context: Context, node_id: str) -> None:
     """Return once this server turns out to be removed."""
     while True:
         await asyncio.sleep(POLL_INTERVAL)
-        if context.raft.leader is not None and context.raft.last_contact < POLL_INTERVAL:
-            continue
-        others = (member for member in context.server_members() if member.status == "alive" and member.id != node_id)
+        has_leader = context.raft.leader is not None and context.raft.last_contact < POLL_INTERVAL
+        # Servers that a restore has replaced may still have a leader of their own.
+        known = {server.id for server in context.raft.servers} if has_leader else {node_id}
+        others = (member for member in context.server_members() if member.status == "alive" and member.id not in known)
         addresses = [member.address for member in others if member.log_format >= LogFormat.RELEASE_0_8]
         if await query_removal(context, node_id, addresses):
             return

@@ -16,7 +16,7 @@ from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.namespace import Namespace
 from server.fsm import Fsm
-from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, Reconciler, missing_registration
+from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, Reconciler, missing_registration, serf_check
 from tests.server.endpoints.fake import FakeServer
 
 NODE_ID = "a0000000-0000-0000-0000-000000000000"
@@ -138,6 +138,15 @@ async def test_a_restored_node_keeps_its_dependent_rows() -> None:
         with contextlib.suppress(RpcError):  # Its name is taken by the node of the old state.
             await reconciler.reconcile_member(MEMBER)
     assert len(server.store.catalog.instances) == 1
+
+
+async def test_a_member_takes_over_the_restored_node_of_another_agent_with_its_name() -> None:
+    server = FakeServer()
+    own = {"node": "n1", "id": "c" + NODE_ID[1:], "address": "10.0.0.9", "check": serf_check("n1", alive=True)}
+    await server.call("Catalog.Register", **own, service=NodeService(service="web", port=80))
+    await Reconciler(server, server.raft).reconcile_member(MEMBER)  # type: ignore[arg-type]
+    node = server.store.catalog.node("n1")
+    assert (node.id, node.address, len(server.store.catalog.instances)) == (NODE_ID, MEMBER.address, 1)
 
 
 async def test_many_members_are_registered_together_and_each_name_in_order() -> None:

@@ -112,9 +112,8 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
         address=advertise or bind,
         agent_secret=config.acl.tokens.agent,
     )
-    status = query_status(
-        [*more_servers, *(server_address(item, config.ports.server) for item in known)], authority, args
-    )
+    status = query_status(more_servers, authority, args)  # These first: the others may be of a lost cluster.
+    status = status or query_status((server_address(item, config.ports.server) for item in known), authority, args)
     if status is not None and not status.is_admitted:
         raise NotAdmitted(f"{config.node_name} was removed from the cluster", config)
     if status is not None and status.original:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -13,12 +14,17 @@ from tests.support.netns import Network
 from tests.support.tools import need_program
 
 
+def find_commands(output: str) -> list[str]:
+    """Return the commands for servers and for clients that `init` has printed."""
+    return re.findall(r"^    (lictor cluster join .*)$", output, re.MULTILINE)
+
+
 class Machine:
     """A host on which commands are typed."""
 
-    def __init__(self, network: Network, name: str, folder: Path) -> None:
+    def __init__(self, network: Network, name: str, folder: Path, hostname: str = "") -> None:
         need_program("unshare")
-        self.name = name
+        self.name = hostname or name
         self.host = network.host(name)
         self.home = folder / name
         self.home.mkdir()
@@ -67,6 +73,14 @@ class Machine:
             assert time.monotonic() < deadline, f"{self.name}$ {command}\n{output}"
             time.sleep(0.3)
         return output
+
+    @property
+    def token(self) -> str:
+        return (self.home / ".config/lictor/token").read_text().strip()
+
+    def get(self, path: str) -> str:
+        """Return the response of this host's agent, to the stored token."""
+        return self.type(f"curl -sS -H 'X-Consul-Token: {self.token}' '127.0.0.1:8500{path}'")
 
     def list_files(self) -> dict[str, bytes]:
         """Return the files of the home, except for the agent's data."""

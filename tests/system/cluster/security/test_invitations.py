@@ -13,18 +13,11 @@ import pytest
 from tests.support.netns import Network
 from tests.support.terminal import code_blocks
 from tests.support.tools import need_program
-from tests.system.cluster.security.machines import Machine
-
-TOKEN = '-H "X-Consul-Token: $(cat ~/.config/lictor/token)"'
-
-
-def find_commands(output):
-    """The commands for servers and for clients that `init` has printed."""
-    return re.findall(r"^    (lictor cluster join .*)$", output, re.MULTILINE)
+from tests.system.cluster.security.machines import Machine, find_commands
 
 
 def list_voters(machine):
-    peers = json.loads(machine.type(f"curl -s {TOKEN} 127.0.0.1:8500/v1/operator/raft/configuration"))
+    peers = json.loads(machine.get("/v1/operator/raft/configuration"))
     return sorted(server["Node"] for server in peers["Servers"] if server["Voter"])
 
 
