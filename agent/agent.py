@@ -25,7 +25,7 @@ from agent.diagnostics.unavailability import ClusterView, explain_unavailability
 from agent.dns.packet_cache import PacketCache
 from agent.dns.recursors import split_address
 from agent.dns.server import DnsServer
-from agent.gauges import count_gossip_event, update_agent_gauges
+from agent.gauges import count_gossip_event, update_agent_gauges, update_disk_gauges
 from agent.host.data_dir import DataDir
 from agent.host.shutdown_signal import ShutdownSignal
 from agent.http.server import HttpServer
@@ -223,6 +223,8 @@ class Agent:
 
     def _update_gauges(self, metrics: Metrics) -> None:
         update_agent_gauges(self.local, self.cache, self.delegate.gossip, self.security.rules, metrics)
+        if self.data.path is not None:
+            update_disk_gauges(self.data.path, metrics)
         if self.server_role is not None:
             self.server_role.update_gauges(metrics)
         self.leafs.update_gauges(metrics)

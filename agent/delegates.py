@@ -5,6 +5,7 @@ from agent.config.settings import Config
 from agent.config.version import CONSUL_VERSION, VERSION
 from agent.host.data_dir import DataDir
 from gossip.consul import RELEASE_PREFIX
+from model.monitoring import METRICS_PORT_TAG
 from rpc.security import Security
 
 BUILD = f"{CONSUL_VERSION}:{RELEASE_PREFIX}{VERSION}"
@@ -32,5 +33,6 @@ def create_client(config: Config, data: DataDir, security: Security) -> Client:
             remember=not config.acl.enabled or config.acl.down_policy != "deny",
             has_views=config.use_streaming_backend,
             security=security,
+            extra_tags={METRICS_PORT_TAG: str(config.ports.metrics)} if config.ports.metrics > 0 else {},
         )
     )

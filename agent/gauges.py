@@ -1,6 +1,10 @@
 """The gauges of an agent, which are read at the end of each metrics interval."""
 
+import contextlib
+import shutil
 import time
+from collections import Counter
+from pathlib import Path
 
 from agent.cluster.cache import Cache
 from agent.config.version import CONSUL_VERSION
@@ -8,8 +12,12 @@ from agent.services.local_state import LocalState
 from agent.telemetry.logs import internal_errors
 from gossip.core import EventKind, MemberEvent, UserEvent
 from gossip.driver import Event, Gossip
+from model.kinds import CRITICAL, MAINTENANCE
 from model.metrics import METRICS, Metrics
+from model.namespaces import spelled
 from rpc.security import TlsRules
+
+MAX_CRITICAL_SERVICES = 200
 
 
 def update_agent_gauges(local: LocalState, cache: Cache, gossip: Gossip, rules: TlsRules, metrics: Metrics) -> None:
@@ -24,6 +32,22 @@ def update_agent_gauges(local: LocalState, cache: Cache, gossip: Gossip, rules: 
     if rules.certificate_expiry:
         labels = {"datacenter": local.node.datacenter, "node": local.node.node}
         metrics.set_gauge("agent.tls.cert.expiry", float(round(rules.certificate_expiry - time.time())), **labels)
+        metrics.set_gauge("agent.tls.cert.lifetime", rules.certificate_expiry - rules.certificate_start, **labels)
+    critical = Counter(
+        (check.service_name, spelled(check.namespace))
+        for check in local.checks.values()
+        if check.status == CRITICAL and check.service_name and check.type != MAINTENANCE
+    )
+    for (service, namespace), count in critical.most_common(MAX_CRITICAL_SERVICES):
+        metrics.set_gauge("agent.checks.critical", float(count), service=service, namespace=namespace)
+
+
+def update_disk_gauges(data_dir: Path, metrics: Metrics) -> None:
+    """Set the gauges of the data directory's file system, in bytes."""
+    with contextlib.suppress(OSError):
+        usage = shutil.disk_usage(data_dir)
+        metrics.set_gauge("host.disk.size", float(usage.total))
+        metrics.set_gauge("host.disk.available", float(usage.free))
 
 
 _MEMBER_COUNTERS = {

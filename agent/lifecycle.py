@@ -180,7 +180,7 @@ async def _stop_safely(stop: Callable[[], Awaitable[None]]) -> None:
 
 
 async def _open_ports(agent: Agent) -> None:
-    """Listen for HTTP, HTTPS, gRPC and DNS. Raises StartError."""
+    """Listen for HTTP, HTTPS, gRPC, Prometheus and DNS. Raises StartError."""
     config = agent.config
     agent.apply_limits(config, https_context(config, agent.tls_manager.credentials))
     ports = config.ports
@@ -197,6 +197,11 @@ async def _open_ports(agent: Agent) -> None:
         except OSError as error:
             place = address if address.startswith("unix://") else f"{address}:{port}"
             raise StartError(_format_port_error(error, protocol, place)) from None
+    if ports.metrics > 0:
+        try:
+            await agent.http.metrics_port.listen(config.bind_addr, ports.metrics)
+        except OSError as error:
+            raise StartError(_format_port_error(error, "metrics", f"{config.bind_addr}:{ports.metrics}")) from None
     if config.ports.dns >= 0:
         try:
             await agent.dns.start()

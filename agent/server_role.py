@@ -17,6 +17,7 @@ from agent.security.tokens import AgentTokens
 from agent.server_gauges import update_server_gauges
 from eventloop.tasks import Tasks
 from model.metrics import Metrics
+from model.monitoring import METRICS_PORT_TAG
 from rpc.grpc.server import Method
 from rpc.security import Security
 from server.endpoints.acl.removals import REMOVED, wait_for_removal
@@ -140,6 +141,8 @@ def _extra_tags(config: Config, security: Security) -> dict[str, str]:
         tags["grpc_port"] = str(ports.grpc)
     if ports.grpc_tls > 0:
         tags["grpc_tls_port"] = str(ports.grpc_tls)
+    if ports.metrics > 0:
+        tags[METRICS_PORT_TAG] = str(ports.metrics)
     if security.rules.accept is not None:
         tags["use_tls"] = "1"
     if config.acl.enabled:

@@ -44,8 +44,9 @@ class TlsRules:
     """
     certificate_files: tuple[str, str] = ("", "")
     """The files of the certificate that `accept` and `dial` present, and of its key."""
+    certificate_start: float = 0.0
     certificate_expiry: float = 0.0
-    """When that certificate expires, in seconds since 1970; 0 without one."""
+    """When that certificate's validity starts and ends, in seconds since 1970; 0 without one."""
     groups: tuple[str, ...] = ()
     """The key exchange groups that `accept` and `dial` are limited to; SSL contexts do not expose them."""
 

@@ -69,7 +69,7 @@ def advise_allowance(api: ApiClient, error: ApiError, service: str) -> str:
     if error.status != 403 or stored is None or stored.secret != api.token or "service:write" not in str(error):
         return ""
     node = api.within("").get("/v1/agent/self")["Config"]["NodeName"]
-    return f"\nTo allow it here (this takes up to 30 seconds), run on a server: lictor cluster allow {node} {service}"
+    return f"\nTo allow it here, run on a server: lictor cluster allow {node} {service}"
 
 
 def list_servers(hosts: list[str], port: int, is_secure: bool) -> Agents:

@@ -235,7 +235,7 @@ def _read_ports(read: SettingsReader, dev: bool, server: bool, has_certificate: 
         if port > 65535:
             raise ConfigError(f"ports.{name}: invalid port {port}")
     used: dict[int, str] = {}
-    for name in listeners:
+    for name in (*listeners, "metrics"):
         port = ports[name]
         if port > 0:
             if port in used and name not in ("dns",):

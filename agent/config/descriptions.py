@@ -397,6 +397,10 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "ports.http": (8500, "Port for HTTP; -1 disables it."),
     "ports.https": (-1, "Port for HTTPS; -1 disables it."),
+    "ports.metrics": (
+        -1,
+        "Port at `bind_addr` that serves only [metrics for Prometheus](monitoring.md), without TLS; usually 8504.",
+    ),
     "ports.serf_lan": (8301, "Port for gossip in the datacenter."),
     "ports.serf_wan": (8302, "Port for gossip between datacenters."),
     "ports.server": (

@@ -60,6 +60,7 @@ NESTED = {
         (
             *("dns", "http", "https", "grpc", "grpc_tls", "serf_lan", "serf_wan", "server", "sidecar_min_port"),
             *("sidecar_max_port", "expose_min_port", "expose_max_port", "proxy_min_port", "proxy_max_port"),
+            "metrics",
         )
     ),
     "autopilot": frozenset(

@@ -151,6 +151,7 @@ With `[::]`, it advertises its only public IPv6 address.
 - `/v1/agent/metrics` returns the last complete interval of ten seconds.
 - `/v1/agent/metrics/stream` returns each interval as it ends.
 - SIGUSR1 writes the current figures to standard error.
+- `ports.metrics` serves them to [Prometheus](monitoring.md).
 
 `runtime.loop_held` counts how often something blocked the agent for 50 ms of CPU time or more, with the duration in \
 milliseconds; its label `by` names the route or the RPC method, and the log names the place in the code.
@@ -166,9 +167,13 @@ These metrics report the seconds until certificates expire:
 |---|---|
 | The mesh's root, and the certificate that signs those of services | `mesh.active-root-ca.expiry`, \
 `mesh.active-signing-ca.expiry`, from the leader |
-| The agent's own (`tls.internal_rpc.cert_file`, or the one from `auto_encrypt`) | `agent.tls.cert.expiry` |
+| The agent's own (`tls.internal_rpc.cert_file`, or the one from `auto_encrypt`) | `agent.tls.cert.expiry`, of \
+`agent.tls.cert.lifetime` |
 | Service certificates | `leaf_certs.cert_expiry`, by `service`; `leaf_certs.cert_renewal_failure` names those that \
 cannot be renewed, with the reason |
+
+`host.disk.size` and `host.disk.available` are the bytes of the data directory's file system.
+`agent.checks.critical` counts an agent's critical checks by `service` and `namespace`.
 
 Gauges of the Go runtime show the closest equivalent in Python: `runtime.alloc_bytes` is resident memory, \
 `runtime.sys_bytes` mapped memory, `runtime.num_goroutines` the number of tasks.

@@ -31,6 +31,7 @@ class Ports(msgspec.Struct, frozen=True):
     https: int = -1
     grpc: int = -1
     grpc_tls: int = 8503
+    metrics: int = -1
     serf_lan: int = 8301
     serf_wan: int = 8302
     server: int = 8300

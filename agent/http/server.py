@@ -19,6 +19,7 @@ from urllib.parse import unquote_to_bytes
 from agent.config.settings import Limits
 from agent.http.api import load_routes
 from agent.http.context import AgentContext
+from agent.http.metrics_port import MetricsPort
 from agent.http.middleware.audit import AuditedRequest, Auditor
 from agent.http.middleware.browsers import other_sites
 from agent.http.middleware.route_metrics import MeasuredRoutes
@@ -112,6 +113,7 @@ class HttpServer:
             self._connections.respond_at_once = self.responses.respond
         self._connections.slow_addresses = slow_addresses
         self._listening = Listening(self._connections, agent.config.unix_sockets, early or {})
+        self.metrics_port = MetricsPort(respond)
         self._context: ssl.SSLContext | None = None
         self._redirects = missing_slash_paths(ROUTES)
         self._measured = MeasuredRoutes(agent.config.node_name)
@@ -156,7 +158,11 @@ class HttpServer:
         """Close the ports; responses in progress get a moment."""
         self._listening.close()
         self._fallback.pre_shutdown()
-        await asyncio.gather(self._connections.close(SHUTDOWN_TIMEOUT), self._fallback.shutdown(SHUTDOWN_TIMEOUT))
+        await asyncio.gather(
+            self._connections.close(SHUTDOWN_TIMEOUT),
+            self._fallback.shutdown(SHUTDOWN_TIMEOUT),
+            self.metrics_port.stop(SHUTDOWN_TIMEOUT),
+        )
         if self.audit_log is not None:
             await asyncio.to_thread(self.audit_log.close)
 

@@ -105,6 +105,7 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
         accept.set_alpn_protocols(list(ACCEPTED_PROTOCOLS))
     outgoing = settings.verify_outgoing or credentials.certificate
     configured_cas = _parse_certificates("".join(configured_roots(config)) if credentials.roots else "")
+    start, expiry = _read_validity(settings.cert_file, credentials.certificate)
     return TlsRules(
         accept=accept,
         insecure=insecure,
@@ -118,22 +119,24 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
         authorities=configured_cas,
         mesh_authorities=_parse_certificates(credentials.roots) - configured_cas,
         certificate_files=(settings.cert_file, settings.key_file),
-        certificate_expiry=_read_expiry(settings.cert_file, credentials.certificate),
+        certificate_start=start,
+        certificate_expiry=expiry,
         groups=tuple(settings.groups),
     )
 
 
-def _read_expiry(cert_file: str, certificate: str) -> float:
-    """Return the expiry of the certificate in a file, or else of the PEM one; 0 if there is neither."""
+def _read_validity(cert_file: str, certificate: str) -> tuple[float, float]:
+    """Return start and expiry of the certificate in a file, or else of the PEM one; zeros if there is neither."""
     if not cert_file and not certificate:
-        return 0.0
+        return 0.0, 0.0
     from cryptography import x509  # Imported here as few agents need it, and the import is slow.
 
     try:
         pem = Path(cert_file).read_bytes() if cert_file else certificate.encode()
-        return x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()
+        parsed = x509.load_pem_x509_certificate(pem)
     except (OSError, ValueError):
-        return 0.0
+        return 0.0, 0.0
+    return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
 
 
 def _gateway_contexts(config: Config, verify_name: bool) -> dict[str, ssl.SSLContext]:

@@ -1,7 +1,7 @@
 """A Grafana dashboard of the mesh and its servers, generated from a table of panels.
 
-It uses Consul's metric names and labels, as exported by Envoys under `lictor connect envoy` and by agents at
-/v1/agent/metrics. A test runs every query against a real Prometheus.
+It uses the traffic series and the agents' metrics; only its last row needs those of the Envoys themselves. A test runs
+every query against a real Prometheus.
 """
 
 from collections.abc import Iterator
@@ -15,6 +15,8 @@ _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 CALLED_SERVICE, CALLING_SERVICE, PROXY_SERVICE = "consul_destination_service", "consul_source_service", "local_cluster"
 """Labels: the called service, the calling one, and the one whose proxy reports the metric."""
 _CALL = f"{{{{{CALLING_SERVICE}}}}} → {{{{{CALLED_SERVICE}}}}}"
+_DESTINATION = "{{destination}}"
+_PAIR = "dc, source, source_namespace, source_peer, source_datacenter, destination, destination_namespace"
 
 Query = tuple[str, str]
 """A PromQL query, and the legend of its lines."""
@@ -43,16 +45,25 @@ def _call_rate(metric: str, legend: str = "%s", *conditions: str) -> Query:
     return f"sum by ({CALLED_SERVICE}) ({rate})", legend.replace("%s", f"{{{{{CALLED_SERVICE}}}}}")
 
 
-def _ratio(part: Query, whole: Query) -> Query:
-    return f"{part[0]} / ({whole[0]} > 0)", part[1]
+def _traffic_rate(metric: str, by: str = "destination") -> str:
+    """Return the rate of a traffic counter. Both ends count a call, so each pair has the larger of their figures."""
+    rate = _rate(f"lictor_traffic_{metric}_total", _matcher("destination"))
+    return f"sum by ({by}) (max by ({_PAIR}) (sum by ({_PAIR}, server, reporter) ({rate})))"
+
+
+def _failed_share() -> Query:
+    requests, connections = _traffic_rate("requests"), _traffic_rate("connections")
+    return f"{_traffic_rate('errors')} / ({requests} > 0 or {connections} > 0)", _DESTINATION
 
 
 def _latency(share: float) -> Query:
-    buckets = _rate("envoy_cluster_upstream_rq_time_bucket", _matcher(CALLED_SERVICE))
-    return (
-        f"histogram_quantile({share}, sum by (le, {CALLED_SERVICE}) ({buckets}))",
-        f"{{{{{CALLED_SERVICE}}}}} p{share * 100:g}",
+    """Return a quantile as the callers see it, or the called proxies where the callers see only connections."""
+    source, destination = (
+        _rate("lictor_traffic_latency_seconds_bucket", _matcher("destination"), f'reporter="{reporter}"')
+        for reporter in ("source", "destination")
     )
+    buckets = f"sum by (le, destination) ({source} or on ({_PAIR}) {destination})"
+    return f"histogram_quantile({share}, {buckets})", f"{_DESTINATION} p{share * 100:g}"
 
 
 def _proxy_metric(metric: str, legend: str = "%s", aggregation: str = "sum") -> Query:
@@ -82,74 +93,40 @@ def _mean_duration(name: str, by: str, legend: str) -> Query:
 
 _EJECTED = "envoy_cluster_outlier_detection_ejections_active"
 _BY_CALLER = f"sum by ({CALLING_SERVICE}, {CALLED_SERVICE})"
-_FAILED_CALLS = _call_rate("upstream_rq_xx", "%s", 'envoy_response_code_class="5"')
 ROWS: dict[str, tuple[Panel, ...]] = {
     "Calls": (
-        Panel("Requests", (_call_rate("upstream_rq_total"),), "reqps", "As counted by the callers' proxies."),
+        Panel("Requests", ((_traffic_rate("requests"), _DESTINATION),), "reqps"),
         Panel(
-            "Failed requests",
-            (_ratio(_FAILED_CALLS, _call_rate("upstream_rq_xx")),),
+            "Failed calls",
+            (_failed_share(),),
             "percentunit",
-            "Answers with 5xx.",
+            "For a service with the protocol tcp, only failed connections: its failed requests cannot be seen.",
         ),
-        Panel("Latency", (_latency(0.5), _latency(0.95), _latency(0.99)), "ms"),
+        Panel("Latency", (_latency(0.5), _latency(0.95), _latency(0.99)), "s"),
         Panel(
             "Calls between services",
-            ((f"{_BY_CALLER} ({_rate('envoy_cluster_upstream_rq_total', _matcher(CALLED_SERVICE))})", _CALL),),
+            ((_traffic_rate("requests", "source, destination"), f"{{{{source}}}} → {_DESTINATION}"),),
             "reqps",
         ),
+        Panel("Denied calls", ((_traffic_rate("denied"), _DESTINATION),), "ops"),
+        Panel("New TCP connections", ((_traffic_rate("connections"), _DESTINATION),), "ops"),
         Panel(
-            "Retries and overflows",
+            "TCP traffic",
             (
-                _call_rate("upstream_rq_retry", "%s retries"),
-                _call_rate("upstream_rq_pending_overflow", "%s refused by limits"),
+                (_traffic_rate("sent_bytes"), f"to {_DESTINATION}"),
+                (_traffic_rate("received_bytes"), f"from {_DESTINATION}"),
             ),
-            "reqps",
-        ),
-        Panel(
-            "Refused by intentions",
-            (
-                (
-                    f"sum by ({PROXY_SERVICE}) ({_rate('envoy_http_rbac_denied', _matcher(PROXY_SERVICE))})",
-                    f"{{{{{PROXY_SERVICE}}}}}",
-                ),
-            ),
-            "reqps",
-        ),
-        Panel(
-            "Connections", ((f"{_BY_CALLER} (envoy_cluster_upstream_cx_active{{{_matcher(CALLED_SERVICE)}}})", _CALL),)
-        ),
-        Panel(
-            "Traffic",
-            (_call_rate("upstream_cx_tx_bytes_total", "to %s"), _call_rate("upstream_cx_rx_bytes_total", "from %s")),
             "Bps",
         ),
         Panel(
-            "Ejected instances",
-            ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_matcher(CALLED_SERVICE)}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
-            description="Instances that are temporarily ejected because calls to them failed.",
-        ),
-    ),
-    "Proxies": (
-        Panel("Proxies", (_proxy_metric("server_live"),)),
-        Panel("Memory", (_proxy_metric("server_memory_physical_size"),), "bytes"),
-        Panel(
-            "Connected to an agent",
-            (_proxy_metric("control_plane_connected_state", aggregation="min"),),
-            description="At 0, a proxy keeps its configuration, and gets no updates.",
-        ),
-        Panel(
-            "Refused configuration",
+            "Proxies that do not report",
             (
-                _proxy_metric("cluster_manager_cds_update_rejected", "%s clusters"),
-                _proxy_metric("listener_manager_lds_update_rejected", "%s listeners"),
+                (
+                    f"max by (service, namespace) (lictor_traffic_missing_proxies{{{_matcher('service')}}})",
+                    "{{service}}",
+                ),
             ),
-            description="lictor explain shows the reason.",
-        ),
-        Panel(
-            "Days until certificates expire",
-            (_proxy_metric("server_days_until_first_cert_expiring", aggregation="min"),),
-            "d",
+            description="Their calls may be missing in the other panels.",
         ),
     ),
     "Servers": (
@@ -176,6 +153,45 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Blocking queries", (_agent_gauge("rpc.queries_blocking", "{{instance}}", "sum by (instance)"),)),
         Panel("Memory of agents", (_agent_gauge("runtime.sys_bytes", "{{instance}}", "sum by (instance)"),), "bytes"),
         Panel("Time until the mesh's root expires", (_agent_gauge("mesh.active-root-ca.expiry", "root", "min"),), "s"),
+        Panel("Free disk", (_agent_gauge("host.disk.available", "{{instance}}", "min by (instance)"),), "bytes"),
+    ),
+    "Envoys, if Prometheus also scrapes them": (
+        Panel(
+            "Retries and overflows",
+            (
+                _call_rate("upstream_rq_retry", "%s retries"),
+                _call_rate("upstream_rq_pending_overflow", "%s refused by limits"),
+            ),
+            "reqps",
+        ),
+        Panel(
+            "Connections", ((f"{_BY_CALLER} (envoy_cluster_upstream_cx_active{{{_matcher(CALLED_SERVICE)}}})", _CALL),)
+        ),
+        Panel(
+            "Ejected instances",
+            ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_matcher(CALLED_SERVICE)}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
+            description="Instances that are temporarily ejected because calls to them failed.",
+        ),
+        Panel("Proxies", (_proxy_metric("server_live"),)),
+        Panel("Memory", (_proxy_metric("server_memory_physical_size"),), "bytes"),
+        Panel(
+            "Connected to an agent",
+            (_proxy_metric("control_plane_connected_state", aggregation="min"),),
+            description="At 0, a proxy keeps its configuration, and gets no updates.",
+        ),
+        Panel(
+            "Refused configuration",
+            (
+                _proxy_metric("cluster_manager_cds_update_rejected", "%s clusters"),
+                _proxy_metric("listener_manager_lds_update_rejected", "%s listeners"),
+            ),
+            description="lictor explain shows the reason.",
+        ),
+        Panel(
+            "Days until certificates expire",
+            (_proxy_metric("server_days_until_first_cert_expiring", aggregation="min"),),
+            "d",
+        ),
     ),
 }
 
@@ -198,7 +214,7 @@ def compose_dashboard() -> dict[str, Any]:
 def _compose_variables() -> list[dict[str, Any]]:
     """Return the dashboard's variables: the Prometheus data source, and the services."""
     source = {"name": "datasource", "label": "Prometheus", "type": "datasource", "query": "prometheus"}
-    names = "label_values(envoy_server_live, local_cluster)"
+    names = "label_values(lictor_traffic_errors_total, destination)"
     service = {
         "name": "service",
         "label": "Service",

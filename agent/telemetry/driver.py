@@ -68,8 +68,6 @@ class TelemetryDriver:
         settings = self.settings
         self._registry.begin(time.time())
         self._tasks.keep("rotating metric intervals", self._close_intervals)
-        if settings.prometheus_retention > 0:  # The import would hold the loop during the first scrape.
-            await asyncio.to_thread(importlib.import_module, "agent.telemetry.prometheus")
         if settings.statsd_address:
             self._tasks.run("sending metrics to statsd", self._send_datagrams(settings.statsd_address, None))
         if settings.dogstatsd_address:
@@ -104,15 +102,15 @@ class TelemetryDriver:
         """Return the last finished interval, as in /v1/agent/metrics."""
         return format_json(self._registry.latest_interval(), self.naming)
 
-    async def prometheus(self) -> bytes | None:
-        """Return all metrics in Prometheus' format; None if that is disabled."""
-        if self.settings.prometheus_retention <= 0:
-            return None
-        from agent.telemetry.prometheus import format_prometheus, take_readings
-
+    async def prometheus(self, naming: MetricNames) -> bytes:
+        """Return all metrics in Prometheus' format."""
         async with self._scrape_lock:
+            if "agent.telemetry.prometheus" not in sys.modules:  # The import would hold the loop.
+                await asyncio.to_thread(importlib.import_module, "agent.telemetry.prometheus")
+            from agent.telemetry.prometheus import format_prometheus, take_readings
+
             readings = take_readings(self._registry.poll_gauges(), self._registry.series())
-            return await asyncio.to_thread(format_prometheus, readings, self.naming)
+            return await asyncio.to_thread(format_prometheus, readings, naming)
 
     def dump(self) -> None:
         """Write the last finished interval to standard error, without waiting for its reader."""

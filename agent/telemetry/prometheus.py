@@ -1,6 +1,6 @@
 """The agent's metrics in Prometheus' text format, version 0.0.4, written by prometheus-client. Pure.
 
-Only agents that have Prometheus enabled import this module.
+Only agents that are scraped import this module.
 """
 
 from collections.abc import Iterable

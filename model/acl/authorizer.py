@@ -49,6 +49,10 @@ class Authorizer(Protocol):
     def allows_all(self) -> bool:
         """Whether all access except to "acl" is allowed in every namespace, so that rows need not be checked."""
 
+    @property
+    def reads_metrics(self) -> bool:
+        """Whether the metrics of all agents and services may be read, by the rule `model.monitoring.METRICS_AGENT`."""
+
     def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
         """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed.
 
@@ -93,7 +97,7 @@ class Authorizer(Protocol):
 class AllowAll:
     """The authorizer used when ACLs are disabled."""
 
-    allows_all = True
+    allows_all = reads_metrics = True
     home: Final = ""
     account = ""
 

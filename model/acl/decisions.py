@@ -66,6 +66,10 @@ class RuleEvaluator:
             return exact
         return self._longest_prefix_level(resource, name)
 
+    def has_exact_rule(self, resource: Resource, name: str) -> bool:
+        """Return whether there is a rule for exactly this name."""
+        return name in self._rules.named[resource].exact
+
     def decide_all(self, resource: Resource, access: Access) -> bool | None:
         """Evaluate access to all resources of a kind, whatever their names."""
         return self._decide_for_all(self._rules.named[resource], _REQUIRED_LEVELS[access])

@@ -16,6 +16,7 @@ from model.acl.namespace_rules import NAMESPACED_RESOURCES
 from model.acl.rules import DEFAULT_BLOCK, NAMED_RESOURCES, Level, Rules, merge_rules
 from model.errors import PermissionDenied, RpcError
 from model.go.text import go_quote
+from model.monitoring import METRICS_AGENT
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Spelled, Stored, spelled, stored
 
 _WHY_ANONYMOUS = "The anonymous token is used implicitly when a request does not specify a token."
@@ -174,6 +175,12 @@ class TokenAuthorizer:
             if decided is not None:
                 return decided
         return self._allow and resource != "acl"
+
+    @property
+    def reads_metrics(self) -> bool:
+        """Whether the token has the rule for metrics. `agent_prefix ""` must not reveal the traffic of services."""
+        has_rule = any(rules.has_exact_rule("agent", METRICS_AGENT) for rules in self._reading["agent"])
+        return has_rule and self.allowed("agent", "read", METRICS_AGENT)
 
     def _allows_definition(self, access: Access) -> bool:
         """Return whether this namespace's own definition may be read or written."""

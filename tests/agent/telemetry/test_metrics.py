@@ -143,11 +143,20 @@ async def test_a_scrape_is_formatted_outside_the_loop_from_the_values_at_its_sta
     counter = metrics.counter("a")
     counter.add()
     driver = TelemetryDriver(Telemetry(prometheus_retention=60.0), lambda _: None, metrics)
-    scrape = asyncio.create_task(driver.prometheus())
+    await driver.prometheus(driver.naming)  # The first one imports the library.
+    scrape = asyncio.create_task(driver.prometheus(driver.naming))
     await asyncio.sleep(0)
     assert not scrape.done()
     counter.add()
-    assert b"\nconsul_a 1.0\n" in (await scrape or b"")
+    assert b"\nconsul_a 1.0\n" in await scrape
+
+
+def test_a_gauge_that_is_no_longer_set_is_gone_at_the_next_scrape() -> None:
+    metrics = Metrics()
+    stop = metrics.on_roll(lambda registry: registry.set_gauge("of.leader", 1.0))
+    assert metrics.poll_gauges()
+    stop()
+    assert not metrics.poll_gauges()
 
 
 def test_prometheus_client_is_not_imported_until_it_is_needed() -> None:

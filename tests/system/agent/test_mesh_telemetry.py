@@ -1,7 +1,6 @@
 """Mesh telemetry from real Envoys: metrics for the dashboard, traces and access logs."""
 
 import json
-import subprocess
 import threading
 import time
 from collections import defaultdict
@@ -9,16 +8,14 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
-from urllib.parse import quote
-from urllib.request import urlopen
 
 import pytest
+import yaml
 
-from agent.telemetry.dashboard import compose_dashboard
+from agent.telemetry.dashboard import ROWS, compose_dashboard
 from tests.support.mesh import Mesh, Service, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
-from tests.support.tools import need_program
+from tests.support.prometheus import Prometheus
 from tests.support.waiting import until
 
 TRACING = (
@@ -146,66 +143,32 @@ class World:
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     folder = tmp_path_factory.mktemp("telemetry")
-    telemetry = {"prometheus_retention_time": "60s"}
-    with dev_agent(folder, ports={"grpc": free_ports(1)[0]}, telemetry=telemetry) as agent, Mesh(agent, folder) as mesh:
+    ports = dict(zip(("grpc", "metrics"), free_ports(2), strict=True))
+    with dev_agent(folder, ports=ports, data_dir=str(folder / "data")) as agent, Mesh(agent, folder) as mesh:
         yield World(agent, mesh, folder)
 
 
 def test_every_query_of_the_dashboard_finds_something(world: World, tmp_path: Path) -> None:
-    need_program("prometheus")
-    (port,) = free_ports(1)
+    configuration = yaml.safe_load(world.agent.cli("dashboard", "-prometheus").stdout)
     envoys = [f"127.0.0.1:{world.mesh.admin['web']}", f"127.0.0.1:{world.mesh.admin['db']}"]
-    jobs = [
+    configuration["scrape_configs"] += [
         {"job_name": "own", "static_configs": [{"targets": [f"127.0.0.1:{world.scraped}"]}]},
         {"job_name": "admin", "metrics_path": "/stats/prometheus", "static_configs": [{"targets": envoys}]},
-        {
-            "job_name": "agents",
-            "metrics_path": "/v1/agent/metrics",
-            "params": {"format": ["prometheus"]},
-            "static_configs": [{"targets": [f"127.0.0.1:{world.agent.ports['http']}"]}],
-        },
     ]
-    config = tmp_path / "prometheus.yml"
-    config.write_text(json.dumps({"global": {"scrape_interval": "1s"}, "scrape_configs": jobs}))
-    words = (
-        f"--config.file={config}",
-        f"--storage.tsdb.path={tmp_path}/data",
-        f"--web.listen-address=127.0.0.1:{port}",
-    )
-    with (tmp_path / "prometheus.log").open("wb") as log:
-        process = subprocess.Popen(["prometheus", *words], stdout=log, stderr=log)
-    queries = {one["expr"] for panel in compose_dashboard()["panels"] for one in panel.get("targets", ())}
+    queries = [one["expr"] for panel in compose_dashboard()["panels"] for one in panel.get("targets", ())]
 
-    def unanswered() -> set[str]:
-        """The queries without a number in their answer, while services are called."""
+    def check_all() -> bool:
         answers(world.web, 4)
         answers(world.web, 1, "/broken")
         answers(world.db, 1)
         world.agent.json("PUT", f"/v1/kv/{time.time()}")
-        return {one for one in queries if not _numbers(port, one)}
+        assert not [query for query in queries if not prometheus.query(query)]
+        return True
 
-    try:
-        left = queries
-        deadline = time.monotonic() + 90
-        while left and time.monotonic() < deadline:
-            time.sleep(1)
-            left = unanswered()
-        assert left == set()
-    finally:
-        process.terminate()
-        process.wait(60)
-
-
-def _numbers(port: int, query: str) -> list[str]:
-    text = query.replace("$service", ".*").replace("$__rate_interval", "30s")
-    try:
-        with urlopen(f"http://127.0.0.1:{port}/api/v1/query?query={quote(text)}", timeout=30) as answer:
-            found: dict[str, Any] = json.load(answer)
-    except HTTPError:  # Not a valid query.
-        raise
-    except OSError:  # Prometheus is not up yet.
-        return []
-    return [one["value"][1] for one in found["data"]["result"] if one["value"][1] != "NaN"]
+    with Prometheus(tmp_path, json.dumps(configuration), port=free_ports(1)[0]) as prometheus:
+        prometheus.until(check_all)
+        (failed,) = (panel.queries[0][0] for panel in ROWS["Calls"] if panel.title == "Failed calls")
+        prometheus.until(lambda: check_all() and 0.1 < prometheus.query(failed, "destination")["web"] < 0.3)
 
 
 def test_one_request_is_one_trace(world: World) -> None:

@@ -245,14 +245,23 @@ Shows new lines of the agent's log until you stop it.
     "dashboard": Command(
         ".assets",
         "dashboard",
-        "Prints a Grafana dashboard for the mesh and its servers",
-        (Flag("out", "File to write instead of standard output.", names="file"),),
+        "Prints a Grafana dashboard, or Prometheus' configuration or alerts",
+        (
+            Flag("alerts", "Print alerting rules for Prometheus.", "bool", False),
+            Flag("out", "File to write instead of standard output.", names="file"),
+            Flag("prometheus", "Print the configuration with which Prometheus scrapes this datacenter.", "bool", False),
+        ),
         """
-Prints a dashboard to import into Grafana. It needs a Prometheus that scrapes the proxies (envoy_prometheus_bind_addr)
-and the agents (/v1/agent/metrics?format=prometheus).
+Prints a dashboard to import into Grafana, or a file for the Prometheus behind it. Only -prometheus asks the agent. It
+needs acl:write, and creates a token that can only read metrics; later runs print the same token.
 
+    $ lictor dashboard -prometheus > prometheus.yml
+    $ lictor dashboard -alerts > lictor-alerts.yml
     $ lictor dashboard > lictor.json
 """,
+        "",
+        (CLIENT,),
+        "Error preparing Prometheus' configuration",
     ),
     "openapi": Command(
         ".assets",

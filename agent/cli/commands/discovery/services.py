@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+import time
 from typing import Any
 
 from agent.cli.client import advise_allowance, create_client
@@ -10,19 +11,23 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail, print_json, print_table
 from agent.cli.style import paint_status
+from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.durations import SECOND, format_duration
 from model.go.errors import format_address
 from model.go.text import go_quote
-from model.kinds import CHECK_STATUSES, PASSING, SLEEPING
+from model.kinds import CHECK_STATUSES, PASSING, SLEEPING, EntryKind
 from model.namespaces import ANY_NAMESPACE
 
 DESCRIPTION_FLAGS = (
     *("address", "check-http", "check-interval", "check-tcp", "check-ttl", "id", "kind", "meta", "name", "port"),
-    *("sidecar", "socket", "tag", "tagged-address", "upstream"),
+    *("protocol", "sidecar", "socket", "tag", "tagged-address", "upstream"),
 )
 """The flags that describe a service without a file."""
 DEFAULT_INTERVAL = 10 * SECOND
+PROTOCOLS = ("tcp", "http", "http2", "grpc")
+ALLOWANCE_TIMEOUT = 35.0
+"""Seconds until an agent sees a change of a token: the default of `acl.token_ttl`, and a margin."""
 MAX_PORT = 65535
 MAX_REASON = 100
 """Maximum characters of a check's output to show."""
@@ -167,18 +172,60 @@ def register(flags: Flags) -> int:
         return fail("Service registration requires at least one argument or flags with a -name.")
     if flags.arguments and any(flags[name] for name in DESCRIPTION_FLAGS):
         return fail("Service registration requires arguments or flags, not both.")
+    if flags["protocol"] and flags["protocol"] not in PROTOCOLS:
+        return fail(f"Error: -protocol: it must be one of {', '.join(PROTOCOLS)}")
     definitions = _read_definitions(flags.arguments) if flags.arguments else [_definition_from_flags(flags)]
     api = create_client(flags)
     for definition in definitions:
         name = str(definition.get("Name", ""))
-        try:
-            api.put("/v1/agent/service/register", definition)
-        except ApiError as error:
-            raise ApiError(f"{error}{advise_allowance(api, error, name)}", error.status) from None
+        _register_service(api, name, definition)
         print(f"Registered service: {name}")
         if not _LABEL.fullmatch(name):
             print(f"Warning: DNS cannot find {go_quote(name)}: use letters, digits and hyphens", file=sys.stderr)
+    if flags["protocol"]:
+        _set_protocol(api, flags["name"], flags["protocol"])
     return 0
+
+
+def _register_service(api: ApiClient, name: str, definition: dict[str, Any]) -> None:
+    """Register a service; after `cluster allow`, wait until the agent knows of it. Raises ApiError."""
+    deadline = None
+    while True:
+        try:
+            api.put("/v1/agent/service/register", definition)
+            return
+        except ApiError as error:
+            if not (advice := advise_allowance(api, error, name)):
+                raise
+            if deadline is None:
+                identities = api.within("").get("/v1/acl/token/self").get("ServiceIdentities") or ()
+                if all(identity["ServiceName"] != name for identity in identities):
+                    raise ApiError(f"{error}{advice}", error.status) from None
+                print(f"Waiting up to 30 seconds until the agent sees that it may run {name}", file=sys.stderr)
+                deadline = time.monotonic() + ALLOWANCE_TIMEOUT
+            elif time.monotonic() > deadline:
+                raise
+        time.sleep(1)
+
+
+def _set_protocol(api: ApiClient, service: str, protocol: str) -> None:
+    """Set the protocol in a service's defaults, and keep their other fields. Raises CommandError."""
+    kind = EntryKind.SERVICE_DEFAULTS
+    problem = "others keep changing the entry; run this again"
+    try:
+        for _ in range(3):  # Other instances may be registering at the same time.
+            entry = api.find(f"/v1/config/{kind}/{service}") or {"Kind": kind, "Name": service}
+            if (previous := entry.get("Protocol")) == protocol:
+                return
+            if owner := next(filter(None, map((entry.get("Meta") or {}).get, ("applied-by", "external-source"))), ""):
+                problem = f"the entry comes from {go_quote(owner)}, which would undo this; change it there"
+                break
+            if api.put("/v1/config", {**entry, "Protocol": protocol}, cas=str(entry.get("ModifyIndex", 0))):
+                print(f"Changed Protocol in {kind}/{service} from {previous or 'the default'} to {protocol}")
+                return
+    except ApiError as error:
+        problem = str(error)
+    raise CommandError(f"Error: the service is registered, but Protocol in {kind}/{service} is not set: {problem}")
 
 
 def deregister(flags: Flags) -> int:

@@ -298,6 +298,12 @@ Lists the services that peers export to this cluster, in all namespaces.
             Flag("meta", "Metadata of the service.", "map"),
             Flag("name", "Name of the service.", names="service"),
             Flag("port", "Port of the service.", "int", 0),
+            Flag(
+                "protocol",
+                "Protocol of all instances, stored in the service's service-defaults. With tcp, the default, proxies "
+                "cannot see failed requests.",
+                names="|tcp|http|http2|grpc|",
+            ),
             Flag("sidecar", "Also register a sidecar proxy, which `lictor connect envoy` then runs.", "bool", False),
             Flag("socket", "Path of the unix socket of the service, instead of address and port.", names="file"),
             Flag("tag", "Tag of the service.", "list"),
@@ -311,7 +317,7 @@ service:ID; with -check-ttl, the service reports with PUT /v1/agent/check/pass/s
 
     $ lictor services register web.hcl db.json
     $ lictor services register -name=web -port=8000 -tag=v1
-    $ lictor services register -name=shop -port=9000 -check-http=/health -upstream=web:5000
+    $ lictor services register -name=shop -port=9000 -protocol=http -check-http=/health -upstream=web:5000
 """,
         "[FILE...]",
         _IDENTITY,

@@ -30,6 +30,10 @@ INTERVAL = 5.0
 """Seconds between refreshes."""
 _CLEAR = b"\x1b[H\x1b[J"
 _UNKNOWN = "-"
+_TCP_NOTE = (
+    "These rows count connections, and cannot see failed requests. If a service speaks HTTP, give it an Envoy,",
+    "and register it with `lictor services register -protocol=http`, or set Protocol in its service-defaults.",
+)
 
 
 class Report(NamedTuple):
@@ -109,7 +113,7 @@ def format_tables(rows: Sequence[Row]) -> list[str]:
     only_open = _format_table([row for row in rows if _is_only_open(row)], ())
     if only_open:
         only_open.insert(1, "Connections or streams are open, without new calls:")
-    return [*_format_table(http, _HTTP), *_format_table(tcp, _TCP), *only_open]
+    return [*_format_table(http, _HTTP), *_format_table(tcp, _TCP), *(_TCP_NOTE if tcp else ()), *only_open]
 
 
 def _is_only_open(row: Row) -> bool:

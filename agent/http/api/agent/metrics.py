@@ -2,8 +2,14 @@
 
 from typing import Any
 
+from agent.config.settings import Telemetry
 from agent.http.descriptions import Operation, Param, Raw
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from agent.telemetry.formats import MetricNames
+from gossip.consul import SERVER_ROLE
+from gossip.interface import Member, Status
+from model.go.errors import format_address
+from model.monitoring import AGENT_JOB, AGENT_PATH, METRICS_PORT_TAG, TRAFFIC_JOB, TRAFFIC_PATH, read_metrics_port
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 PROMETHEUS_OFF = "Prometheus is not enabled since its retention time is not positive"
@@ -24,10 +30,45 @@ async def metrics(request: ApiRequest) -> Any:
     telemetry = request.agent.telemetry
     if request.param("format") != "prometheus":
         return telemetry.json()
-    text = await telemetry.prometheus()
-    if text is None:
-        return ApiResponse(b"", 200, "", {"X-Consul-Reason": PROMETHEUS_OFF})
-    return ApiResponse(text, 200, PROMETHEUS)
+    if telemetry.settings.prometheus_retention > 0:
+        return ApiResponse(await telemetry.prometheus(telemetry.naming), 200, PROMETHEUS)
+    if "X-Prometheus-Scrape-Timeout-Seconds" in request.headers:  # Consul's empty 200 would count as a healthy target.
+        raise HttpError(501, f"{PROMETHEUS_OFF}: set telemetry.prometheus_retention_time, or scrape ports.metrics")
+    return ApiResponse(b"", 200, "", {"X-Consul-Reason": PROMETHEUS_OFF})
+
+
+@route("GET", "/v1/agent/metrics/prometheus", Operation(answer=Raw("text/plain", "Prometheus' text format.")))
+async def prometheus(request: ApiRequest) -> ApiResponse:
+    """All metrics under the names that lictor's alerts use, whatever the settings in `telemetry` are."""
+    if not (authz := await request.authorizer()).reads_metrics:
+        authz.require("agent", "read", request.agent.config.node_name)
+    return ApiResponse(await request.agent.telemetry.prometheus(MetricNames(Telemetry(), "")), 200, PROMETHEUS)
+
+
+@route("GET", "/v1/agent/metrics/targets", Operation(answer=list[dict[str, Any]]))
+async def targets(request: ApiRequest) -> Any:
+    """The metrics ports of all agents, and one server's for the traffic, for Prometheus' `http_sd_configs`."""
+    if not (authz := await request.authorizer()).reads_metrics:
+        authz.require_every("node", "read")
+    config, pool = request.agent.config, await request.agent.delegate.gossip.list_members()
+
+    def describe(member: Member, job: str, path: str) -> dict[str, Any]:
+        # An agent without the port is listed too, so that it is seen to be missing.
+        address = format_address(member.address, read_metrics_port(member.tags))
+        labels = {"job": job, "dc": config.datacenter, "instance": member.name, "__metrics_path__": path}
+        return {"targets": [address], "labels": labels}
+
+    def list_targets() -> list[dict[str, Any]]:
+        groups = [
+            describe(item, AGENT_JOB, AGENT_PATH) for item in pool if item.status in (Status.ALIVE, Status.FAILED)
+        ]
+        servers = [item for item in pool if item.status is Status.ALIVE and item.tags.get("role") == SERVER_ROLE]
+        if servers and config.traffic_stats.enabled:  # Each server has all counts.
+            first = min(servers, key=lambda item: (METRICS_PORT_TAG not in item.tags, item.name))
+            groups.append(describe(first, TRAFFIC_JOB, TRAFFIC_PATH))
+        return groups
+
+    return list_targets
 
 
 @route(

@@ -3,7 +3,7 @@
 from agent.http.descriptions import DC, Operation, Param, Raw
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from eventloop.offload import run_or_offload
-from model.errors import TrafficStatsDisabled, UnknownMethod
+from model.errors import PermissionDenied, TrafficStatsDisabled, UnknownMethod
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE
 from model.structs.traffic import ChangesReply, TrafficPair, TrafficQuery, TrafficReply, TrafficSeries, TrafficService
@@ -15,6 +15,8 @@ _SINCE = Param("since", "How far to look back: by default 5m, at most 24h.", "du
 _SERVICE = Param("service", "Only this service; by default, all of the namespace.", many=True)
 _STATUSES = {501: "The servers keep no traffic statistics."}
 _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
+_NO_RIGHTS = "the token may read no service that has traffic; `lictor dashboard -prometheus` creates one that may"
+_OLD_SERVER = "a server before 0.8 does not know the token's rule for metrics: upgrade the servers"
 
 
 def parse_since(request: ApiRequest, default_seconds: float) -> int:
@@ -136,6 +138,11 @@ async def series(request: ApiRequest) -> ApiResponse:
     Operation(query=(DC, _SERVICE), answer=Raw("text/plain", "Prometheus' text format."), statuses=_STATUSES),
 )
 async def metrics(request: ApiRequest) -> ApiResponse:
-    """The totals of all pairs, for Prometheus."""
+    """The totals of all pairs, for Prometheus. A token that would get none of them because of ACLs is refused."""
+    _, authz = await request.scope(may_be_any=True)
+    if not (authz.reads_metrics or authz.allowed_some_anywhere("service", "read")):
+        raise PermissionDenied(_NO_RIGHTS)
     reply = await query_traffic(request, "Traffic.Metrics")
+    if reply.results_filtered_by_acls and b"\nlictor_" not in (reply.metrics or b""):
+        raise PermissionDenied(_OLD_SERVER if authz.reads_metrics else _NO_RIGHTS)
     return ApiResponse(reply.metrics or b"", 200, _PROMETHEUS, request.filtered_headers(reply.results_filtered_by_acls))

@@ -25,6 +25,8 @@ def test_http_and_tcp_calls_have_a_table_each(api: FakeApi) -> None:
         "",
         "SOURCE  DESTINATION     RATE  CONNECTIONS  SUCCESS  ERRORS  DENIED    SENT  RECEIVED",
         "api     shop/db      <0.01/s            2  100.00%       0       0  1.5 kB    2.0 MB",
+        "These rows count connections, and cannot see failed requests. If a service speaks HTTP, give it an Envoy,",
+        "and register it with `lictor services register -protocol=http`, or set Protocol in its service-defaults.",
     ]
 
 

@@ -1,0 +1,63 @@
+"""The port for Prometheus (`ports.metrics`). It is open to the network, so it offers three reads and nothing else."""
+
+import asyncio
+from collections.abc import Awaitable
+
+import msgspec
+
+from agent.config.settings import UnixSockets
+from agent.http.routing import TEXT, ApiResponse, find_token
+from agent.http.transport.client_limits import BufferLimiter, ConnectionLimiter
+from agent.http.transport.fallback import Fallback
+from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Respond
+from agent.http.transport.listeners import Listening
+from model.acl.authorizer import ANONYMOUS_SECRET
+from model.monitoring import AGENT_PATH, TARGETS_PATH, TRAFFIC_PATH
+
+MAX_HEAD = 16 << 10
+MAX_CONNECTIONS_PER_CLIENT = 16
+_API_TARGETS = {
+    AGENT_PATH: "/v1/agent/metrics/prometheus",
+    TARGETS_PATH: "/v1/agent/metrics/targets",
+    TRAFFIC_PATH: "/v1/traffic/metrics?ns=*",
+}
+_NOT_FOUND = f"This port serves only GET {', '.join(_API_TARGETS)}\n".encode()
+
+
+class MetricsPort:
+    """Passes scrapes on to the API's `respond`. Its connections and buffers do not count towards the API's limits."""
+
+    def __init__(self, respond: Respond) -> None:
+        self._respond_with_api = respond
+        clients, bodies = ConnectionLimiter(), BufferLimiter()
+        clients.limit = MAX_CONNECTIONS_PER_CLIENT
+        self._fallback = Fallback(self._respond, lambda item: self._connections.handed.get(item), MAX_HEAD, bodies)
+        self._connections: Connections = Connections(
+            self._respond, lambda body, _: body, self._fallback, MAX_HEAD, clients, bodies=bodies
+        )
+        self._listening = Listening(self._connections, UnixSockets(), {})
+
+    async def listen(self, address: str, port: int) -> None:
+        """Listen at an IP address. Raises OSError."""
+        await self._listening.listen(address, port)
+
+    async def stop(self, timeout: float) -> None:
+        """Close the port; responses in progress get `timeout` seconds."""
+        self._listening.close()
+        self._fallback.pre_shutdown()
+        await asyncio.gather(self._connections.close(timeout), self._fallback.shutdown(timeout))
+
+    def _respond(self, request: Incoming) -> Awaitable[Outgoing]:
+        target = _API_TARGETS.get(request.target)
+        if target is None or request.method != "GET":
+            return _refuse()
+        headers = {
+            # The agent's default token is for the programs on its own host.
+            "X-Consul-Token": find_token({}, request.headers) or ANONYMOUS_SECRET,
+            "Accept-Encoding": request.headers.get("Accept-Encoding", ""),
+        }
+        return self._respond_with_api(msgspec.structs.replace(request, target=target, headers=headers))
+
+
+async def _refuse() -> Outgoing:
+    return Outgoing(ApiResponse(_NOT_FOUND, 404, TEXT), {"Content-Type": TEXT}, False)

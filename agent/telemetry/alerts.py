@@ -1,0 +1,129 @@
+"""Prometheus' alerting rules, for the targets of `lictor dashboard -prometheus`."""
+
+from typing import Any, NamedTuple
+
+from agent.diagnostics.checkup import LOW_DISK, MIN_DISK
+from model.monitoring import AGENT_JOB, TRAFFIC_JOB
+
+_MONTH = "30 * 86400"
+_ON_LEADER = "and on (dc, instance) consul_server_isLeader == 1"
+_BY_REPORTER = "sum by (dc, server, reporter, destination, destination_namespace)"
+_ERRORS, _REQUESTS, _CONNECTIONS = (
+    f"rate(lictor_traffic_{name}_total[5m])" for name in ("errors", "requests", "connections")
+)
+
+
+class Alert(NamedTuple):
+    """A rule. It fires when `query` has had a result for the time `pending`; `$name` in the texts is a label."""
+
+    name: str
+    query: str
+    pending: str
+    summary: str
+    advice: str
+    severity: str = "critical"
+
+
+ALERTS = (
+    Alert(
+        "LictorNoLeader",
+        f'count by (dc) (up{{job="{AGENT_JOB}"}}) unless on (dc) consul_server_isLeader == 1',
+        "1m",
+        "No server of $dc reports that it is the leader",
+        "Without a leader, all writes fail. Start the servers that are down, and run `lictor check` on one.",
+    ),
+    Alert(
+        "LictorNoFailureTolerance",
+        f"consul_autopilot_failure_tolerance == 0 and consul_raft_peers > 1 {_ON_LEADER}",
+        "5m",
+        "$dc loses its leader if one more server fails",
+        "`lictor operator autopilot state` shows the servers. Start or add one, so that at least three are healthy.",
+        "warning",
+    ),
+    Alert(
+        "LictorDiskFull",
+        f"consul_host_disk_available < clamp(consul_host_disk_size / 10, {MIN_DISK}, {LOW_DISK})",
+        "5m",
+        "The disk of the data directory on $instance is nearly full",
+        "Free some space: an agent with a full disk refuses writes.",
+    ),
+    Alert(
+        "LictorBackupOld",
+        f"consul_backup_age > 2 * consul_backup_interval + 300 {_ON_LEADER}",
+        "5m",
+        "The last two scheduled backups of $dc are missing",
+        "Run `lictor check` on $instance.",
+        "warning",
+    ),
+    Alert(
+        "LictorCertificateExpiring",
+        # Automatic certificates are renewed with at least a tenth of their lifetime left.
+        f"consul_agent_tls_cert_expiry < clamp_max(consul_agent_tls_cert_lifetime / 12, {_MONTH})",
+        "5m",
+        "The certificate of the agent $instance expires soon",
+        "Run `lictor check` there. If the certificate is automatic, the agent's log says why it is not renewed.",
+        "warning",
+    ),
+    Alert(
+        "LictorMeshCAExpiring",
+        f"(consul_mesh_active_root_ca_expiry < {_MONTH} or consul_mesh_active_signing_ca_expiry < {_MONTH}) "
+        + _ON_LEADER,
+        "5m",
+        "A certificate of the mesh's CA in $dc expires within 30 days",
+        "All calls in the mesh fail then. Replace the root with `lictor connect ca set-config`.",
+        "warning",
+    ),
+    Alert(
+        "LictorServiceFailing",
+        f"max by (dc, destination, destination_namespace) "
+        f"({_BY_REPORTER} ({_ERRORS}) / {_BY_REPORTER} ({_REQUESTS} > 0 or {_CONNECTIONS} > 0)) > 0.05",
+        "5m",
+        "More than 5% of the calls to $destination fail",
+        "`lictor stat $destination` shows whose, and `lictor explain` why.",
+    ),
+    Alert(
+        "LictorServiceCritical",
+        "consul_agent_checks_critical > 0",
+        "5m",
+        "A health check of $service on $instance is critical",
+        "`lictor services list` on that host shows the reason.",
+        "warning",
+    ),
+    Alert(
+        "LictorAgentDown",
+        f'up{{job="{AGENT_JOB}"}} == 0',
+        "5m",
+        "The agent $instance cannot be scraped",
+        "Prometheus' page /targets shows why. The agent needs ports.metrics. If it was removed from the cluster, "
+        "renew this job with `lictor dashboard -prometheus`.",
+        "warning",
+    ),
+    Alert(
+        "LictorMetricsMissing",
+        f'absent(up{{job="{AGENT_JOB}"}}) or max by (dc) (up{{job="{TRAFFIC_JOB}"}}) == 0',
+        "5m",
+        "Prometheus finds no agents of lictor, or gets no traffic statistics",
+        "Other alerts cannot fire. Prometheus' log and its page /targets show why.",
+    ),
+)
+
+
+def compose_rules() -> dict[str, Any]:
+    """Return the content of a rule file."""
+    rules = [
+        {
+            "alert": alert.name,
+            "expr": alert.query,
+            "for": alert.pending,
+            "labels": {"severity": alert.severity},
+            "annotations": {"summary": _to_template(alert.summary), "description": _to_template(alert.advice)},
+        }
+        for alert in ALERTS
+    ]
+    return {"groups": [{"name": "lictor", "rules": rules}]}
+
+
+def _to_template(text: str) -> str:
+    for label in ("dc", "instance", "destination", "service"):
+        text = text.replace(f"${label}", f"{{{{ $labels.{label} }}}}")
+    return text

@@ -1,0 +1,37 @@
+"""The alerting rules, evaluated by Prometheus' own tool over conditions that take days to arise."""
+
+import json
+import subprocess
+
+import pytest
+
+from agent.telemetry.alerts import ALERTS
+from tests.support.tools import need_program
+
+LEADER, FOLLOWER = {"server_isLeader": 1}, {"server_isLeader": 0}
+HOUR, GIB = 3600, 1 << 30
+
+
+@pytest.mark.parametrize(
+    ("name", "gauges", "fires"),
+    [
+        ("BackupOld", {**LEADER, "backup_age": 3 * HOUR, "backup_interval": HOUR}, True),
+        ("BackupOld", {**LEADER, "backup_age": 2 * HOUR + 60, "backup_interval": HOUR}, False),
+        ("BackupOld", {**FOLLOWER, "backup_age": 3 * HOUR, "backup_interval": HOUR}, False),
+        ("BackupOld", LEADER, False),
+        ("NoFailureTolerance", {**LEADER, "autopilot_failure_tolerance": 0, "raft_peers": 2}, True),
+        ("NoFailureTolerance", {**LEADER, "autopilot_failure_tolerance": 0, "raft_peers": 1}, False),
+        ("CertificateExpiring", {"agent_tls_cert_expiry": 5 * HOUR, "agent_tls_cert_lifetime": 72 * HOUR}, True),
+        ("CertificateExpiring", {"agent_tls_cert_expiry": 28 * HOUR, "agent_tls_cert_lifetime": 72 * HOUR}, False),
+        ("DiskFull", {"host_disk_available": GIB, "host_disk_size": 100 * GIB}, True),
+        ("DiskFull", {"host_disk_available": GIB // 2, "host_disk_size": GIB}, False),
+    ],
+)
+def test_an_alert_fires_only_beyond_its_threshold(tmp_path, name, gauges, fires):
+    (query,) = (alert.query for alert in ALERTS if alert.name == f"Lictor{name}")
+    series = [{"series": f'consul_{key}{{dc="dc1",instance="a"}}', "values": str(item)} for key, item in gauges.items()]
+    expected = {"expr": f"count({query})", "exp_samples": [{"labels": "{}", "value": 1}] if fires else []}
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [expected]}]}))
+    done = subprocess.run([need_program("promtool"), "test", "rules", file], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
