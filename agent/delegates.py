@@ -5,7 +5,7 @@ from agent.config.settings import Config
 from agent.config.version import CONSUL_VERSION, VERSION
 from agent.host.data_dir import DataDir
 from gossip.consul import RELEASE_PREFIX
-from model.monitoring import METRICS_PORT_TAG
+from model.scrapes import METRICS_PORT_TAG
 from rpc.security import Security
 
 BUILD = f"{CONSUL_VERSION}:{RELEASE_PREFIX}{VERSION}"

@@ -17,7 +17,7 @@ from agent.security.tokens import AgentTokens
 from agent.server_gauges import update_server_gauges
 from eventloop.tasks import Tasks
 from model.metrics import Metrics
-from model.monitoring import METRICS_PORT_TAG
+from model.scrapes import METRICS_PORT_TAG
 from rpc.grpc.server import Method
 from rpc.security import Security
 from server.endpoints.acl.removals import REMOVED, wait_for_removal

@@ -218,8 +218,7 @@ class Metrics:
         return Interval(self._began, gauges, values["counter"], values["sample"])
 
     def poll_gauges(self) -> list[MetricValue]:
-        """Poll and return all gauges; those that are no longer set, such as a former leader's, are gone."""
-        self._gauges = {}
+        """Poll and return all gauges."""
         for poll in list(self._pollers):
             poll(self)
         return [MetricValue(name, labels, self._gauges[name, labels]) for name, labels in sorted(self._gauges)]

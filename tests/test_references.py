@@ -14,8 +14,11 @@ import pytest
 from agent.config.version import PACKAGES
 from tests.support.tools import ROOT, lacking
 
-OTHERS = {"rpc.enable_streaming", "agent.tls.cert.expiry", "server.DC.DOMAIN", "server.DC.consul", "server.dc1.consul"}
-"""Names in backticks that look like modules: a configuration key, a metric, DNS names."""
+OTHERS = {
+    *("rpc.enable_streaming", "agent.tls.cert.expiry", "agent.tls.cert.lifetime", "agent.checks.critical"),
+    *("server.DC.DOMAIN", "server.DC.consul", "server.dc1.consul"),
+}
+"""Names in backticks that look like modules: a configuration key, metrics, DNS names."""
 NAME = re.compile(rf"`((?!\w+\.(?:py|json|pem)\b)(?:{'|'.join(PACKAGES)})(?:\.\w+)+)(?:\(.*\))?`")
 FILE = re.compile(r"`((?!lictor/|lictor_)(?:[\w.-]+/)*[\w-]+\.py)\b[^`/]*`")
 """Paths below `lictor/` belong to a wheel."""

@@ -12,7 +12,7 @@ from agent.http.transport.fallback import Fallback
 from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Respond
 from agent.http.transport.listeners import Listening
 from model.acl.authorizer import ANONYMOUS_SECRET
-from model.monitoring import AGENT_PATH, TARGETS_PATH, TRAFFIC_PATH
+from model.scrapes import AGENT_PATH, TARGETS_PATH, TRAFFIC_PATH
 
 MAX_HEAD = 16 << 10
 MAX_CONNECTIONS_PER_CLIENT = 16

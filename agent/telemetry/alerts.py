@@ -3,10 +3,11 @@
 from typing import Any, NamedTuple
 
 from agent.diagnostics.checkup import LOW_DISK, MIN_DISK
-from model.monitoring import AGENT_JOB, TRAFFIC_JOB
+from model.scrapes import AGENT_JOB, TRAFFIC_JOB
 
 _MONTH = "30 * 86400"
 _ON_LEADER = "and on (dc, instance) consul_server_isLeader == 1"
+"""A former leader keeps its gauges until the end of the metrics interval."""
 _BY_REPORTER = "sum by (dc, server, reporter, destination, destination_namespace)"
 _ERRORS, _REQUESTS, _CONNECTIONS = (
     f"rate(lictor_traffic_{name}_total[5m])" for name in ("errors", "requests", "connections")

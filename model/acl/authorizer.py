@@ -51,7 +51,7 @@ class Authorizer(Protocol):
 
     @property
     def reads_metrics(self) -> bool:
-        """Whether the metrics of all agents and services may be read, by the rule `model.monitoring.METRICS_AGENT`."""
+        """Whether the metrics of all agents and services may be read, by the rule `model.scrapes.METRICS_AGENT`."""
 
     def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
         """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed.

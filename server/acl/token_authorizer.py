@@ -16,8 +16,8 @@ from model.acl.namespace_rules import NAMESPACED_RESOURCES
 from model.acl.rules import DEFAULT_BLOCK, NAMED_RESOURCES, Level, Rules, merge_rules
 from model.errors import PermissionDenied, RpcError
 from model.go.text import go_quote
-from model.monitoring import METRICS_AGENT
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Spelled, Stored, spelled, stored
+from model.scrapes import METRICS_AGENT
 
 _WHY_ANONYMOUS = "The anonymous token is used implicitly when a request does not specify a token."
 _CLUSTER_RESOURCES: tuple[Resource, ...] = ("keyring", "operator", "mesh", "peering")

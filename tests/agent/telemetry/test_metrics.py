@@ -151,14 +151,6 @@ async def test_a_scrape_is_formatted_outside_the_loop_from_the_values_at_its_sta
     assert b"\nconsul_a 1.0\n" in await scrape
 
 
-def test_a_gauge_that_is_no_longer_set_is_gone_at_the_next_scrape() -> None:
-    metrics = Metrics()
-    stop = metrics.on_roll(lambda registry: registry.set_gauge("of.leader", 1.0))
-    assert metrics.poll_gauges()
-    stop()
-    assert not metrics.poll_gauges()
-
-
 def test_prometheus_client_is_not_imported_until_it_is_needed() -> None:
     code = "import sys, agent.agent, connect_proxy.runner; sys.exit('prometheus_client' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code]).returncode == 0

@@ -8,7 +8,7 @@ from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import format_address
-from model.monitoring import METRICS_AGENT, METRICS_PORT, METRICS_PORT_TAG, TARGETS_PATH, read_metrics_port
+from model.scrapes import METRICS_AGENT, METRICS_PORT, METRICS_PORT_TAG, TARGETS_PATH, read_metrics_port
 
 POLICY = "lictor-metrics"
 MAX_NAMED = 10
@@ -36,7 +36,8 @@ def compose_configuration(api: ApiClient) -> dict[str, Any]:
     addresses = (format_address(item["Addr"], read_metrics_port(item["Tags"])) for item in servers)
 
     def authorize() -> dict[str, Any]:
-        return {"authorization": {"credentials": secret}} if secret else {}
+        # Older versions of Prometheus have no default for `type` in a discovery.
+        return {"authorization": {"type": "Bearer", "credentials": secret}} if secret else {}
 
     job = {
         "job_name": f"lictor-{servers[0]['Tags']['dc']}",

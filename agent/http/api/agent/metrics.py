@@ -9,7 +9,7 @@ from agent.telemetry.formats import MetricNames
 from gossip.consul import SERVER_ROLE
 from gossip.interface import Member, Status
 from model.go.errors import format_address
-from model.monitoring import AGENT_JOB, AGENT_PATH, METRICS_PORT_TAG, TRAFFIC_JOB, TRAFFIC_PATH, read_metrics_port
+from model.scrapes import AGENT_JOB, AGENT_PATH, METRICS_PORT_TAG, TRAFFIC_JOB, TRAFFIC_PATH, read_metrics_port
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 PROMETHEUS_OFF = "Prometheus is not enabled since its retention time is not positive"

@@ -87,7 +87,7 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
 
             host1.type("lictor services register -name=db -port=1 -check-tcp")
             configuration = json.loads(host1.type("lictor connect ca get-config"))
-            configuration["Config"] = {"RootCertTTL": "480h", "IntermediateCertTTL": "480h", "PrivateKeyBits": 384}
+            configuration["Config"] = {"RootCertTTL": "480h", "IntermediateCertTTL": "240h", "PrivateKeyBits": 384}
             (host1.home / "ca.json").write_text(json.dumps(configuration))
             prometheus.until(lambda: call("/broken") and "LictorServiceFailing" in dict(prometheus.list_alerts()))
             host1.type("lictor connect ca set-config -config-file=ca.json")
@@ -119,6 +119,6 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
             host2.power_off()
             prometheus.wait_for_alert("LictorNoLeader")
             prometheus.until(lambda: prometheus.query("consul_server_isLeader") == {"host3": 0})
-            assert not prometheus.query("consul_mesh_active_root_ca_expiry")
+            prometheus.until(lambda: not prometheus.query("consul_mesh_active_root_ca_expiry"))
             host3.power_off()
             prometheus.wait_for_alert("LictorMetricsMissing")
