@@ -4,6 +4,7 @@ import heapq
 import math
 import time
 
+from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, read_age
 from gossip.core import Status
 from model.metrics import Metrics
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, spelled
@@ -44,6 +45,10 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     update_state_gauges(store, datacenter, metrics)
     _update_peering_gauges(server, metrics)
     metrics.set_gauge("session_ttl.active", float(len(server.session_timers)))
+    lock = store.kv.entries.get(DEFAULT_LOCK_KEY)
+    if lock is not None and (age := read_age(lock.value or b"", time.time())) is not None:
+        metrics.set_gauge("backup.age", age.seconds)
+        metrics.set_gauge("backup.interval", age.interval)
     root = store.connect_ca.active_root()
     if root is not None:
         seconds_left = float(round(root.not_after.unix - time.time()))

@@ -173,6 +173,8 @@ These metrics report the seconds until certificates expire:
 cannot be renewed, with the reason |
 
 `host.disk.size` and `host.disk.available` are the bytes of the data directory's file system.
+`backup.age` and `backup.interval`, from the leader, are the seconds since the last [scheduled snapshot](backup.md) \
+and between two of them.
 `agent.checks.critical` counts an agent's critical checks by `service` and `namespace`.
 
 Gauges of the Go runtime show the closest equivalent in Python: `runtime.alloc_bytes` is resident memory, \

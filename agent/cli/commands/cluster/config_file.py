@@ -94,9 +94,10 @@ ui_config {{
 
 """
 _SERVER = """\
-# HTTP, gRPC and DNS listen on 127.0.0.1 only.
+# HTTP, gRPC and DNS listen on 127.0.0.1 only. Prometheus reads `metrics` with a token.
 ports {{
-  grpc = 8502
+  grpc    = 8502
+  metrics = 8504
 }}
 
 # Peers connect to port 8503, with TLS.
@@ -129,10 +130,12 @@ connect {{
 server_rejoin_age_max = {century}
 """
 _CLIENT = """\
-# HTTP, gRPC and DNS listen on 127.0.0.1 only. `server` is the port of the servers.
+# HTTP, gRPC and DNS listen on 127.0.0.1 only. Prometheus reads `metrics` with a token.
+# `server` is the port of the servers.
 ports {{
-  grpc   = 8502
-  server = {server_port}
+  grpc    = 8502
+  metrics = 8504
+  server  = {server_port}
 }}
 
 # The agent gets its certificate from the servers.

@@ -184,7 +184,7 @@ def hold_ports(config: Config) -> Iterator[None]:
     """Listen on the agent's TCP ports, so that a server can test them. Raises CommandError if one is not available."""
     ports = config.ports
     cluster_ports = (ports.serf_lan, ports.server, ports.serf_wan) if config.server else (ports.serf_lan,)
-    places = [(config.bind_addr, port) for port in cluster_ports]
+    places = [(config.bind_addr, port) for port in (*cluster_ports, ports.metrics)]
     for hosts, port in (
         (config.http_addrs, ports.http),
         (config.dns_addrs, ports.dns),

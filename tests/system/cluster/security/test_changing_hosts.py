@@ -139,7 +139,7 @@ def test_clients_and_a_datacenter_outlive_the_servers(tmp_path):
         old.until("cat .local/state/lictor/logs/agent.log", "this server was removed")
         until(lambda: not old.list_processes())
         assert "a " not in new.type("lictor operator raft list-peers | cut -c1-2")
-        assert "joins as a new host" in old.type(for_servers)
+        old.until(for_servers, "a has joined")  # Once the pool knows that it has stopped.
         assert old.type("lictor kv get a").strip() == "kept"
 
 

@@ -43,7 +43,7 @@ def test_from_nothing_to_a_call_between_envoys_and_a_year_on(tmp_path):
         call = "curl -sS -m 2 127.0.0.1:9191 2>&1"
         caller.until(call, "Directory listing")
         host1.type("lictor intention create -replace -deny web api")
-        caller.until(f"{call} || echo denied", "denied")
+        caller.until(call, "access denied")
         host1.type("lictor intention create -replace web api")
 
         assert list_voters(host1) == ["host1", "host2", "host3"]

@@ -4,6 +4,7 @@ import datetime
 import json
 import shlex
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -51,8 +52,6 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
     with Network() as network:
         machines = [Machine(network, name, tmp_path) for name in ("host1", "host2", "host3", "host4", "watcher")]
         host1, host2, host3, host4, watcher = machines
-        for machine in machines[:4]:
-            machine.type(f"mkdir -p {CONFIG} && echo 'ports {{ metrics = 8504 }}' > {CONFIG}/metrics.hcl")
         host1.type("lictor cluster init")
         for machine in (host2, host3):
             machine.type(f"lictor cluster join -server {host1.type('lictor cluster invite -server 2>/dev/null')}")
@@ -97,6 +96,17 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
                 ("LictorServiceCritical", "A health check of db on host1 is critical"),
                 ("LictorServiceFailing", "More than 5% of the calls to api fail"),
             ]
+
+            host1.type(f"lictor cluster backup -interval=2s {tmp_path}/backups")
+            prometheus.until(lambda: list(prometheus.query("consul_backup_interval").values()) == [2])
+            assert "LictorBackupOld" not in dict(prometheus.list_alerts())
+            host1.type("lictor cluster backup -off")
+            prometheus.until(lambda: not prometheus.query("consul_backup_age"))
+            # What a snapshot agent leaves that ended an hour ago.
+            lock = json.dumps({"0:backups": time.time_ns() - 3600 * 10**9, "interval": 60 * 10**9})
+            host1.type(f"lictor kv put consul-snapshot/lock '{lock}'")
+            prometheus.wait_for_alert("LictorBackupOld")
+            assert "they are due every 1m0s" in host1.refused("lictor check")
 
             host4.type("lictor cluster stop")
             assert prometheus.wait_for_alert("LictorAgentDown") == ["The agent host4 cannot be scraped"]

@@ -1,5 +1,6 @@
 """One cluster that `cluster init` has made, on which "The second day" is typed from top to bottom."""
 
+import contextlib
 import json
 import re
 import shutil
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.netns import Network
+from tests.support.prometheus import Prometheus
 from tests.support.terminal import code_blocks
 from tests.support.tools import ROOT, need_program
 from tests.support.waiting import until
@@ -106,15 +108,19 @@ def test_the_guides_work_one_after_the_other_on_one_cluster(tmp_path):
         let_a_service_sleep(hosts)
         tokens = add_operators_and_teams(hosts)
         add_a_datacenter_and_a_peer(hosts)
+        prometheus = network.undo.enter_context(monitor(hosts))
         maintain_and_upgrade(hosts)
         roots = json.loads(hosts["host1"].get("/v1/connect/ca/roots"))["Roots"]
         snapshot, key = back_up(hosts, tmp_path)
+        prometheus.until(lambda: prometheus.query("consul_backup_age"))
+        prometheus.until(lambda: dict(prometheus.list_alerts()).keys() <= {"LictorServiceFailing"})  # From the start.
         calls.stop()
         assert calls.successes > 100 and calls.failures == []
 
         for machine in hosts.machines.values():
             machine.power_off()
             shutil.rmtree(machine.home)
+        prometheus.wait_for_alert("LictorNoLeader")
         hosts.machines, hosts.generation = {}, "b"
         (hosts["host1"].home / "backup.key").write_text(key)
         hosts.type("Restore after all hosts are lost", lambda line, _: line.replace("SNAPSHOT", str(snapshot)))
@@ -169,6 +175,16 @@ def add_a_datacenter_and_a_peer(hosts):
     hosts["host5"].until(f"{dig} api.service.dc1.consul", hosts["host4"].host.address)
     hosts["host5"].until("lictor intention list -stale", "report")
     hosts["host6"].until(f"{dig} api.service.east.peer.consul", hosts["host4"].host.address)
+
+
+@contextlib.contextmanager
+def monitor(hosts):
+    hosts.type("Monitor")
+    files = [(hosts["host1"].home / name).read_text() for name in ("prometheus.yml", "lictor-alerts.yml")]
+    with Prometheus(hosts.folder / "prometheus", *files, inside=hosts.network.host("watcher").inside) as prometheus:
+        prometheus.until(lambda: prometheus.query('up{job="lictor"}') == {f"host{n}": 1 for n in (1, 2, 3, 4)})
+        prometheus.until(lambda: "api" in prometheus.query("lictor_traffic_requests_total > 0", "destination"))
+        yield prometheus
 
 
 def maintain_and_upgrade(hosts):
