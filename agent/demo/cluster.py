@@ -2,7 +2,7 @@
 
 Three servers on 127.0.0.11 to .13, a client agent on 127.0.0.1, two services with their sidecar proxies. The tour shows
 members, discovery, mutual TLS, an intention, traffic rules if Envoy is installed, and the failure of a leader; then
-everything keeps running, with some traffic, until Ctrl-C.
+that server returns, and everything keeps running, with some traffic, until Ctrl-C.
 """
 
 import asyncio
@@ -35,6 +35,7 @@ SERVERS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
 CLIENT = "127.0.0.1"
 SERVER_HTTP = 8500
 UPSTREAM_PORT = 9191
+_AUTOPILOT = "/v1/operator/autopilot/state"
 
 
 class DemoError(Exception):
@@ -183,23 +184,25 @@ class Demo:
             self.screen.fact(f"\nTraffic rules need Envoy. Install it: {advise_installation()}")
         if not once:
             await start_shop(self, has_envoy)
-        await self._show_failover()
+        killed = await self._show_failover()
+        if not once:
+            await self._show_recovery(killed)
+
+    def _start_server(self, address: str) -> None:
+        name = _name_server(address)
+        self.lictor(
+            name,
+            *("agent", "-server", "-bootstrap-expect=3", f"-node={name}", f"-bind={address}", f"-client={address}"),
+            *(f"-data-dir={self.directory / name}", *(f"-retry-join={other}" for other in SERVERS if other != address)),
+            *(f"-http-port={SERVER_HTTP}", "-dns-port=-1", "-serf-wan-port=-1", "-grpc-tls-port=-1", "-ui"),
+            *("-hcl", "performance { raft_multiplier = 2 }"),
+        )
 
     async def _start_cluster(self) -> None:
         self.screen.step("Three servers and a client agent start, find each other and elect a leader")
         dns_port = self.ports[2]
-        for number, address in enumerate(SERVERS, 1):
-            self.lictor(
-                f"server-{number}",
-                *("agent", "-server", "-bootstrap-expect=3", f"-node=server-{number}", f"-bind={address}"),
-                *(
-                    f"-client={address}",
-                    f"-data-dir={self.directory / f'server-{number}'}",
-                    f"-retry-join={SERVERS[0]}",
-                ),
-                *(f"-http-port={SERVER_HTTP}", "-dns-port=-1", "-serf-wan-port=-1", "-grpc-tls-port=-1", "-ui"),
-                *("-hcl", "performance { raft_multiplier = 2 }"),
-            )
+        for address in SERVERS:
+            self._start_server(address)
         self.lictor(
             "client",
             *("agent", "-node=laptop", "-bind=127.0.0.10", f"-client={CLIENT}", f"-http-port={self.http_port}"),
@@ -237,6 +240,7 @@ class Demo:
             path = f"/v1/health/service/{name}?passing"
             await self.until(f"{name} to pass its check", lambda path=path: self.api("GET", path))
             self.screen.good(f"{name} passes its HTTP check")
+        await self.until("the proxy of web", lambda: self.api("GET", "/v1/health/connect/web?passing"))
         self.screen.fact("their proxies are running: lictor connect proxy -sidecar-for web, … -sidecar-for api")
 
     @property
@@ -281,11 +285,12 @@ class Demo:
         await self.until("the call to work again", self._fetch_from_api_service)
         self.screen.good("and it works again after: lictor intention delete api web")
 
-    async def _show_failover(self) -> None:
+    async def _show_failover(self) -> str:
+        """Kill the leader, and return its address."""
         self.screen.step("The leader is killed (SIGKILL), and the cluster continues")
         self.api("PUT", "/v1/kv/demo/before", "written before")
-        leader = (await self.until("a leader", lambda: self.api("GET", "/v1/status/leader"))).rpartition(":")[0]
-        name = f"server-{SERVERS.index(leader) + 1}"
+        killed = (await self.until("a leader", lambda: self.api("GET", "/v1/status/leader"))).rpartition(":")[0]
+        name = _name_server(killed)
         self.processes[name].kill()
         self.processes.pop(name).wait()
         start = time.monotonic()
@@ -301,6 +306,20 @@ class Demo:
         self.screen.good(f"api still answers: {text!r}")
         leader = await self.until("a new leader", lambda: self.api("GET", "/v1/status/leader"))
         self.screen.good(f"the new leader is {leader}")
+        return killed
+
+    async def _show_recovery(self, address: str) -> None:
+        name = _name_server(address)
+        self.screen.step(f"{name} is started again, and catches up")
+        self._start_server(address)
+        await self.until(f"{name} to catch up", lambda: self.api("GET", "/v1/kv/demo/after?stale", host=address))
+        await self.until("three healthy servers", lambda: self.api("GET", _AUTOPILOT)["FailureTolerance"])
+        await self.until("their checks", lambda: len(self.api("GET", "/v1/health/service/consul?passing")) == 3)
+        self.screen.good("it has the key that was written without it, and all three servers are healthy")
+
+
+def _name_server(address: str) -> str:
+    return f"server-{SERVERS.index(address) + 1}"
 
 
 def find_free_ports(count: int) -> list[int]:

@@ -23,8 +23,6 @@ def _fetch(url: str) -> tuple[bool, str]:
 
 def _respond(options: argparse.Namespace) -> tuple[int, str]:
     time.sleep(options.delay * random.lognormvariate(0, 0.5))
-    if random.random() < options.failures:
-        return 500, f"{options.name} fails on purpose"
     results = [_fetch(url) for url in options.upstream]
     if not results:
         return 200, f"hello from {options.name}"
@@ -48,7 +46,6 @@ def main() -> None:
     parser.add_argument("--upstream", action="append", default=[], help="a URL to call for each request")
     parser.add_argument("--load", action="append", default=[], nargs=2, help="a URL, and its requests a second")
     parser.add_argument("--delay", type=float, default=0.0, help="the median seconds before a response")
-    parser.add_argument("--failures", type=float, default=0.0, help="the share of requests that fail")
     options = parser.parse_args()
 
     class Handler(BaseHTTPRequestHandler):

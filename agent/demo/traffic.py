@@ -24,6 +24,12 @@ _ENTRIES: tuple[dict[str, Any], ...] = (
 )
 
 
+def make_faulty_store(status: int, percent: int) -> dict[str, Any]:
+    """Return the entry by which the Envoys of `store` answer some requests with an error."""
+    fault = {"Name": "lictor/fault", "Arguments": {"Status": status, "Percent": percent}}
+    return {**_ENTRIES[0], "EnvoyExtensions": [fault]}
+
+
 class Demo(Protocol):
     """The demo that this is a part of, with a running client agent."""
 
@@ -121,9 +127,7 @@ class TrafficDemo:
     async def _show_retries(self) -> None:
         screen = self._demo.screen
         screen.step("Every other request fails on purpose; retries hide it")
-        arguments = {"Status": 503, "Percent": 50}
-        faulty = {**_ENTRIES[0], "EnvoyExtensions": [{"Name": "lictor/fault", "Arguments": arguments}]}
-        self._demo.api("PUT", "/v1/config", faulty)
+        self._demo.api("PUT", "/v1/config", make_faulty_store(503, 50))
         # The change may reach the two versions at different times.
         await self._demo.until(
             "requests to fail", lambda: sum(self._send_request("/")[0] == 503 for _ in range(20)) > 6

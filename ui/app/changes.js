@@ -1,7 +1,7 @@
 // The servers' history of changes: what has happened lately, and since when services and nodes are down.
 
 import { call } from "./api.js";
-import { count, el, empty, link, redrawn, sign } from "./dom.js";
+import { count, el, empty, link, redrawn, sign, timeText, when } from "./dom.js";
 import { enc } from "./place.js";
 import { emptyOrHidden } from "./rights.js";
 import { poll } from "./stats.js";
@@ -12,10 +12,6 @@ const LABELS = { health: "health", deployment: "deployment", config: "configurat
 
 const pageOf = (change) =>
   change.Service ? `services/${enc(change.Service)}` : change.Node && `nodes/${enc(change.Node)}`;
-const clock = (date) =>
-  date.toDateString() === new Date().toDateString()
-    ? date.toLocaleTimeString()
-    : date.toLocaleString([], { weekday: "short", hour: "numeric", minute: "2-digit" });
 
 async function readChanges(query, signal) {
   const response = await call("GET", `/v1/traffic/changes?${query}`, { signal });
@@ -36,12 +32,11 @@ export const followOutages = (signal, render) =>
   );
 
 function row(change) {
-  const date = new Date(change.Time),
-    page = pageOf(change);
+  const page = pageOf(change);
   return el(
     "li",
     {},
-    el("time", { class: "soft", datetime: change.Time, title: date.toISOString() }, clock(date)),
+    el("span", { class: "soft" }, when(change.Time)),
     el("span", { class: "name" }, page ? link(page, change.Service || change.Node) : "cluster"),
     el("span", { class: "tag" }, change.Status && sign(change.Status), LABELS[change.Kind] || change.Kind),
     el(
@@ -77,7 +72,7 @@ export function recentChanges(box, signal) {
               },
               "Show earlier changes",
             ),
-          el("span", { class: "soft" }, `Complete since ${clock(start)}.`),
+          el("span", { class: "soft" }, `Complete since ${timeText(start)}.`),
         ),
       ),
     );

@@ -35,7 +35,11 @@ export function trace(values, x, y) {
  */
 export function sparkline(series) {
   // A short history gets the whole width.
-  const points = series.slice(Math.max(0, Math.min(series.findIndex(Boolean), series.length - 5)));
+  const first = series.findIndex(Boolean),
+    points =
+      first === series.length - 1
+        ? [series[first], series[first]]
+        : series.slice(Math.max(0, Math.min(first, series.length - 5)));
   const rates = (count) => points.map((point) => (point?.Seconds ? count(point) / point.Seconds : null));
   const calls = rates((point) => point.Requests + point.Connections),
     errors = rates((point) => point.Errors),

@@ -107,11 +107,34 @@ export function showCurrent(nav) {
   if (current) nav.scrollTo({ left: current.offsetLeft - nav.offsetLeft - 40 });
 }
 
+const twoDigits = (numbers) => numbers.map((number) => String(number).padStart(2, "0"));
+
+/** The reader's time of day, on the 24-hour clock. */
+export function clock(moment, hasSeconds = true) {
+  const date = new Date(moment);
+  return twoDigits([date.getHours(), date.getMinutes(), ...(hasSeconds ? [date.getSeconds()] : [])]).join(":");
+}
+
+/** The same, after the date unless that is today. */
+export function timeText(moment, hasSeconds = true) {
+  const date = new Date(moment),
+    day = twoDigits([date.getFullYear(), date.getMonth() + 1, date.getDate()]).join("-");
+  return (date.toDateString() === new Date().toDateString() ? "" : `${day} `) + clock(date, hasSeconds);
+}
+
 /** A moment in the reader's time; UTC on hover. */
-export const when = (moment) => {
-  const date = moment instanceof Date ? moment : new Date(moment);
-  return el("time", { datetime: date.toISOString(), title: date.toISOString() }, date.toLocaleString());
-};
+export function when(moment) {
+  const utc = new Date(moment).toISOString();
+  return el("time", { datetime: utc, title: utc }, timeText(moment));
+}
+
+/** A choice among `options`, which are pairs of a value and its text. */
+export const choice = (label, options) =>
+  el(
+    "select",
+    { "aria-label": label },
+    options.map(([value, text]) => el("option", { value }, text)),
+  );
 
 /** Text of any length: its beginning, and the rest when it is asked for. */
 export function long(text, most = 2000) {

@@ -1,6 +1,6 @@
 // How checks fared since the page was opened: the catalog keeps only what they say now.
 
-import { el, sign } from "./dom.js";
+import { el, sign, when } from "./dom.js";
 import { place } from "./place.js";
 
 const LIMIT = 12,
@@ -19,19 +19,6 @@ export function history(check) {
   return el(
     "ol",
     { class: "history soft", "aria-label": "Since you opened this page" },
-    known.map((one, at) =>
-      el(
-        "li",
-        {},
-        sign(one.status),
-        at
-          ? el(
-              "time",
-              { datetime: one.time.toISOString(), title: one.time.toISOString() },
-              one.time.toLocaleTimeString(),
-            )
-          : "before",
-      ),
-    ),
+    known.map((one, at) => el("li", {}, sign(one.status), at ? when(one.time) : "before")),
   );
 }

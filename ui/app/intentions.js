@@ -1,23 +1,45 @@
 // Intentions: who may call whom. They are made and deleted here, and any pair of services can be asked about.
 
 import { call, deniesByDefault, follow } from "./api.js";
-import { count, el, fill, link } from "./dom.js";
+import { choice, count, el, link } from "./dom.js";
 import { confirmChange, namesOf } from "./dryrun.js";
 import { auditChoice, intention, pageOf } from "./intention.js";
-import { DEFAULT, enc, go, place, qualified } from "./place.js";
-import { duration } from "./problems.js";
-import { emptyOrHidden } from "./rights.js";
-import { poll, read } from "./stats.js";
+import { listing } from "./listing.js";
+import { enc, go, place, qualified } from "./place.js";
+import { callsOf, poll } from "./stats.js";
+import { suggestions } from "./suggestions.js";
 import { offerUndo } from "./undo.js";
+import { callsText, readUsage, withUsage } from "./usage.js";
 import { why } from "./why.js";
 
 const endsOf = (one) => [qualified(one.SourceName, one.SourceNS), qualified(one.DestinationName, one.DestinationNS)];
+const { compare } = new Intl.Collator();
+const PERMISSIONS = {
+  "any permission": () => true,
+  allow: (one) => one.Action === "allow",
+  deny: (one) => one.Action === "deny",
+  "HTTP rules": (one) => !one.Action,
+  "audit mode": (one) => one.Audit,
+  unused: (one) => one.unusedFor,
+};
+const SEARCHED = {
+  "search everything": (one) => [...endsOf(one), one.SourcePeer, one.SourceSamenessGroup, one.Description],
+  "search sources": (one) => [endsOf(one)[0]],
+  "search destinations": (one) => [endsOf(one)[1]],
+};
+const ORDERS = {
+  "by source": (a, b) => compare(endsOf(a)[0], endsOf(b)[0]),
+  "by destination": (a, b) => compare(endsOf(a)[1], endsOf(b)[1]),
+  "most calls first": (a, b) => callsOf(b.calls) - callsOf(a.calls),
+  "most denials first": (a, b) => (b.calls?.Denied || 0) - (a.calls?.Denied || 0),
+  "by precedence": (a, b) => b.Precedence - a.Precedence,
+};
 
 /**
  * The path of the intentions to and from the namespace that is looked at; `fromAny`: also those from all namespaces to
  * another.
  */
-export function intentionsPath(fromAny = false) {
+function intentionsPath(fromAny = false) {
   if (!place.ns) return "/v1/connect/intentions";
   const here = JSON.stringify(place.ns),
     terms = [
@@ -48,11 +70,19 @@ function row(one, remove) {
         "span",
         { class: "tag audit", title: "Counted and logged, not enforced" },
         "audit mode",
-        one.audited !== undefined && `: ${count(one.audited, "call")} would be denied`,
+        one.calls && `: ${count(one.calls.Audited, "call")} would be denied`,
       ),
     one.unusedFor && el("span", { class: "tag" }, `unused for ${one.unusedFor}`),
     one.Description ? el("span", { class: "soft" }, one.Description) : null,
-    el("span", { class: "number soft" }, `precedence ${one.Precedence}`),
+    el(
+      "span",
+      { class: "number soft calls" },
+      one.isUsed
+        ? callsText(one.calls)
+        : one.isUnobserved
+          ? el("span", { class: "silent" }, "proxy silent")
+          : one.calls && "no calls seen",
+    ),
     remove && isLocal
       ? el(
           "button",
@@ -63,49 +93,57 @@ function row(one, remove) {
   );
 }
 
-/** A list of intentions, with buttons to delete them when `remove` is given. */
-export function intentionRows(found, remove, list = el("ul", { class: "rows" })) {
-  fill(list, found, (one) => row(one, remove));
+/** The intentions at `path` that it `shows`, with their calls, and with buttons to delete them if `remove` is given. */
+function intentionList({ path, signal, shows, reads, nothing, remove = null }) {
+  const among = (label, table) =>
+    choice(
+      label,
+      Object.keys(table).map((name) => [name, name]),
+    );
+  const searched = among("Search in", SEARCHED),
+    permission = among("Filter by permission", PERMISSIONS),
+    order = among("Order", ORDERS);
+  let usage = null,
+    caveat = "";
+  const list = listing({
+    path,
+    signal,
+    reads,
+    nothing,
+    noun: "intention",
+    controls: [searched, permission, order],
+    from: (found) => shows(usage ? withUsage(found || [], usage) : found || []),
+    told: (one) => SEARCHED[searched.value](one),
+    keeps: (one) => PERMISSIONS[permission.value](one),
+    order: (a, b) => ORDERS[order.value](a, b),
+    more: () => caveat && ` · ${caveat}`,
+    row: (one) => row(one, remove),
+  });
+  poll(
+    signal,
+    () => readUsage(signal),
+    (found, excuse) => {
+      usage = found;
+      caveat = excuse || found.caveat;
+      list.update();
+    },
+  );
   return list;
 }
 
-const keyOf = (one) => JSON.stringify([...endsOf(one), one.SourcePeer || "", one.SourceSamenessGroup || ""]);
-const fits = (wanted, name) => wanted === "*" || wanted === name;
-const covers = (one, pair) =>
-  (one.SourcePeer || "") === (pair.SourcePeer || "") &&
-  !pair.DestinationPeer &&
-  fits(one.SourceName, pair.Source) &&
-  fits(one.DestinationName, pair.Destination) &&
-  fits(one.SourceNS || DEFAULT, pair.SourceNamespace || DEFAULT) &&
-  fits(one.DestinationNS || DEFAULT, pair.DestinationNamespace || DEFAULT);
-
-/** The intentions that no call has used, the pairs with audited calls, and the period that both cover. */
-async function readUsage(signal) {
-  const [response, pairs] = await Promise.all([
-    call("GET", "/v1/traffic/unused-intentions?since=24h", { signal }),
-    read("pairs?since=24h&by=pair", signal),
-  ]);
-  const [start, end] = ["Start", "End"].map((name) => Date.parse(response.headers.get(`X-Lictor-Traffic-${name}`)));
-  return {
-    unused: new Set((await response.json()).map(keyOf)),
-    audited: pairs.filter((pair) => pair.Audited),
-    period: duration((end - start) / 1000),
-  };
-}
-
-/** The intentions with what the calls say of them. Audited calls count for the most specific one in audit mode. */
-function withUsage(found, usage) {
-  const inAudit = found.filter((one) => one.Audit).sort((a, b) => b.Precedence - a.Precedence),
-    counts = new Map(inAudit.map((one) => [one, 0]));
-  for (const pair of usage.audited) {
-    const one = inAudit.find((candidate) => covers(candidate, pair));
-    if (one) counts.set(one, counts.get(one) + pair.Audited);
-  }
-  return found.map((one) => ({
-    ...one,
-    audited: one.SourceSamenessGroup ? undefined : counts.get(one),
-    unusedFor: usage.unused.has(keyOf(one)) ? usage.period : undefined,
-  }));
+/** A service's tab: the intentions from and to it. */
+export function intentionsTab(body, name, signal) {
+  const covers = (end, ns) => [name, "*"].includes(end) && (!place.ns || [place.ns, "*"].includes(ns));
+  body.append(
+    intentionList({
+      path: intentionsPath(true),
+      signal,
+      shows: (all) =>
+        all.filter((one) => covers(one.DestinationName, one.DestinationNS) || covers(one.SourceName, one.SourceNS)),
+      reads: [["intention", name]],
+      nothing: ["No intentions for this service yet. ", link("intentions", "Create one")],
+    }),
+  );
 }
 
 /** A data list of the names of services, for fields that want one. */
@@ -149,11 +187,8 @@ export function intentions(main, [id], signal) {
     el("option", { value: "allow" }, "allow"),
     el("option", { value: "deny" }, "deny"),
   );
-  const note = el("div", { role: "status" }),
-    holder = el("div"),
-    rows = el("ul", { class: "rows", id: "intentions" });
-  const [audit, auditLabel] = auditChoice(),
-    period = el("p", { class: "soft" });
+  const note = el("div", { role: "status" });
+  const [audit, auditLabel] = auditChoice();
   const exact = (s, d) => `/v1/connect/intentions/exact?source=${enc(s)}&destination=${enc(d)}`;
   const fail = (error) => note.replaceChildren(el("p", { class: "note bad", role: "alert" }, error.message));
   const save = async (event) => {
@@ -185,7 +220,9 @@ export function intentions(main, [id], signal) {
       fail,
     );
   };
-  const rule = el("p", { class: "lead" });
+  const rule = el("p", { class: "lead" }),
+    suggested = el("div"),
+    nothing = el("span");
   const form = el(
     "form",
     { class: "stack three", onsubmit: save },
@@ -209,39 +246,22 @@ export function intentions(main, [id], signal) {
         },
         "Add HTTP rules…",
       ),
+      el(
+        "button",
+        { type: "button", onclick: () => suggested.replaceChildren(suggestions(signal)) },
+        "Suggest from traffic",
+      ),
     ),
   );
-  main.append(el("h1", {}, "Intentions"), rule, form, note, holder, period);
-  let all = [],
-    usage = null;
-  const draw = () => intentionRows(usage ? withUsage(all, usage) : all, remove, rows);
-  poll(
-    signal,
-    () => readUsage(signal),
-    (found, excuse) => {
-      usage = found;
-      period.textContent = found
-        ? `Unused intentions and audited calls are those of the period that the servers have observed: ${found.period}.`
-        : excuse;
-      draw();
-    },
-  );
-  follow(
-    intentionsPath(),
-    signal,
-    (found) => {
-      const verdict = deniesByDefault() ? "denied" : "allowed";
-      rule.textContent =
-        `Intentions define which services may call each other. The most specific one decides; without one, calls are ${verdict}.` +
-        (place.ns ? ` A name without a namespace is in ${place.ns}, and so is *.` : "");
-      if (!found?.length)
-        return holder.replaceChildren(
-          emptyOrHidden(["intention"], "intentions", `No intentions yet: all calls are ${verdict}.`),
-        );
-      if (!rows.isConnected) holder.replaceChildren(rows);
-      all = found;
-      draw();
-    },
-    { into: holder, what: "the intentions" },
-  );
+  // The default comes with each response.
+  const shows = (all) => {
+    const verdict = deniesByDefault() ? "denied" : "allowed";
+    rule.textContent =
+      `Intentions define which services may call each other. The most specific one decides; without one, calls are ${verdict}.` +
+      (place.ns ? ` A name without a namespace is in ${place.ns}, and so is *.` : "");
+    nothing.textContent = `No intentions yet: all calls are ${verdict}.`;
+    return all;
+  };
+  const list = intentionList({ path: intentionsPath(), signal, shows, reads: ["intention"], nothing, remove });
+  main.append(el("h1", {}, "Intentions"), rule, form, note, suggested, list);
 }

@@ -1,14 +1,14 @@
 // A list that is followed and searched: what most pages begin with.
 
 import { complain, follow, unavailable } from "./api.js";
-import { count, el, empty, fill } from "./dom.js";
+import { count, el, empty, fill, redrawn } from "./dom.js";
 import { emptyOrHidden, partlyHidden } from "./rights.js";
 
 /**
  * Rows of the answer at `path`, drawn by `row` and found by what `told` says of them. `from` makes the rows of the
  * answer; `nothing` stands there when there are none; `noun` counts them, and `more` says something else of those
  * shown. `controls` filter by `keeps` and order by `order`; `wanted` is searched at first; `cards`: each row is one.
- * `reads` are the resources by which ACLs filter the rows.
+ * `reads` are the resources by which ACLs filter the rows. The element's `update()` calls `from` again.
  * @param {{path: string, signal: AbortSignal, row: Function, told: Function, from?: Function, nothing?: any, noun:
  * string, nouns?: string, placeholder?: string,
  *          wanted?: string, controls?: any[], keeps?: (row: any) => boolean, order?: (a: any, b: any) => number, more?:
@@ -37,7 +37,8 @@ export function listing({
   const list = el("ul", { class: cards ? "cards" : "rows" }),
     holder = el("div"),
     total = el("p", { class: "soft", role: "status" });
-  let rows = [];
+  let rows = [],
+    update = () => {};
   const draw = () => {
     const text = search.value.trim().toLowerCase();
     const shown = rows
@@ -52,7 +53,7 @@ export function listing({
     if (!shown.length)
       return holder.replaceChildren(rows.length ? empty("No matches.") : emptyOrHidden(reads, nouns, nothing));
     if (!list.isConnected) holder.replaceChildren(list);
-    fill(list, shown, row);
+    redrawn(list, () => fill(list, shown, row));
   };
   const anew = () => {
     list.most = undefined;
@@ -63,13 +64,17 @@ export function listing({
     path,
     signal,
     (found) => {
-      rows = from(found);
-      draw();
+      update = () => {
+        rows = from(found);
+        draw();
+      };
+      update();
     },
     {
       into: holder,
       what: nouns,
       fail: (error) => {
+        if (error) update = () => {};
         if (error && fail !== complain) return holder.replaceChildren(fail(error));
         complain(error);
         if (error) holder.replaceChildren(unavailable(error, nouns));
@@ -77,7 +82,8 @@ export function listing({
       },
     },
   );
-  return el("div", {}, el("div", { class: "filters" }, search, controls), total, holder);
+  const box = el("div", {}, el("div", { class: "filters" }, search, controls), total, holder);
+  return Object.assign(box, { update: () => update() });
 }
 
 /** A choice that filters by health, and whether it lets one pass. */

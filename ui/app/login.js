@@ -3,7 +3,7 @@
 
 import { call, json, put } from "./api.js";
 import { headers, logoutUrl, setToken, token } from "./credentials.js";
-import { el, notice } from "./dom.js";
+import { el, notice, timeText } from "./dom.js";
 import { enc, namespacePart, place } from "./place.js";
 
 const PENDING = "lictor-login",
@@ -85,7 +85,7 @@ function whoami(box) {
   if (!token()) return;
   json("GET", "/v1/acl/token/self").then(
     (own) => {
-      const until = own.ExpirationTime ? `, until ${new Date(own.ExpirationTime).toLocaleString()}` : "";
+      const until = own.ExpirationTime ? `, until ${timeText(own.ExpirationTime)}` : "";
       box.replaceChildren(
         el(
           "p",

@@ -2,7 +2,7 @@
 
 import { follow } from "./api.js";
 import { sparkline } from "./charts.js";
-import { count, el, empty, fill, linkIn, plain, reason, redrawn, state } from "./dom.js";
+import { choice, count, el, empty, fill, linkIn, plain, reason, redrawn, state } from "./dom.js";
 import { healthFilter } from "./listing.js";
 import { followRates } from "./metrics.js";
 import {
@@ -23,14 +23,16 @@ import {
 } from "./pairs.js";
 import { picture } from "./picture.js";
 import { enc, place, qualified, unqualified } from "./place.js";
+import { silentProxies } from "./problems.js";
 import { emptyOrHidden } from "./rights.js";
-import { isIn, sceneOf } from "./scene.js";
+import { isIn, scenesOf } from "./scene.js";
 import { isShown } from "./services.js";
 import {
   FAILING,
   WARNING,
   callsOf,
   errorText,
+  hasTraffic,
   latency,
   percent,
   poll,
@@ -38,6 +40,7 @@ import {
   read,
   shareOf,
   summary,
+  tcpNote,
 } from "./stats.js";
 
 const MAX_TROUBLES = 4,
@@ -48,7 +51,7 @@ const LEGEND = {
   warning: `${percent(WARNING)} errors or more`,
   critical: `${percent(FAILING)} or more`,
   denied: "denied",
-  idle: "allowed, no calls",
+  idle: "allowed, no calls seen",
 };
 
 /**
@@ -190,24 +193,24 @@ export function map(main, parts, signal) {
   const search = el("input", { type: "search", "aria-label": "Search the map", placeholder: "Search services" }),
     status = healthFilter(),
     period = periodChoice("5m");
-  const choice = (label, options) =>
-    el(
-      "select",
-      { "aria-label": label },
-      options.map(([value, text]) => el("option", { value }, text)),
-    );
   const view = choice("Show as", [
       ["picture", "Graph"],
       ["table", "Table"],
+    ]),
+    activity = choice("Filter by traffic", [
+      ["", "All connections"],
+      ["traffic", "Only with traffic"],
     ]),
     reach = choice("Namespaces", [
       ["", "This namespace"],
       ["all", "All namespaces"],
     ]);
   if (matchMedia("(max-width: 900px)").matches) view.value = "table";
+  activity.value = remembered("only") === "traffic" ? "traffic" : "";
   reach.value = place.ns && remembered("namespaces") === "all" ? "all" : "";
   const total = el("span", { role: "status" }),
     caveat = el("span"),
+    limits = el("div"),
     troubles = el("div", { class: "troubles" }),
     holder = el("div", { class: "stage" }),
     aside = el("aside", { class: "card", "aria-label": "Service in focus" });
@@ -237,13 +240,14 @@ export function map(main, parts, signal) {
         el("h1", {}, "Map"),
         search,
         status.control,
+        activity,
         place.ns ? reach : null,
         period,
         view,
       ),
       troubles,
       holder,
-      el("div", { class: "below" }, legend, el("p", { class: "soft" }, total, " ", caveat)),
+      el("div", { class: "below" }, legend, el("p", { class: "soft" }, total, " ", caveat), limits),
     ),
   );
 
@@ -283,6 +287,9 @@ export function map(main, parts, signal) {
     const all = [...mesh.services.values()]
       .filter((one) => one.trouble)
       .sort((a, b) => RANK[a.level] - RANK[b.level] || (a.id < b.id ? -1 : 1));
+    const silent = silentProxies(
+      (known.traffic?.services || []).filter((one) => reach.value || (one.Namespace || place.ns) === place.ns),
+    );
     redrawn(troubles, () =>
       troubles.replaceChildren(
         ...(focus || opened ? [back] : []),
@@ -305,6 +312,9 @@ export function map(main, parts, signal) {
             ),
           ),
         ...(all.length > MAX_TROUBLES ? [el("span", { class: "soft" }, `and ${all.length - MAX_TROUBLES} more`)] : []),
+        silent
+          ? el("span", { class: "soft", title: plain(silent.detail) }, levelSign(silent.status), " ", silent.text)
+          : "",
       ),
     );
   };
@@ -315,7 +325,9 @@ export function map(main, parts, signal) {
   function draw() {
     if (!mesh) return;
     const matches = chosen(),
-      calls = mesh.calls.filter((call) => matches.has(call.from) || matches.has(call.to));
+      calls = mesh.calls.filter(
+        (call) => (matches.has(call.from) || matches.has(call.to)) && (!activity.value || hasTraffic(call.figures)),
+      );
     const named = new Set(calls.flatMap((call) => [call.from, call.to])),
       service = mesh.services.get(focus),
       isPicture = view.value === "picture";
@@ -326,6 +338,7 @@ export function map(main, parts, signal) {
       alone && `${count(alone, "service")} without connections.`,
     ];
     drawTroubles();
+    limits.replaceChildren(tcpNote(calls.map((call) => call.figures)));
     legend.hidden = !isPicture || !calls.length;
     if (service) redrawn(aside, () => aside.replaceChildren(...details(service, history)));
     if (!calls.length)
@@ -340,11 +353,10 @@ export function map(main, parts, signal) {
       );
     else show(isPicture ? graph.frame : rows.frame, ...(service ? [aside] : []));
     if (calls.length && isPicture) {
-      scene = sceneOf(mesh.services, calls, { opened, matches, before: scene });
-      graph.draw(scene, focus);
+      scene = graph.draw(scenesOf(mesh.services, calls, { opened, matches, before: scene }), focus);
       if (scene.lines.length < scene.allLines)
         words.push(
-          `Showing ${scene.allBoxes > scene.boxes.length ? `${scene.boxes.length} of ${scene.allBoxes.toLocaleString()} boxes and ` : ""}${scene.lines.length} of ${count(scene.allLines, "line")}, problems first; search or press a box for the others.`,
+          `Showing ${scene.allBoxes > scene.boxes.length ? `${scene.boxes.length} of ${scene.allBoxes.toLocaleString()} boxes and ` : ""}${scene.lines.length} of ${count(scene.allLines, "line")}, problems and traffic first; search or press a box for the others.`,
         );
     } else if (calls.length) rows.draw(mesh.services, calls);
     const text = words.filter(Boolean).join(" ");
@@ -413,6 +425,10 @@ export function map(main, parts, signal) {
 
   for (const control of [search, status.control]) control.addEventListener("input", () => narrow("", ""));
   view.addEventListener("input", draw);
+  activity.addEventListener("input", () => {
+    remember("only", activity.value);
+    narrow(focus, opened);
+  });
   period.addEventListener("input", () => {
     refresh();
     refreshHistory();

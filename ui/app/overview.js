@@ -4,10 +4,10 @@ import { follow, json } from "./api.js";
 import { followOutages, recentChanges } from "./changes.js";
 import { sparkline } from "./charts.js";
 import { checkup } from "./checkup.js";
-import { count, el, empty, link, reason, redrawn, sign, state } from "./dom.js";
+import { count, el, empty, link, reason, redrawn, sign, state, when } from "./dom.js";
 import { SOON_DAYS, daysLeft, lasting } from "./expiry.js";
 import { enc, place } from "./place.js";
-import { findProblems, problemRow } from "./problems.js";
+import { findProblems, problemRow, silentProxies, withoutRepeats } from "./problems.js";
 import { emptyOrHidden, partlyHidden } from "./rights.js";
 import { isShown } from "./services.js";
 import {
@@ -23,6 +23,8 @@ import {
   rateText,
   read,
   shareOf,
+  silentNote,
+  tcpNote,
 } from "./stats.js";
 
 const MAX_PROBLEMS = 4,
@@ -79,7 +81,7 @@ function servers(box, found, releases) {
             ? el("span", { class: "tag strong" }, "leader")
             : el("span", { class: "tag" }, row.Status),
           el("span", { class: "soft" }, versionOf(row)),
-          el("span", { class: "soft", title: row.StableSince }, `since ${new Date(row.StableSince).toLocaleString()}`),
+          el("span", { class: "soft" }, "since ", when(row.StableSince)),
           row.Healthy ? null : reason(ailment(row)),
         ),
       ),
@@ -135,6 +137,7 @@ function tile(row, status, figures, points) {
       ),
       points && sparkline(points),
     ],
+    silentNote(figures),
   );
 }
 
@@ -174,7 +177,8 @@ export function overview(main, parts, signal) {
   });
 
   const drawProblems = (problems) => {
-    const more = problems.length - most;
+    const more = problems.length - most,
+      silent = silentProxies([...traffic.values()]);
     // Nothing fails also where nothing can be seen, so what is well is said only once there are services to see.
     if (!problems.length && !rows.length)
       return failing.replaceChildren(emptyOrHidden(["service", "node"], "checks", "No checks."));
@@ -195,6 +199,7 @@ export function overview(main, parts, signal) {
                 el("p", { class: "reason" }, "All checks are passing.", partlyHidden(["service", "node"], "checks")),
               ),
             ),
+        silent && problemRow(silent),
       ),
       more > 0
         ? el(
@@ -220,14 +225,13 @@ export function overview(main, parts, signal) {
     redrawn(main, () => {
       const problems = findProblems(rows, checks || [], traffic, outages),
         ailing = new Map(problems.filter((one) => !one.isNode).map((one, rank) => [one.name, { ...one, rank }]));
-      if (checks) drawProblems(problems);
-      const unhealthy = [...ailing.values()].filter((one) => one.kind !== "missing").length;
+      if (checks) drawProblems(withoutRepeats(problems));
       facts.replaceChildren(
         ...(rows.length
           ? [
               fact(
                 "Services",
-                `${(rows.length - unhealthy).toLocaleString()} of ${rows.length.toLocaleString()}`,
+                `${(rows.length - ailing.size).toLocaleString()} of ${rows.length.toLocaleString()}`,
                 "are healthy",
               ),
               ...trafficFacts(traffic, excuse),
@@ -252,6 +256,7 @@ export function overview(main, parts, signal) {
             tile(row, ailing.get(row.Name)?.status || "passing", traffic.get(row.Name), series.get(row.Name)),
           ),
         ),
+        tcpNote(shown.map((row) => traffic.get(row.Name))),
         rows.length > MAX_TILES ? el("p", {}, link("services", `Show all ${rows.length.toLocaleString()}`)) : "",
       );
     });

@@ -1,9 +1,9 @@
 // What the map, the topology and the traffic tab have in common: pairs of services, their lines, and the period.
 
 import { call } from "./api.js";
-import { count, el, serviceLink } from "./dom.js";
+import { count, el, serviceLink, timeText } from "./dom.js";
 import { qualified } from "./place.js";
-import { callsOf, healthyCount, isSleeping, percent, rateOf, severity, shareOf } from "./stats.js";
+import { callsOf, hasTraffic, healthyCount, isSleeping, percent, rateOf, severity, shareOf } from "./stats.js";
 
 const PLAIN = "plain.callers",
   ELSEWHERE = "\0";
@@ -47,8 +47,7 @@ export const verdictOf = (decision) => (decision.HasPermissions ? "partly" : dec
 
 /** The class and the width of a line. Calls that were made decide; without any, the intentions' verdict does. */
 export function strokeOf(figures, verdict) {
-  if (!callsOf(figures) && !figures?.BytesSent && !figures?.BytesReceived)
-    return { kind: verdict === "denied" ? "denied" : "idle", width: 1.25 };
+  if (!hasTraffic(figures)) return { kind: verdict === "denied" ? "denied" : "idle", width: 1.25 };
   const level = severity(figures),
     isDenied = verdict === "denied" || shareOf(figures, "Denied") >= 0.5;
   return {
@@ -118,8 +117,9 @@ export async function readPairs(since, query, signal) {
   return {
     pairs: (await response.json()) || [],
     start: start.getTime(),
+    seconds: (end.getTime() - start.getTime()) / 1000,
     caveat: [
-      isShort && `Statistics begin at ${start.toLocaleTimeString([], { timeStyle: "short" })}.`,
+      isShort && `Statistics begin at ${timeText(start, false)}.`,
       response.headers.get("X-Consul-Results-Filtered-By-ACLs") === "true" && "ACLs hide some calls.",
     ]
       .filter(Boolean)

@@ -4,8 +4,19 @@ import { shape } from "./charts.js";
 import { count, el, plain, redrawn } from "./dom.js";
 import { layers } from "./layers.js";
 import { labelOf, levelSign, merged } from "./pairs.js";
-import { brief, callsOf, errorText, percent, rateOf, rateText, severity, shareOf, summary } from "./stats.js";
-import { viewport } from "./viewport.js";
+import {
+  brief,
+  callsOf,
+  errorText,
+  percent,
+  rateOf,
+  rateText,
+  severity,
+  shareOf,
+  silentNote,
+  summary,
+} from "./stats.js";
+import { LEGIBLE, viewport } from "./viewport.js";
 
 const HEAD = 8,
   MAX_DOTS = 42,
@@ -32,20 +43,15 @@ function facts({ group, members }) {
   const traffic = callsOf(figures)
     ? el("span", {}, severity(figures) === "passing" ? rateText(figures) : errorText(figures))
     : null;
-  if (!group) {
-    const silent = service.silent
-      ? el(
-          "span",
-          { class: "silent", title: service.silent },
-          `${count(service.figures.Missing.length, "proxy", "proxies")} missing`,
-        )
-      : null;
-    return [service.health ? el("span", {}, service.health) : null, traffic, silent].filter(Boolean);
-  }
+  if (!group)
+    return [service.health ? el("span", {}, service.health) : null, traffic, silentNote(service.figures)].filter(
+      Boolean,
+    );
   const troubled = members.filter((one) => one.trouble).length;
   return [
     el("span", {}, troubled ? `${troubled} of ${members.length} with problems` : count(members.length, "service")),
     traffic,
+    silentNote({ Missing: members.flatMap((one) => one.figures?.Missing || []) }),
     el(
       "span",
       { class: "dots" },
@@ -194,9 +200,9 @@ export function picture(choose, signal) {
     /** @type {HTMLElement} */ (parts.get(next[event.key])?.[0])?.focus();
   };
 
-  const draw = (scene, focus) => {
-    const hasLanes = new Set(scene.boxes.map((box) => box.members[0].ns).filter(Boolean)).size > 1,
-      titles = new Map(scene.boxes.map((box) => [box.id, titleOf(box)]));
+  /** The layout of a scene, with a button in each cell, and the scale at which all of it fits into the window. */
+  const arrange = (scene, focus) => {
+    const hasLanes = new Set(scene.boxes.map((box) => box.members[0].ns).filter(Boolean)).size > 1;
     const boxes = scene.boxes.map((box) => {
       const { ns, name, reason } = box.members[0],
         lane = hasLanes && !box.group.endsWith("/") ? ns : "",
@@ -240,7 +246,22 @@ export function picture(choose, signal) {
           34 + 16 * rows.length + (box.group ? 10 * Math.floor((Math.min(box.members.length, MAX_DOTS) - 1) / 14) : 0),
       };
     });
-    const layout = layers(boxes, scene.lines, view.frame.clientWidth - 60);
+    // A picture that is scaled down for its height has more room in width.
+    const room = view.frame.clientWidth - 60,
+      { height } = layers(boxes, scene.lines, room),
+      layout = layers(boxes, scene.lines, room / Math.max(LEGIBLE, Math.min(1, view.scaleFor(1, height))));
+    return { scene, layout, scale: view.scaleFor(layout.width, layout.height) };
+  };
+
+  /** Draws the first of the `scenes` that is legible as a whole, or else the last, and returns it. */
+  const draw = (scenes, focus) => {
+    let arranged = null;
+    for (const candidate of scenes) {
+      arranged = arrange(candidate, focus);
+      if (arranged.scale >= LEGIBLE) break;
+    }
+    const { scene, layout } = arranged,
+      titles = new Map(scene.boxes.map((box) => [box.id, titleOf(box)]));
     ({ lines } = scene);
     ({ cells } = layout);
     parts = new Map(
@@ -285,13 +306,14 @@ export function picture(choose, signal) {
     tip.hidden = true;
     highlight(pointed);
     view.resize(layout.width, layout.height);
+    return scene;
   };
   return {
     frame: view.frame,
     draw,
     reset() {
       pointed = "";
-      view.fit();
+      view.reset();
     },
   };
 }

@@ -1,24 +1,28 @@
 // A graph over time: curves with gaps, marks for changes, and a cursor that pointer and arrow keys move.
 
 import { shape, trace } from "./charts.js";
-import { el, plain } from "./dom.js";
+import { clock, el, plain } from "./dom.js";
 
 const HEIGHT = 170,
   TOP = 14,
   BOTTOM = 22,
-  RIGHT = 8;
+  RIGHT = 8,
+  OUTLIER_SHARE = 0.03,
+  OUTLIER_FACTOR = 4;
 const TICKS = [10, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200].map(
   (seconds) => 1000 * seconds,
 );
 export const MARKS = { deployment: "▲", config: "◆" };
 
-export const clock = (ms, hasSeconds) =>
-  new Date(ms).toLocaleTimeString([], {
-    hour: "2-digit",
-    minute: "2-digit",
-    second: hasSeconds ? "2-digit" : undefined,
-    hourCycle: "h23",
-  });
+/** The highest value that the axis must reach, if it may cut off a few that are far above all others. */
+function usualTop(curves) {
+  const peaks = curves[0].values
+      .map((_, at) => Math.max(...curves.map((curve) => curve.values[at])))
+      .filter(Boolean)
+      .sort((a, b) => b - a),
+    usual = peaks[Math.ceil(peaks.length * OUTLIER_SHARE)];
+  return peaks.find((peak) => peaks.length < 3 || peak <= OUTLIER_FACTOR * usual) ?? 0;
+}
 
 /** The values of the grid's lines: round, and reaching `top`. */
 function grid(top) {
@@ -30,9 +34,9 @@ function grid(top) {
 /**
  * A figure with a `title`, whose values `format` puts into words and whose axis reaches at least `least`. It is filled
  * by `show({ start, step, curves: [{ name, kind, values }], marks: [{ time, kind, text }] })`, with times in
- * milliseconds.
+ * milliseconds. If it `cutsOutliers`, they end at the top, and the highest is named there.
  */
-export function plot(title, format, least) {
+export function plot(title, format, least, cutsOutliers = false) {
   const canvas = el("div", {
     class: "canvas",
     tabIndex: 0,
@@ -83,9 +87,11 @@ export function plot(title, format, least) {
     tip.replaceChildren(...near.slice(0, 3).map((mark) => el("div", {}, `${MARKS[mark.kind]} ${mark.text}`)));
   };
   const draw = () => {
-    if (!data || !canvas.clientWidth) return;
-    const levels = grid(Math.max(least, ...data.curves.flatMap((curve) => curve.values))),
-      y = (value) => HEIGHT - BOTTOM - ((HEIGHT - TOP - BOTTOM) * value) / levels.at(-1);
+    if (!data?.curves.length || !canvas.clientWidth) return;
+    const highest = Math.max(...data.curves.flatMap((curve) => curve.values)),
+      peakAt = Math.max(...data.curves.map((curve) => curve.values.indexOf(highest))),
+      levels = grid(Math.max(least, cutsOutliers ? usualTop(data.curves) : highest)),
+      y = (value) => HEIGHT - BOTTOM - (HEIGHT - TOP - BOTTOM) * Math.min(1, value / levels.at(-1));
     left = 12 + 7 * Math.max(5, ...levels.map((level) => format(level).length));
     width = canvas.clientWidth - left - RIGHT;
     length = Math.max(1, ...data.curves.map((curve) => curve.values.length));
@@ -127,6 +133,12 @@ export function plot(title, format, least) {
             shape("text", { y: TOP - 3 }, MARKS[mark.kind]),
           ),
         ),
+        highest > 1.01 * levels.at(-1) &&
+          shape(
+            "text",
+            { class: "outlier", x: Math.min(xOf(peakAt), left + width - 20), y: TOP - 3 },
+            `↑ ${format(highest)}`,
+          ),
         cursor,
       ),
       tip,

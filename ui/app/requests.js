@@ -1,7 +1,7 @@
 // Requests to a service as they come, told by the Envoys beside its instances: `lictor connect tap` as a table.
 
 import { json } from "./api.js";
-import { command, count, el, empty, link, plain, quoted, serviceLink, state } from "./dom.js";
+import { clock, command, count, el, empty, link, plain, quoted, serviceLink, state } from "./dom.js";
 import { DEFAULT, enc, inNamespace, namespaceFlag, place, qualified } from "./place.js";
 import { pausable, readLines } from "./stream.js";
 
@@ -16,11 +16,11 @@ const milliseconds = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
 
 function row(one) {
   const time = new Date(one.Time * 1000),
-    clock = `${time.toLocaleTimeString([], { hour12: false })}.${String(time.getMilliseconds()).padStart(3, "0")}`;
+    text = `${clock(time)}.${String(time.getMilliseconds()).padStart(3, "0")}`;
   return el(
     "tr",
     {},
-    el("td", {}, el("time", { class: "soft number", datetime: time.toISOString(), title: time.toISOString() }, clock)),
+    el("td", {}, el("time", { class: "soft number", datetime: time.toISOString(), title: time.toISOString() }, text)),
     el(
       "td",
       {},

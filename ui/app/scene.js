@@ -3,10 +3,12 @@
 // lines out.
 
 import { RANK, edgeKey, merged, strokeOf } from "./pairs.js";
-import { rateOf } from "./stats.js";
+import { hasTraffic, rateOf } from "./stats.js";
 
 const MAX_BOXES = 40,
   MAX_LINES = 60,
+  MIN_BOXES = 12,
+  STEP = 3,
   CROWDED = 24,
   MAX_UNGROUPED = 30,
   GROUP = "\n";
@@ -43,14 +45,17 @@ function groupsOf(services, opened, sought) {
 export const isIn = (service, key) => byNamespace(service) === key || byStem(service) === key;
 
 /**
+ * Yields scenes with fewer and fewer idle boxes, for a window that cannot show all legibly.
  * `services` maps IDs to `{ id, name, ns, level, figures }`, and `calls` are `{ from, to, verdict, figures }`. Where
- * not all have room, those with problems come first, then those of the scene `before`, so that the picture stays still.
- * The `matches` of a search or a focus have boxes of their own, if they are few.
+ * not all have room, those with problems come first, then those with traffic, then those of the scene `before`, so that
+ * the picture stays still. The `matches` of a search or a focus, and the services with traffic, have boxes of their
+ * own, if they are few.
  */
-export function sceneOf(services, calls, { opened, matches, before }) {
+export function* scenesOf(services, calls, { opened, matches, before }) {
+  const busy = new Set(calls.filter((call) => hasTraffic(call.figures)).flatMap((call) => [call.from, call.to]));
   const sought = matches.size <= MAX_UNGROUPED ? matches : new Set();
   const shown = [...new Set(calls.flatMap((call) => [call.from, call.to]))].map((id) => services.get(id));
-  const groups = groupsOf(shown, opened, sought),
+  const groups = groupsOf(shown, opened, busy.size <= MAX_UNGROUPED ? new Set([...sought, ...busy]) : sought),
     boxOf = (id) => groups.get(id) || id;
   const lines = [
     ...Map.groupBy(
@@ -71,28 +76,40 @@ export function sceneOf(services, calls, { opened, matches, before }) {
     return { id, members, level: members[0].level, group: groups.has(members[0].id) ? id.slice(1) : "" };
   });
   const first = (test) => (a, b) => Number(test(b)) - Number(test(a)),
-    isKnown = first((one) => known.has(one.id)),
-    byId = (a, b) => (a.id < b.id ? -1 : 1);
-  const isChosen = first((box) => sought.has(box.id) || (Boolean(opened) && isIn(box.members[0], opened)));
+    byKnown = first((one) => known.has(one.id)),
+    isChosen = (box) => sought.has(box.id) || (Boolean(opened) && isIn(box.members[0], opened)),
+    isBusy = (box) => box.members.some((one) => busy.has(one.id)),
+    urgency = (box) => Math.min(RANK[box.level], RANK.passing);
   boxes.sort(
     (a, b) =>
-      isChosen(a, b) ||
-      RANK[a.level] - RANK[b.level] ||
-      isKnown(a, b) ||
+      first(isChosen)(a, b) ||
+      urgency(a) - urgency(b) ||
+      first(isBusy)(a, b) ||
+      byKnown(a, b) ||
       (weight.get(b.id) || 0) - (weight.get(a.id) || 0),
   );
-  const kept = new Set(boxes.slice(0, MAX_BOXES).map((box) => box.id)),
-    joined = new Set();
-  const possible = lines
-    .filter((line) => kept.has(line.from) && kept.has(line.to))
-    .sort((a, b) => URGENCY[a.kind] - URGENCY[b.kind] || isKnown(a, b) || rateOf(b.figures) - rateOf(a.figures));
-  // Every box keeps its most important line.
-  const needed = new Set(possible.filter((line) => joined.size < joined.add(line.from).add(line.to).size));
-  const drawn = [...new Set([...needed, ...possible])].slice(0, MAX_LINES);
-  if (drawn.length > CROWDED) for (const line of drawn) line.width = 1.25 + (line.width - 1.25) / 2;
+  lines.sort((a, b) => URGENCY[a.kind] - URGENCY[b.kind] || byKnown(a, b) || rateOf(b.figures) - rateOf(a.figures));
+  const needed = boxes.filter((box) => isChosen(box) || isBusy(box) || urgency(box) < RANK.passing).length,
+    least = shown.length > MAX_UNGROUPED ? Math.min(MAX_BOXES, Math.max(MIN_BOXES, needed)) : boxes.length;
+  for (let most = Math.min(MAX_BOXES, boxes.length); most > least; most -= STEP) yield sceneOf(boxes, lines, most);
+  yield sceneOf(boxes, lines, least);
+}
+
+/** The first `most` of the boxes, and the first of the lines between them. */
+function sceneOf(boxes, lines, most) {
+  const kept = new Set(boxes.slice(0, most).map((box) => box.id)),
+    joined = new Set(),
+    byId = (a, b) => (a.id < b.id ? -1 : 1);
+  const possible = lines.filter((line) => kept.has(line.from) && kept.has(line.to));
+  // Every box keeps its most important line. Where boxes are left out, so are the other idle lines.
+  const needed = new Set(possible.filter((line) => joined.size < joined.add(line.from).add(line.to).size)),
+    others = possible.filter((line) => most >= boxes.length || line.kind !== "idle");
+  const drawn = [...new Set([...needed, ...others])].slice(0, MAX_LINES);
   return {
-    boxes: boxes.slice(0, MAX_BOXES).sort(byId),
-    lines: drawn.sort(byId),
+    boxes: boxes.slice(0, most).sort(byId),
+    lines: drawn
+      .map((line) => (drawn.length > CROWDED ? { ...line, width: 1.25 + (line.width - 1.25) / 2 } : line))
+      .sort(byId),
     allBoxes: boxes.length,
     allLines: lines.length,
   };

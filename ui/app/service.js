@@ -20,7 +20,6 @@ import {
 import { instance } from "./instance.js";
 import { listing } from "./listing.js";
 import { DEFAULT, enc, place } from "./place.js";
-import { emptyOrHidden } from "./rights.js";
 import { glance } from "./stats.js";
 
 // Where `ui_config.dashboard_url_templates` leads for a service; the agent lets only web addresses be templates.
@@ -49,7 +48,7 @@ const routing = fetched(async () => (await import("./routing.js")).routing),
   requests = fetched(async () => (await import("./requests.js")).requests);
 const traffic = fetched(async () => (await import("./traffic.js")).traffic),
   topology = fetched(async () => (await import("./topology.js")).topology);
-const intentions = fetched(async () => intentionsTab(await import("./intentions.js")));
+const intentions = fetched(async () => (await import("./intentions.js")).intentionsTab);
 
 const TABS = { instances, traffic, topology, intentions, routing, requests, tags: tagsAndMeta };
 
@@ -139,32 +138,6 @@ function instances(body, name, signal) {
     }),
   );
 }
-
-const intentionsTab =
-  ({ intentionRows, intentionsPath }) =>
-  (body, name, signal) => {
-    follow(
-      intentionsPath(true),
-      signal,
-      (found) => {
-        const covers = (end, ns) => [name, "*"].includes(end) && (!place.ns || [place.ns, "*"].includes(ns));
-        const mine = (found || []).filter(
-          (one) => covers(one.DestinationName, one.DestinationNS) || covers(one.SourceName, one.SourceNS),
-        );
-        body.replaceChildren(
-          mine.length
-            ? intentionRows(mine)
-            : emptyOrHidden(
-                [["intention", name]],
-                "intentions",
-                "No intentions for this service yet. ",
-                link("intentions", "Create one"),
-              ),
-        );
-      },
-      { into: body, what: "the intentions" },
-    );
-  };
 
 function tagsAndMeta(body, name, signal) {
   follow(

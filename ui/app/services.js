@@ -1,6 +1,6 @@
 // The list of services, searched by name, tag, kind and health.
 
-import { command, count, el, link, reason, state, tags } from "./dom.js";
+import { choice, command, count, el, link, reason, state, tags } from "./dom.js";
 import { healthFilter, listing } from "./listing.js";
 import { enc, namespaceFlag } from "./place.js";
 import { healthyCount, isSleeping, trends } from "./stats.js";
@@ -21,13 +21,6 @@ const ORDERS = {
   "unhealthy first": (a, b) => b.ChecksCritical - a.ChecksCritical || b.ChecksWarning - a.ChecksWarning,
   "most instances first": (a, b) => b.InstanceCount - a.InstanceCount,
 };
-
-const choice = (label, values) =>
-  el(
-    "select",
-    { "aria-label": label },
-    values.map(([value, text]) => el("option", { value }, text)),
-  );
 
 function row(one, trend) {
   const all = one.ChecksPassing + one.ChecksWarning + one.ChecksCritical,

@@ -3,7 +3,7 @@
 
 import { deniesByDefault, json, watchAnswers } from "./api.js";
 import { token } from "./credentials.js";
-import { el } from "./dom.js";
+import { el, timeText } from "./dom.js";
 import { openLogin } from "./login.js";
 import { place } from "./place.js";
 
@@ -54,7 +54,7 @@ async function inspect() {
   if (!own.ExpirationTime) return;
   const until = new Date(own.ExpirationTime),
     left = until.getTime() - Date.now();
-  const warn = () => say(`Your token expires at ${until.toLocaleTimeString()}.`, "Log in again");
+  const warn = () => say(`Your token expires at ${timeText(until)}.`, "Log in again");
   if (left - WARN_MS < LONGEST_TIMER) timer = setTimeout(warn, Math.max(0, left - WARN_MS));
 }
 

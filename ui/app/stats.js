@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { sparkline } from "./charts.js";
-import { el, link } from "./dom.js";
+import { count, el, link, withCode } from "./dom.js";
 import { enc } from "./place.js";
 
 const POLL_MS = 10_000,
@@ -12,6 +12,7 @@ export const WARNING = 0.01,
   FAILING = 0.05;
 
 export const callsOf = (figures) => (figures ? figures.Requests + figures.Connections : 0);
+export const hasTraffic = (figures) => Boolean(callsOf(figures) || figures?.BytesSent || figures?.BytesReceived);
 export const rateOf = (figures) => (figures?.Seconds ? callsOf(figures) / figures.Seconds : 0);
 export const shareOf = (figures, field = "Errors") => (callsOf(figures) ? figures[field] / callsOf(figures) : 0);
 export const severity = (figures) =>
@@ -43,7 +44,7 @@ export const errorText = (figures) =>
 
 /** Rate, errors, denials and latency in one line. */
 export function summary(figures) {
-  if (!callsOf(figures)) return [figures?.BytesSent || figures?.BytesReceived ? "open connections" : "no calls"];
+  if (!callsOf(figures)) return [hasTraffic(figures) ? "open connections" : "no calls"];
   return [
     el("span", {}, rateText(figures)),
     errorText(figures),
@@ -53,6 +54,21 @@ export function summary(figures) {
     .filter(Boolean)
     .flatMap((part, at) => (at ? [" · ", part] : [part]));
 }
+
+/** Marks a service whose figures lack those of some proxies. */
+export const silentNote = (figures) =>
+  figures?.Missing?.length
+    ? el("span", { class: "silent" }, `${count(figures.Missing.length, "proxy", "proxies")} silent`)
+    : null;
+
+const TCP_LIMIT =
+  "TCP figures (conn/s) cannot see failed requests. For an HTTP service behind Envoy, use " +
+  "`lictor services register -protocol=http`, or set `Protocol` in its service-defaults.";
+/** What the figures cannot show, if any of them are those of TCP. */
+export const tcpNote = (rows) =>
+  rows.some((figures) => hasTraffic(figures) && !figures.Requests)
+    ? el("p", { class: "soft tcp" }, withCode(TCP_LIMIT))
+    : "";
 
 /** The answer of a route below `/v1/traffic/`. */
 export const read = async (path, signal) => (await call("GET", `/v1/traffic/${path}`, { signal })).json();
@@ -101,12 +117,12 @@ const recent = (names, signal) =>
 
 /**
  * Sparklines for a list: `trend(name)` is the cell of a service, filled while it is on the screen; `note` says why none
- * is.
+ * is, or what they cannot show.
  */
 export function trends(signal) {
   const visible = new Set(),
     known = new Map(),
-    note = el("p", { class: "soft" });
+    note = el("div");
   const show = (cell) => {
     const points = known.get(cell.dataset.service) || [],
       sum = total(points);
@@ -120,9 +136,9 @@ export function trends(signal) {
       return names.length ? (await recent(names, signal)).Series || [] : [];
     },
     (series, why) => {
-      note.textContent = why;
       known.clear();
       for (const one of series || []) known.set(one.Service, one.Points || []);
+      note.replaceChildren(why ? el("p", { class: "soft" }, why) : tcpNote([...known.values()].map(total)));
       visible.forEach(show);
     },
   );
@@ -162,6 +178,7 @@ export function glance(name, signal) {
         sparkline(points),
         el("strong", {}, summary(sum)),
         el("span", { class: "soft" }, "in the last 15 minutes"),
+        tcpNote([sum]),
       );
     },
   );

@@ -22,7 +22,7 @@ import {
 } from "./pairs.js";
 import { enc, place, qualified } from "./place.js";
 import { emptyOrHidden } from "./rights.js";
-import { callsOf, poll, read, summary } from "./stats.js";
+import { callsOf, poll, read, summary, tcpNote } from "./stats.js";
 import { commandOf, whyButton } from "./why.js";
 
 const LIMIT = 40;
@@ -198,6 +198,7 @@ export function topology(body, name, signal) {
     redrawn(picture, () =>
       picture.replaceChildren(
         graph(columns, edges),
+        tcpNote([...callers, ...upstreams].map((end) => end.figures)),
         refused.length
           ? el(
               "section",

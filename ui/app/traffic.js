@@ -5,7 +5,20 @@ import { count, el, empty, loading, redrawn, when } from "./dom.js";
 import { conditionOf, endLink, endOf, labelOf, periodChoice, readPairs } from "./pairs.js";
 import { enc } from "./place.js";
 import { MARKS, plot } from "./plot.js";
-import { brief, callsOf, latency, percent, poll, rateOf, rateText, read, severity, shareOf, total } from "./stats.js";
+import {
+  brief,
+  callsOf,
+  latency,
+  percent,
+  poll,
+  rateOf,
+  rateText,
+  read,
+  severity,
+  shareOf,
+  tcpNote,
+  total,
+} from "./stats.js";
 
 const POINTS = 90,
   MAX_CURVES = 6,
@@ -134,7 +147,7 @@ function comparison(title, noun) {
   const plots = [
     plot(`Rate by ${noun}`, perSecond, 0.1),
     plot(`Errors by ${noun}`, percent, 0.01),
-    plot(`Latency by ${noun}, p95`, latency, 1),
+    plot(`Latency by ${noun}, p95`, latency, 1, true),
   ];
   const heading = el("h2"),
     cards = el("ul", { class: "totals versions" }),
@@ -261,7 +274,7 @@ export function traffic(body, name, signal) {
   const plots = {
     rate: plot("Requests", perSecond, 0.1),
     errors: plot("Errors and denials", percent, 0.01),
-    latency: plot("Latency", latency, 1),
+    latency: plot("Latency", latency, 1, true),
     connections: plot("TCP connections opened", perSecond, 0.1),
     bytes: plot("TCP data", (value) => `${bytes(value)}/s`, 10),
   };
@@ -331,6 +344,7 @@ export function traffic(body, name, signal) {
                       ? "No proxy of this service has reported in this period."
                       : "No traffic is known. Calls are counted by the proxies of the mesh.",
                 ),
+          tcpNote([own, ...found.callers, ...found.upstreams]),
         );
         const show = (one, isWanted, ...curves) =>
           one.show({

@@ -7,14 +7,20 @@ const MARGIN = 20,
   SMALLEST = 0.15,
   LARGEST = 3,
   DRAG = 4;
+/** The smallest scale at which the picture's text is easy to read. */
+export const LEGIBLE = 0.8;
 
-/** `world` holds the picture. It is fitted into `frame` until the reader moves it, and again after `fit()`. */
+/**
+ * `world` holds the picture. Until the reader moves it, and again after `reset()`, it is fitted into `frame` as far as it
+ * stays legible.
+ */
 export function viewport(label, signal) {
   const world = el("div", { class: "world" }),
     pointers = new Map();
   let x = 0,
     y = 0,
     scale = 1,
+    least = LEGIBLE,
     width = 1,
     height = 1,
     isMoved = false,
@@ -33,14 +39,18 @@ export function viewport(label, signal) {
     scale *= change;
     pan((atX - x) * (change - 1) * -1, (atY - y) * (change - 1) * -1);
   };
-  const fit = () => {
+  const scaleFor = (wide, high) =>
+    Math.min((frame.clientWidth - 2 * MARGIN) / wide, (frame.clientHeight - 2 * MARGIN) / high);
+  const place = () => {
     const largest = parseFloat(getComputedStyle(document.documentElement).fontSize) / 12;
-    scale = Math.max(
-      SMALLEST,
-      Math.min(largest, (frame.clientWidth - 2 * MARGIN) / width, (frame.clientHeight - 2 * MARGIN) / height),
-    );
-    [x, y, isMoved] = [(frame.clientWidth - width * scale) / 2, (frame.clientHeight - height * scale) / 2, false];
+    scale = Math.max(least, Math.min(largest, scaleFor(width, height)));
+    x = Math.max(MARGIN, (frame.clientWidth - width * scale) / 2);
+    [y, isMoved] = [(frame.clientHeight - height * scale) / 2, false];
     apply();
+  };
+  const fit = () => {
+    least = SMALLEST;
+    place();
   };
   const button = (text, name, onclick) =>
     el("button", { type: "button", "aria-label": name, title: name, onclick }, text);
@@ -105,7 +115,7 @@ export function viewport(label, signal) {
     act();
   });
   const observer = new ResizeObserver(() => {
-    if (!isMoved) fit();
+    if (!isMoved) place();
   });
   observer.observe(frame);
   signal.addEventListener("abort", () => observer.disconnect());
@@ -113,10 +123,14 @@ export function viewport(label, signal) {
   return {
     frame,
     world,
-    fit,
+    scaleFor,
+    reset() {
+      least = LEGIBLE;
+      place();
+    },
     resize(newWidth, newHeight) {
       [width, height] = [newWidth, newHeight];
-      if (!isMoved) fit();
+      if (!isMoved) place();
     },
     /** Moves an element of the picture into the window, if it is outside. */
     reveal(element) {

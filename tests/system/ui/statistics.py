@@ -61,6 +61,7 @@ class Statistics:
     flows: list[Flow]
     silent: tuple[str, ...] = ()
     change: str = "Version v2 was deployed."
+    first_latency: float | None = None
     queries: list[tuple[str, dict[str, list[str]]]] = field(default_factory=list)
 
     def serve(self, page: Page) -> None:
@@ -75,7 +76,9 @@ class Statistics:
         seconds = int(since[:-1]) * {"m": 60, "h": 3600}[since[-1]]
         start = datetime.now(UTC) - timedelta(seconds=seconds)
         if name == "pairs":
-            route.fulfill(json=self._pairs(wanted, by, seconds))
+            period = {"X-Lictor-Traffic-Start": start, "X-Lictor-Traffic-End": start + timedelta(seconds=seconds)}
+            headers = {key: time.isoformat() for key, time in period.items()}
+            route.fulfill(json=self._pairs(wanted, by, seconds), headers=headers)
         elif name == "services":
             route.fulfill(json=self._services(wanted, seconds))
         elif name == "series":
@@ -102,7 +105,7 @@ class Statistics:
         ]
 
     def _services(self, wanted: list[str], seconds: int) -> list[dict[str, Any]]:
-        groups = defaultdict(list)
+        groups = defaultdict(list, {name: [] for name in self.silent})
         for flow in self.flows:
             groups[flow.destination].append(flow)
             groups[flow.source] += [flow] if flow.route else []
@@ -125,7 +128,9 @@ class Statistics:
         def point(name: str, at: int) -> dict[str, Any] | None:
             seed = zlib.crc32(f"{service}{name}".encode())
             swing = 1 + 0.15 * math.sin(at / 7 + seed) + random.Random(seed + at).uniform(-0.05, 0.05)
-            return None if service in self.silent and 0.4 < at / points < 0.5 else add_up(groups[name], step, swing)
+            slow = {"P99": self.first_latency} if self.first_latency and not at else {}
+            is_gap = service in self.silent and 0.4 < at / points < 0.5
+            return None if is_gap else add_up(groups[name], step, swing) | slow
 
         return [
             {"Service": service, "Name": name, "Points": [point(name, at) for at in range(points)]} for name in groups

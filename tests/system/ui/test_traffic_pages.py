@@ -54,7 +54,7 @@ def test_the_map_shows_traffic_and_health(page: Page, store: Agent) -> None:
     expect(page.locator(".box.critical")).to_have_text(re.compile("cart.*23% errors"))
     expect(page.locator(".box.down")).to_contain_text("payments")
     expect(page.locator('.box.warning[data-key="catalog"]')).to_contain_text("3 of 4 healthy")
-    expect(page.locator('.box[data-key="inventory"]')).to_contain_text("1 proxy missing")
+    expect(page.locator('.box[data-key="inventory"]')).to_contain_text("1 proxy silent")
     page.locator('.box[data-key="search"]').hover()
     expect(page.locator(".box.lit")).to_have_count(3)
     page.get_by_label("Show as").select_option("table")

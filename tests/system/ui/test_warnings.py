@@ -32,7 +32,7 @@ def test_the_overview_begins_with_the_worst_problem(opened, agent: Agent) -> Non
     headlines = [
         re.compile(r"^payments is down, for .*minute"),
         "cart fails 30% of its requests",
-        "mute has no traffic reports from 1 of 2 proxies",
+        "1 proxy does not report",
     ]
     expect(page.locator(".headline")).to_have_text(headlines, timeout=60_000)
     page.get_by_text("2 of 4", exact=True).wait_for()
