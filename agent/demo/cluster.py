@@ -289,7 +289,7 @@ class Demo:
         """Kill the leader, and return its address."""
         self.screen.step("The leader is killed (SIGKILL), and the cluster continues")
         self.api("PUT", "/v1/kv/demo/before", "written before")
-        killed = (await self.until("a leader", lambda: self.api("GET", "/v1/status/leader"))).rpartition(":")[0]
+        killed: str = (await self.until("a leader", lambda: self.api("GET", "/v1/status/leader"))).rpartition(":")[0]
         name = _name_server(killed)
         self.processes[name].kill()
         self.processes.pop(name).wait()

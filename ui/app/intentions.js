@@ -23,9 +23,9 @@ const PERMISSIONS = {
   unused: (one) => one.unusedFor,
 };
 const SEARCHED = {
-  "search everything": (one) => [...endsOf(one), one.SourcePeer, one.SourceSamenessGroup, one.Description],
-  "search sources": (one) => [endsOf(one)[0]],
-  "search destinations": (one) => [endsOf(one)[1]],
+  "all fields": (one) => [...endsOf(one), one.SourcePeer, one.SourceSamenessGroup, one.Description],
+  sources: (one) => [endsOf(one)[0]],
+  destinations: (one) => [endsOf(one)[1]],
 };
 const ORDERS = {
   "by source": (a, b) => compare(endsOf(a)[0], endsOf(b)[0]),

@@ -31,6 +31,7 @@ import {
   FAILING,
   WARNING,
   callsOf,
+  errorRateOf,
   errorText,
   hasTraffic,
   latency,
@@ -145,6 +146,7 @@ function table() {
             .map((call) => ({ ...call, from: brief(call.from), to: brief(call.to) }))
             .sort(
               (a, b) =>
+                Number(hasTraffic(b.figures)) - Number(hasTraffic(a.figures)) ||
                 RANK[a.to.level] - RANK[b.to.level] ||
                 (a.from.id < b.from.id ? -1 : a.from.id > b.from.id ? 1 : a.to.id < b.to.id ? -1 : 1),
             ),
@@ -286,7 +288,10 @@ export function map(main, parts, signal) {
   const drawTroubles = () => {
     const all = [...mesh.services.values()]
       .filter((one) => one.trouble)
-      .sort((a, b) => RANK[a.level] - RANK[b.level] || (a.id < b.id ? -1 : 1));
+      .sort(
+        (a, b) =>
+          RANK[a.level] - RANK[b.level] || errorRateOf(b.figures) - errorRateOf(a.figures) || (a.id < b.id ? -1 : 1),
+      );
     const silent = silentProxies(
       (known.traffic?.services || []).filter((one) => reach.value || (one.Namespace || place.ns) === place.ns),
     );

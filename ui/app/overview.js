@@ -13,6 +13,7 @@ import { isShown } from "./services.js";
 import {
   brief,
   callsOf,
+  errorRateOf,
   errorText,
   healthyCount,
   isSleeping,
@@ -22,7 +23,6 @@ import {
   rateOf,
   rateText,
   read,
-  shareOf,
   silentNote,
   tcpNote,
 } from "./stats.js";
@@ -104,7 +104,7 @@ function trafficFacts(traffic, excuse) {
     noun = http.length ? "requests" : "connections";
   return [
     fact(http.length ? "Requests" : "Connections", `${brief(rate)}/s`, "last minute"),
-    fact("Errors", percent(rate && sum((one) => rateOf(one) * shareOf(one)) / rate), `of ${noun}`),
+    fact("Errors", percent(rate && sum(errorRateOf) / rate), `of ${noun}`),
   ];
 }
 
@@ -240,9 +240,9 @@ export function overview(main, parts, signal) {
         leader ? fact("Leader", leader.name, leader.detail) : "",
       );
       const rank = (row) => ailing.get(row.Name)?.rank ?? rows.length,
-        isQuiet = (row) => Number(!callsOf(traffic.get(row.Name)));
+        quietness = (row) => (callsOf(traffic.get(row.Name)) ? 0 : traffic.get(row.Name)?.Missing?.length ? 2 : 1);
       shown = rows
-        .toSorted((a, b) => rank(a) - rank(b) || isQuiet(a) - isQuiet(b) || a.Name.localeCompare(b.Name))
+        .toSorted((a, b) => rank(a) - rank(b) || quietness(a) - quietness(b) || a.Name.localeCompare(b.Name))
         .slice(0, MAX_TILES);
       if (!rows.length)
         return tiles.replaceChildren(

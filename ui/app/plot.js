@@ -136,7 +136,7 @@ export function plot(title, format, least, cutsOutliers = false) {
         highest > 1.01 * levels.at(-1) &&
           shape(
             "text",
-            { class: "outlier", x: Math.min(xOf(peakAt), left + width - 20), y: TOP - 3 },
+            { class: "outlier", x: Math.max(left + 20, Math.min(xOf(peakAt), left + width - 20)), y: TOP - 3 },
             `↑ ${format(highest)}`,
           ),
         cursor,

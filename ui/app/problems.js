@@ -3,7 +3,7 @@
 import { count, el, link, reason, sign } from "./dom.js";
 import { enc } from "./place.js";
 import { health } from "./services.js";
-import { callsOf, healthyCount, percent, rateOf, severity, shareOf } from "./stats.js";
+import { callsOf, errorRateOf, healthyCount, percent, rateOf, severity, shareOf } from "./stats.js";
 
 const UNITS = { day: 86_400, hour: 3600, minute: 60 };
 const RANKS = ["server", "down", "failing", "node", "degraded"];
@@ -33,7 +33,7 @@ function serviceProblem(row, figures, downFor) {
     return {
       kind: "failing",
       status: severity(figures),
-      harm: rateOf(figures) * shareOf(figures),
+      harm: errorRateOf(figures),
       text: `fails ${percent(shareOf(figures))} of its ${noun}s`,
       detail: `${figures.Errors.toLocaleString()} of ${count(callsOf(figures), noun)} in the last ${figures.Seconds < 120 ? count(figures.Seconds, "second") : duration(figures.Seconds)}. ${row.Reason || ""}`,
     };

@@ -45,7 +45,7 @@ function groupsOf(services, opened, sought) {
 export const isIn = (service, key) => byNamespace(service) === key || byStem(service) === key;
 
 /**
- * Yields scenes with fewer and fewer idle boxes, for a window that cannot show all legibly.
+ * Yields scenes with fewer and fewer boxes, for a window that cannot show all legibly.
  * `services` maps IDs to `{ id, name, ns, level, figures }`, and `calls` are `{ from, to, verdict, figures }`. Where
  * not all have room, those with problems come first, then those with traffic, then those of the scene `before`, so that
  * the picture stays still. The `matches` of a search or a focus, and the services with traffic, have boxes of their
@@ -89,7 +89,9 @@ export function* scenesOf(services, calls, { opened, matches, before }) {
       (weight.get(b.id) || 0) - (weight.get(a.id) || 0),
   );
   lines.sort((a, b) => URGENCY[a.kind] - URGENCY[b.kind] || byKnown(a, b) || rateOf(b.figures) - rateOf(a.figures));
-  const needed = boxes.filter((box) => isChosen(box) || isBusy(box) || urgency(box) < RANK.passing).length,
+  // If not all with traffic can be drawn anyway, the quietest of them make room too.
+  const keepsBusy = boxes.filter(isBusy).length <= MAX_BOXES,
+    needed = boxes.filter((box) => isChosen(box) || (keepsBusy && isBusy(box)) || urgency(box) < RANK.passing).length,
     least = shown.length > MAX_UNGROUPED ? Math.min(MAX_BOXES, Math.max(MIN_BOXES, needed)) : boxes.length;
   for (let most = Math.min(MAX_BOXES, boxes.length); most > least; most -= STEP) yield sceneOf(boxes, lines, most);
   yield sceneOf(boxes, lines, least);

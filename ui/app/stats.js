@@ -15,6 +15,7 @@ export const callsOf = (figures) => (figures ? figures.Requests + figures.Connec
 export const hasTraffic = (figures) => Boolean(callsOf(figures) || figures?.BytesSent || figures?.BytesReceived);
 export const rateOf = (figures) => (figures?.Seconds ? callsOf(figures) / figures.Seconds : 0);
 export const shareOf = (figures, field = "Errors") => (callsOf(figures) ? figures[field] / callsOf(figures) : 0);
+export const errorRateOf = (figures) => rateOf(figures) * shareOf(figures);
 export const severity = (figures) =>
   shareOf(figures) >= FAILING ? "critical" : shareOf(figures) >= WARNING ? "warning" : "passing";
 /** The instances of a row of `/v1/internal/ui/services?reasons` that have no critical check. */
@@ -62,8 +63,8 @@ export const silentNote = (figures) =>
     : null;
 
 const TCP_LIMIT =
-  "TCP figures (conn/s) cannot see failed requests. For an HTTP service behind Envoy, use " +
-  "`lictor services register -protocol=http`, or set `Protocol` in its service-defaults.";
+  "TCP figures (conn/s) cannot see failed requests. For HTTP behind Envoy, use " +
+  "`lictor services register -protocol=http` or service-defaults.";
 /** What the figures cannot show, if any of them are those of TCP. */
 export const tcpNote = (rows) =>
   rows.some((figures) => hasTraffic(figures) && !figures.Requests)

@@ -344,7 +344,7 @@ export function traffic(body, name, signal) {
                       ? "No proxy of this service has reported in this period."
                       : "No traffic is known. Calls are counted by the proxies of the mesh.",
                 ),
-          tcpNote([own, ...found.callers, ...found.upstreams]),
+          tcpNote([own]),
         );
         const show = (one, isWanted, ...curves) =>
           one.show({
@@ -386,6 +386,7 @@ export function traffic(body, name, signal) {
             table("Routes", "Route", routeRows),
             table("Callers", "Caller", pairRows(found.callers, "Source")),
             table("Upstreams", "Upstream", pairRows(found.upstreams, "Destination")),
+            isTcp && !isHttp ? "" : tcpNote([...found.callers, ...found.upstreams]),
           ),
         );
         history.replaceChildren(

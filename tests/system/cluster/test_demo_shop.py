@@ -50,7 +50,7 @@ def test_after_the_tour_only_one_service_is_faulty() -> None:
         has_calls = rows["checkout"]["Requests"] >= 10
         return [name for name, row in rows.items() if row["Errors"]] if has_calls else []
 
-    with ports_of_its_own(), subprocess.Popen([*LICTOR, "demo"], stdout=subprocess.PIPE, text=True) as demo:
+    with ports_of_its_own(), subprocess.Popen([LICTOR, "demo"], stdout=subprocess.PIPE, text=True) as demo:
         try:
             assert any("Ctrl-C" in line for line in demo.stdout or ())
             assert read("health/state/critical") == [] and read("operator/autopilot/state")["FailureTolerance"] == 1

@@ -106,7 +106,7 @@ def test_intentions_are_searched_filtered_and_ordered_with_their_calls(page: Pag
     assert rows.count() < 500
     page.get_by_label("Search intentions").fill("idle11")
     page.get_by_text("290 of 2,002 intentions").wait_for()
-    page.get_by_label("Search in", exact=True).select_option("search destinations")
+    page.get_by_label("Search in", exact=True).select_option("destinations")
     page.get_by_text("100 of 2,002 intentions").wait_for()
     page.get_by_label("Search intentions").fill("")
     page.get_by_label("Filter by permission").select_option("deny")
