@@ -12,6 +12,7 @@ from model.parsers.hil import _EXPRESSION
 from tests.support.tools import ROOT
 
 REVIEWED = {
+    ("agent/cli/commands/cluster/config_file.py", "key"),
     ("agent/cli/commands/cluster/host.py", "suffix"),
     ("agent/cli/hidden_results.py", "pattern"),
     ("agent/clouds/aws_account.py", "name"),

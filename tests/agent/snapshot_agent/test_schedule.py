@@ -103,7 +103,7 @@ def make_daemon(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
         file.write(b"snapshot")
 
     def make(*stores: SnapshotStore) -> Any:
-        options = SimpleNamespace(retain=2, max_failures=3, local_scratch_path="", service="snapshots")
+        options = SimpleNamespace(retain=2, max_failures=3, local_scratch_path="", service="snapshots", encrypt_to=[])
         settings: Any = SimpleNamespace(interval=HOUR, snapshot=options, deregister_after="")
         daemon = snapshot_agent._SnapshotDaemon(
             settings, Mock(), snapshot_agent.SnapshotSaver(settings, Mock(), list(stores))

@@ -119,6 +119,7 @@ class FakeServer:
     """Everything that endpoints ask of a server; `now` is the clock of lock delays and session timers."""
 
     traffic: Any = None
+    join_offer: Any = None
 
     def __init__(self) -> None:
         self.now = 1000.0

@@ -147,6 +147,7 @@ ELSEWHERE = {
     "Operator.FeatureGateSet": "one at a time: each reads the row that it replaces",
     "Operator.AutopilotSetConfiguration": "replaces the whole, or compares",
     "Session.Renew": "writes nothing",
+    "Cluster.HostStatus": "writes nothing",
     "Internal.AssignManualServiceVIPs": "replaces the whole when it is applied",
     "ConnectCA.Sign": "writes nothing but a serial number",
     "AutoConfig.InitialConfiguration": "makes a token as ACL.TokenSet does",

@@ -175,3 +175,14 @@ def test_cluster_init_starts_the_unit(machine):
     assert "/ui/" in machine.type("sudo lictor ui")
     machine.type("sudo systemctl restart lictor")
     type_until_seen(machine, "sudo lictor kv put greeting ave", "Success")
+
+    machine.type("sudo lictor cluster backup -interval=2s")
+    count = "sudo ls /var/backups/lictor | wc -l"
+    for step in ("true", "sudo systemctl restart lictor", "sudo lictor cluster stop; sudo lictor cluster start"):
+        machine.type(f"{step}; sudo find /var/backups/lictor -type f -delete")
+        type_until_seen(machine, f"test $({count}) -gt 0 && echo =$((6 * 7)) || true", "=42")
+    machine.type("sudo cp $(sudo find /var/backups/lictor -name '*.snap' | head -1) /var/backups/kept.snap")
+    machine.type("sudo apt purge lictor --yes </dev/null; test ! -e /etc/systemd/system/lictor-backup.service")
+    machine.type("sudo apt install ./lictor_*_amd64.deb </dev/null")
+    machine.type("sudo lictor cluster init -restore=/var/backups/kept.snap")
+    assert "ave" in machine.type("sudo lictor kv get greeting")

@@ -7,6 +7,7 @@ STEPS: list[tuple[str, int, str]] = [
     ("version", 0, r"Consul v1\.16\.\d+\nRevision [0-9a-f]{8}\nProtocol 2 spoken .*\nlictor v\S+\n"),
     ("version -format=json", 0, r'(?s){\n   "Version": "1\.16.*"Max": 3.*}\n'),
     ("keygen", 0, r"[A-Za-z0-9+/]{43}=\n"),
+    ("keygen -age", 0, r"# public key: age1\w+\nAGE-SECRET-KEY-1\w+\n"),
     ("completion fish", 0, r"(?s)# Completion of lictor for fish.*"),
     ("dashboard", 0, r'(?s){\n  "title": "lictor",.*"expr": "sum by \(destination\).*'),
     ("dashboard -alerts", 0, r"(?s)groups:\n.*alert: LictorNoLeader\n.*"),

@@ -12,6 +12,7 @@ ELSEWHERE = {
     "check": "tests/system/cli/test_check.py",
     "config apply": "tests/agent/cli/commands/config/test_apply.py",
     **{name: "tests/system/cluster/security/test_invitations.py" for name in COMMANDS if name.startswith("cluster ")},
+    **dict.fromkeys(("cluster backup", "cluster operator"), "tests/system/cluster/security/test_second_day.py"),
     "ui": "tests/system/ui/test_access.py",
     "connect drain": "tests/system/mesh/live/test_failing_instances.py",
     "connect envoy": "tests/system/connect_proxy/test_hosts.py",
