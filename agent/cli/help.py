@@ -5,7 +5,7 @@ from eventloop.launcher import ROOT
 
 WIDTH = 78
 TOPICS = {
-    "Start here": ("demo", "agent", "check"),
+    "Start here": ("demo", "cluster", "ui", "agent", "check"),
     "Services and discovery": ("services", "catalog", "maint", "watch", "event", "exec", "rtt"),
     "Keys and locks": ("kv", "lock"),
     "Service mesh": ("connect", "intention", "explain", "config", "peering", "troubleshoot", "kubernetes"),

@@ -76,6 +76,7 @@ def test_help_with_a_command_name_shows_that_commands_help(capsys: pytest.Captur
 def test_the_overview_has_every_command_once() -> None:
     shown = format_overview(list_subcommands(""))
     assert shown.index("Start here") < shown.index("\n    agent ") < shown.index("\n    kv ")
+    assert {"cluster", "ui"} <= set(re.findall(r"^    (\w+)", shown.partition("Services and")[0], re.MULTILINE))
     for name in list_subcommands(""):
         assert len(re.findall(rf"^    {name} ", shown, re.MULTILINE)) == 1, name
     assert all(name in list_subcommands("") for names in TOPICS.values() for name in names)

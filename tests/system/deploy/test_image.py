@@ -1,13 +1,14 @@
-"""The image is built and run as "Installing" says, and carries a mesh on a real Kubernetes node."""
+"""The image is built and run as "Installing" says, and carries a mesh in Docker Compose and on a real Kubernetes node."""
 
 import re
 import shutil
 
 import pytest
 
+from tests.support.containers.docker import docker_shell
 from tests.support.containers.podman import make_debian, podman_shell
 from tests.support.kubernetes.real_node import PAUSE, RealNode
-from tests.support.terminal import type_until_seen
+from tests.support.terminal import code_blocks, type_until_seen
 from tests.support.tools import ROOT
 from tests.system.kubernetes.installation import entry, manifests, rolled_out
 
@@ -58,6 +59,47 @@ def kubernetes(builder, tmp_path):
     with node:
         archive.unlink()
         yield node
+
+
+@pytest.fixture
+def docker(builder, tmp_path):
+    name, archive = "docker.io/library/lictor", tmp_path / "image.tar"
+    shutil.copytree(ROOT / "deploy/compose", tmp_path / "deploy/compose")
+    with docker_shell(tmp_path) as shell:
+        builder.type(f"podman tag lictor {name}; podman save --output={archive} {name}; podman untag {name} {name}")
+        shell.type(f"docker load --input={archive}; rm {archive}")
+        shell.type('docker() { command docker "$@" </dev/null; }')  # Or `exec` would read the next commands.
+        yield shell
+
+
+@pytest.mark.on_change(
+    "deploy/compose", "deploy/Containerfile", "agent/cli/commands/cluster", "docs/compose-and-ansible.md"
+)
+def test_in_compose_only_allowed_calls_pass_and_the_cluster_outlives_its_containers(docker):
+    start, commands = code_blocks("docs/compose-and-ansible.md", "sh")[:2]
+    last_call, lictor = start.splitlines()[-1], "docker compose exec agent lictor"
+    type_until_seen(docker, start, "api: 200")
+    address = docker.type("docker compose exec api hostname -i").strip()
+    assert "exit=7" in docker.type(f"docker compose exec web curl -s {address}:8000 || echo exit=$?")
+    assert "403" in docker.type("docker compose exec web curl -s -w '%{http_code}' agent:8500/v1/agent/self")
+    for name in ("web", "api"):
+        (token,) = set(
+            re.findall(
+                r'"x-consul-token",\s+"value": "(.*)"',
+                docker.type(f"docker compose exec {name} curl -s 127.0.0.1:19000/config_dump"),
+            )
+        )
+        assert "Permission denied" in docker.type(
+            f"docker compose exec {name} lictor kv put -http-addr=agent:8500 -token={token} a b || true"
+        )
+
+    (login,) = re.findall(r"http://\S+#login=", docker.type(commands))
+    assert "<html" in docker.type(f"curl -s '{login}'")
+    type_until_seen(docker, last_call, "api: 000")
+
+    docker.type(f"{lictor} kv put greeting hello; docker compose down; docker compose up --detach")
+    type_until_seen(docker, last_call, "api: 200")
+    assert "hello" in docker.type(f"{lictor} kv get greeting")
 
 
 def test_the_image_runs_an_agent(builder):
