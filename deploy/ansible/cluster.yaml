@@ -13,18 +13,12 @@
       command: lictor cluster join {{ role }} {{ options }}
       register: resumed
       changed_when: resumed.rc == 0 and (resumed.stdout | from_json).Changed
-      failed_when: resumed.rc != 0 and 'Specify an invitation' not in resumed.stderr
+      failed_when: resumed.rc != 0 and 'lictor cluster invite' not in resumed.stderr # New, or removed.
     - when: resumed.rc != 0
       no_log: true
       block:
         - name: Create the cluster
           command: lictor cluster init {{ options }}
-          register: created
-          when: inventory_hostname == inviter
-        - name: Keep the recovery key on this computer
-          copy: { content: "{{ (created.stdout | from_json).RecoveryKey }}\n", dest: "{{ inventory_dir }}/recovery-key", mode: "600", backup: true }
-          delegate_to: localhost
-          vars: { ansible_become: false }
           when: inventory_hostname == inviter
         - name: Invite each new host
           command: lictor cluster invite -uses=1 -ttl=10m {{ role or services }}

@@ -25,7 +25,7 @@ LICTOR = """#!/bin/sh
 {{ echo "$@"; env; }} >>{folder}/processes
 exec {program} "$@"
 """
-SECRET = re.compile(r"LICTOR1/|AGE-SECRET-KEY")
+INVITATION = "LICTOR1/"
 
 
 def write_script(path, text):
@@ -59,7 +59,7 @@ def test_the_playbook_makes_a_cluster_changes_nothing_when_repeated_and_adds_hos
         process = control.start(f"{settings} {command} {variables} -vvv")
         output = process.communicate(timeout=400)[0]
         assert process.returncode == expected_code, output
-        assert not SECRET.search(output + (tmp_path / "processes").read_text())
+        assert INVITATION not in output + (tmp_path / "processes").read_text()
         counts = re.findall(r"^(host\d) +: ok=\d+ +changed=(\d+)", output, re.MULTILINE)
         assert counts, output
         return output, [name for name, count in counts if count != "0"]
@@ -77,9 +77,7 @@ def test_the_playbook_makes_a_cluster_changes_nothing_when_repeated_and_adds_hos
         assert list_members() == members
         host4.type("lictor services register -name=api -port=8000")
         assert "service:write" in host4.refused("lictor services register -name=web -port=8001")
-        key = (folder / "recovery-key").read_text()
-        assert SECRET.match(key) and (folder / "recovery-key").stat().st_mode & 0o777 == 0o600
-        assert SECRET.match(host1.type("lictor cluster invite 2>/dev/null"))
+        assert INVITATION in host1.type("lictor cluster invite 2>/dev/null")
 
         assert play()[1] == []
 
@@ -88,7 +86,8 @@ def test_the_playbook_makes_a_cluster_changes_nothing_when_repeated_and_adds_hos
         inventory.write_text(original.replace("host1\n", "host0 lictor_flags=-node=host2\nhost1\n"))
         assert "Cannot join" in play(expected_code=2)[0]
         inventory.write_text(original.replace("host1\n", "host0\nhost1\n"))
-        assert play()[1] == ["host0"]
+        host4.type("lictor cluster stop")
+        host1.type("lictor cluster remove -force host4")
+        assert play()[1] == ["host0", "host4"]
         assert list_members() == [("host0", "server"), *members]
         assert "host4" in host0.type("lictor catalog nodes")
-        assert (folder / "recovery-key").read_text() == key

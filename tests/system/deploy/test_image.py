@@ -1,4 +1,4 @@
-"""The image is built and run as "Installing" says, and carries a mesh in Docker Compose and on a real Kubernetes node."""
+"""The image is built and run as "Installing" says, and carries a mesh in Docker Compose and on a Kubernetes node."""
 
 import re
 import shutil
