@@ -13,7 +13,7 @@
       command: lictor cluster join {{ role }} {{ options }}
       register: resumed
       changed_when: resumed.rc == 0 and (resumed.stdout | from_json).Changed
-      failed_when: resumed.rc != 0 and 'lictor cluster invite' not in resumed.stderr # New, or removed.
+      failed_when: resumed.rc != 0 and 'lictor cluster invite' not in resumed.stderr | default('') # New, or removed.
     - when: resumed.rc != 0
       no_log: true
       block:

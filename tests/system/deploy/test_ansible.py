@@ -56,7 +56,7 @@ def test_the_playbook_makes_a_cluster_changes_nothing_when_repeated_and_adds_hos
 
     def play(expected_code=0):
         """Return the output, and the hosts that were changed."""
-        process = control.start(f"{settings} {command} {variables} -vvv")
+        process = control.start(f"{settings} {command} {variables} -vvv", user=False)
         output = process.communicate(timeout=400)[0]
         assert process.returncode == expected_code, output
         assert INVITATION not in output + (tmp_path / "processes").read_text()
