@@ -97,9 +97,11 @@ def test_in_compose_only_allowed_calls_pass_and_the_cluster_outlives_its_contain
     assert "<html" in docker.type(f"curl -s '{login}'")
     type_until_seen(docker, last_call, "api: 000")
 
-    docker.type(f"{lictor} kv put greeting hello; docker compose down; docker compose up --detach")
-    type_until_seen(docker, last_call, "api: 200")
-    assert "hello" in docker.type(f"{lictor} kv get greeting")
+    docker.type(f"{lictor} kv put greeting hello")
+    for end in ("docker compose down", "docker compose kill; docker compose down"):
+        docker.type(f"{end}; docker compose up --detach")
+        type_until_seen(docker, last_call, "api: 200")
+        assert "hello" in docker.type(f"{lictor} kv get greeting")
 
 
 def test_the_image_runs_an_agent(builder):
