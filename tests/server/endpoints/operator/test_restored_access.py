@@ -7,14 +7,16 @@ import pytest
 
 from gossip.core import Member, Status
 from mesh.identity.agent_ca import create_authority
+from model.commands import CommandType
 from model.errors import RpcError
 from model.invitations import SECRETS_KEY, agent_accessor, parse_invitation, user_accessor
-from model.structs.connect import CAConfiguration
+from model.structs.connect import CAConfiguration, CARequest
 from model.structs.operator import SnapshotRequest
 from rpc.snapshot_stream import RESTORE, SAVE
 from server.acl.agent_offers import JoinOffer
 from server.endpoints.operator.snapshot import handle_snapshot
 from server.query.context import ServerMember
+from server.query.writes import propose
 from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
 
 AUTHORITY = create_authority(1_600_000_000, 36_500)
@@ -22,7 +24,9 @@ AUTHORITY = create_authority(1_600_000_000, 36_500)
 
 async def create_cluster(root=ROOT, is_invited=True):
     server = await acl_server(initial_management=root)
-    server.root, server.store.connect_ca.config = root, CAConfiguration(cluster_id=str(uuid.uuid4()))
+    server.root = root
+    config = CAConfiguration(cluster_id=str(uuid.uuid4()), provider="consul")
+    await propose(server, CommandType.CONNECT_CA, CARequest(op="set-config", config=config))
     server.members = [ServerMember("id", "node1", "10.0.0.1:8300", "alive")]
     if is_invited:
         certificate = AUTHORITY.certificate
