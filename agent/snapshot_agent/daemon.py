@@ -70,7 +70,9 @@ def agent(flags: Flags) -> int:
     """Save snapshots until a signal arrives, or a single one with an interval of 0."""
     limit_arguments(flags)
     settings = read_settings(flags)
-    if flags["once"]:
+    if flags["check"]:
+        if not settings.interval:
+            raise CommandError("Error: a schedule needs an interval of at least 1s")
         settings = msgspec.structs.replace(settings, snapshot=msgspec.structs.replace(settings.snapshot, interval="0"))
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}

@@ -227,9 +227,9 @@ class FakeServer:
     async def fire_event(self, name: str, payload: bytes) -> None:
         self.events.append((name, payload))
 
-    async def call(self, method: str, **fields: Any) -> Any:
-        """Make a call with the arguments' fields by their Python names."""
-        return await dispatch(self, method, METHODS[method].args(**fields))
+    async def call(self, method: str, whole: Wire | None = None, /, **fields: Any) -> Any:
+        """Make a call with its arguments, or with their fields by their Python names."""
+        return await dispatch(self, method, whole or METHODS[method].args(**fields))
 
     async def call_wire(self, method: str, fields: dict[str, Any]) -> Any:
         """Make a call with the arguments' fields by their Go names, as they come over the wire."""

@@ -32,8 +32,6 @@ def backup(flags: Flags) -> int:
     api = api.within("")
     if flags["off"]:
         return _turn_off(agent, api)
-    if flags["interval"] in ("0", "0s"):
-        raise CommandError("-interval: must be at least 1s. For a single snapshot, run `lictor snapshot save FILE`")
     if flags.arguments and flags["config-file"]:
         raise CommandError("Specify a directory or -config-file, not both")
     node, directory = config.node_name, None if flags["config-file"] else _create_directory(agent, flags)
@@ -85,7 +83,7 @@ def _save_first(files: dict[str, bytes]) -> None:
     """Raise CommandError unless a snapshot agent with these files can save a snapshot."""
     with tempfile.TemporaryDirectory() as draft:
         write_files({Path(draft, name): data for name, data in files.items()}, 0o600)
-        command = compose_command(COMMAND_LINE, "snapshot", "agent", f"-config-dir={draft}", "-once")
+        command = compose_command(COMMAND_LINE, "snapshot", "agent", f"-config-dir={draft}", "-check")
         done = subprocess.run(command, cwd="/", capture_output=True, text=True, check=False)
     if done.returncode:
         raise CommandError(f"{done.stderr.strip()}\nThe schedule of this host was not changed.")

@@ -116,10 +116,17 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
     status = status or query_status((server_address(item, config.ports.server) for item in known), authority, args)
     if status is not None and not status.is_admitted:
         raise NotAdmitted(f"{config.node_name} was removed from the cluster", config)
-    if status is not None and status.original:
+    if status is not None and status.original and not _is_own_agent(agent, status.original):
         reason = f"This host is a copy of {config.node_name}, which is running at {status.original}"
         raise NotAdmitted(reason, config, "-node=NEW_NAME ")
     return status
+
+
+def _is_own_agent(agent: LocalAgent, address: str) -> bool:
+    """Return whether this host's agent is running at an address, from which a flag may be moving it."""
+    config = agent.require_config()
+    is_bound = follow_address(config.bind_addr) == config.bind_addr
+    return address == config.advertise_addr and is_bound and agent.supervisor.is_running()
 
 
 def _choose_addresses(config: Config, flags: Flags) -> tuple[str, str]:

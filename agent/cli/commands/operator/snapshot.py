@@ -143,7 +143,7 @@ def _is_of_other_cluster(api: ApiClient, source: BinaryIO) -> bool:
     try:
         api.get("/v1/acl/token/self")
         origin = read_origin(source)
-    except (ApiError, ArchiveError):  # ACLs are off, or else the restore will report this.
+    except (ApiError, ArchiveError, OSError):  # Such as without ACLs. The restore reports an invalid archive.
         return False
     with contextlib.suppress(ApiError):  # The mesh is off.
         if origin.cluster_id and (trust_domain := api.get("/v1/connect/ca/roots")["TrustDomain"]):

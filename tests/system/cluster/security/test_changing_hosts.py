@@ -70,6 +70,14 @@ def test_hosts_move_are_copied_and_return_after_their_removal(tmp_path):
         assert is_changed(client, "lictor cluster join")
         server.until("lictor members -status=alive", f"{SUBNET}.102")
 
+        client.run(f"ip address add {SUBNET}.103/24 dev eth0", user=False)
+        client.type(f"lictor cluster start -bind={SUBNET}.103")  # Its agent at the old address is no other host.
+        server.until("lictor members -status=alive", f"{SUBNET}.103")
+
+        assert "at least 1s" in server.refused("lictor cluster backup -interval=0m")
+        assert "public key" in server.refused("lictor cluster backup -encrypt-to=backup.key")
+        assert not (server.home / ".config/lictor/agent.d/cluster-backup").exists()
+
         client.type("lictor cluster stop")
         server.power_off()
         move(server, f"{SUBNET}.101/24")
