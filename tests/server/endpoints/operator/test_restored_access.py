@@ -48,6 +48,7 @@ async def join(server, invitation, node):
 
 
 async def save(server):
+    server.raft.applied, server.raft.configuration_index = (server.raft.index, 1), 1
     return (await handle_snapshot(server, SnapshotRequest(op=SAVE, token=server.root), io.BytesIO()))[1].read()
 
 
