@@ -24,6 +24,7 @@ MAX_CLOCK_OFFSET = 10.0
 MIN_DISK = 256 << 20
 LOW_DISK = 2 << 30
 """Free bytes below which a data directory is critically low, and below which it gets a warning."""
+_REJOIN = "run `lictor cluster join` here, with a new invitation."
 MAX_HEALTH_SCORE = 2
 """The gossip health score above which this agent is missing too many responses."""
 
@@ -81,6 +82,8 @@ class Facts(NamedTuple):
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
     has_namespaces: bool = False
+    is_invited: bool = False
+    """Whether the configuration is like that of a client of `lictor cluster join`."""
     loopback: LoopbackFacts = LoopbackFacts()
 
     @property
@@ -170,12 +173,16 @@ def _check_servers(facts: Facts) -> Iterator[Finding]:
     text = f"{len(alive)} of {expected} servers alive"
     if not expected:
         advice = "Set retry_join to the addresses of running servers, and check the network between them."
+        if facts.is_invited:
+            advice += f" If this host or the servers have new addresses: {_REJOIN}"
         yield Finding(Result.FAULT, "servers", "no server is known", _find_cause(facts) or advice)
     elif len(alive) < expected:
         failed = ", ".join(info.name for info in present if info.status is not Status.ALIVE)
         advice = f"Start {failed} again." if failed else "Start the others; if they run, use `lictor check` there."
         if failed and not facts.unavailability:
             advice += " If one is gone for good: lictor force-leave NAME"
+        elif not alive and facts.is_invited:
+            advice += f" If they have moved, or were restored on other hosts: {_REJOIN}"
         result = Result.FAULT if facts.unavailability else Result.WARNING
         yield Finding(result, "servers", text, _find_cause(facts) or advice)
     elif len(alive) == 2:

@@ -25,7 +25,7 @@ from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
-from server.endpoints.acl.removals import is_removed, is_replaced_by
+from server.endpoints.acl.removals import is_removed, query_removal
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.driver import RaftNode
@@ -227,7 +227,7 @@ class Reconciler:
                 log.warning("a server lacks namespaces and cannot take part in Raft, upgrade it: name=%s", server.name)
             return
         is_invited = current is None and self._context.join_offer is not None
-        if is_invited and await is_replaced_by(self._context, self._raft.id, server.address):
+        if is_invited and await query_removal(self._context, self._raft.id, [server.address]):
             return  # This server stops in a moment, and must not overwrite the log of its successors.
         # A new server starts as a non-voter; autopilot promotes it once it has been stable.
         is_voter = current is not None and current.voter and server.voter

@@ -56,4 +56,7 @@ def decrypt(source: BinaryIO, target: BinaryIO, identity_file: str) -> None:
     try:
         pyrage.decrypt_io(source, target, identities)
     except (pyrage.DecryptError, OSError) as error:
-        raise CommandError(f"Cannot decrypt the snapshot with {identity_file}: {error}") from None
+        cause = (
+            "It is for another key" if "matching" in str(error) else "It is damaged or incomplete, or a disk is full"
+        )
+        raise CommandError(f"Cannot decrypt the snapshot with {identity_file}: {error}. {cause}") from None

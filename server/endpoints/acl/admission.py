@@ -107,7 +107,10 @@ def _check_secondary(context: Context, args: JoinRequest) -> None:
     if not NODE_NAME.fullmatch(name):
         raise RpcError(f"NewDatacenter: must be {NODE_NAME_RULE}")
     if name in (context.datacenter, context.primary_datacenter) or _list_wan_addresses(context, name):
-        raise RpcError(f"the datacenter {name} exists. Join it with an invitation from one of its servers")
+        raise RpcError(
+            f"the datacenter {name} exists. Join it with an invitation from one of its servers. If they have just "
+            "failed, wait until `lictor members -wan` shows that"
+        )
 
 
 def _list_wan_addresses(context: Context, datacenter: str) -> list[str]:
@@ -127,7 +130,7 @@ async def _check_admission(context: Context, args: JoinRequest) -> bool:
     store, name = context.fsm.store, args.node
     if invitation.role != SERVER and store.acl.policy_by_name(HOST_POLICY)[0] is None:
         raise RpcError(f"the ACL policy {HOST_POLICY} was deleted: `lictor cluster invite` creates it again")
-    member = await _find_member(context, name)
+    member, hint = await _find_member(context, name), ""
     if member is None or (invitation.replace and is_removed(context, name, member.tags.get("id", ""))):
         agent, user = (store.acl.token(accessor(name))[0] for accessor in (agent_accessor, user_accessor))
         if agent is None and user is None and (args.new_datacenter or store.catalog.node(name) is None):
@@ -140,9 +143,11 @@ async def _check_admission(context: Context, args: JoinRequest) -> bool:
             and (invitation.role == SERVER or (user is not None and not is_management(user)))
         ):
             return True
+        if agent is not None and not invitation.replace:
+            hint = ". To take its place with its services, as after a restore, use `lictor cluster invite -replace`"
     raise RpcError(
         f"the name {name} is taken. Choose another with -node, or, if that host is gone, run "
-        f"`lictor cluster remove {name}` on a server"
+        f"`lictor cluster remove {name}` on a server{hint}"
     )
 
 
@@ -202,6 +207,9 @@ async def _admit(context: Context, args: JoinRequest) -> None:
         await delete_tombstones(context, args.node, args.node_id)
     if _needs_replication(context, args) and acl.token_by_secret(args.replication_secret) is None:
         await create_host_token(context, _replication_token(args))
+    for sidecar in (sidecar_token(args.node, service) for service in sorted(services)):
+        if sidecar.accessor_id not in acl.tokens:  # Not on first use: a snapshot from before that would lack it.
+            await create_host_token(context, sidecar)
     await create_host_token(context, _user_token(args, sorted(services), origin))
     log.info("admitted a host: node=%s role=%s invitation=%s", args.node, invitation.role, invitation.id)
 

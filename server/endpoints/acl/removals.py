@@ -24,7 +24,7 @@ from server.query.registry import local, write
 from server.query.writes import confirm_leadership, propose, serialize_writes
 
 PREFIX = "lictor-removed/"
-CALL_TIMEOUT = 1.0
+CALL_TIMEOUT = 1.5
 POLL_INTERVAL = 2.0
 REMOVED = (
     "this server was removed with `lictor cluster remove`, or by a restore. To use the host again, run "
@@ -92,26 +92,18 @@ async def check_removal(context: Context, args: RemovalRequest) -> bool:
 
 
 async def query_removal(context: Context, node_id: str, addresses: Iterable[str]) -> bool:
-    """Return whether one of the servers at `addresses` confirms that this one was removed."""
+    """Return whether the leader of one of the servers at `addresses` confirms that this one was removed."""
     args = RemovalRequest(datacenter=context.datacenter, node=context.node_name, node_id=node_id)
 
     async def query(address: str) -> bool:
         with contextlib.suppress(OSError, RpcError):
             async with asyncio.timeout(CALL_TIMEOUT):
-                return bool(await context.forward("Cluster.IsRemoved", args, address))
+                # The pool hides a restored cluster's leader from the server whose name it has.
+                leader = await context.forward("Status.Leader", DCSpecificRequest(datacenter=args.datacenter), address)
+                return bool(leader and await context.forward("Cluster.IsRemoved", args, leader))
         return False
 
     return any(await asyncio.gather(*map(query, addresses)))
-
-
-async def is_replaced_by(context: Context, node_id: str, address: str) -> bool:
-    """Return whether the server at `address` belongs to a cluster that was restored in place of this server's."""
-    with contextlib.suppress(OSError, RpcError):
-        async with asyncio.timeout(CALL_TIMEOUT):
-            args = DCSpecificRequest(datacenter=context.datacenter, allow_stale=True)
-            leader = await context.forward("Status.Leader", args, address)
-        return bool(leader) and await query_removal(context, node_id, [leader])
-    return False
 
 
 async def wait_for_removal(context: Context, node_id: str) -> None:

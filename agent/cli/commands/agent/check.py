@@ -12,6 +12,7 @@ from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from agent.cli.stored_token import read_stored_token
 from agent.cli.style import paint, paint_status
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
@@ -97,6 +98,8 @@ def _explain_refusal(api: ApiClient, refusal: ApiError) -> list[dict[str, str]]:
     reason = _find_unavailability(api)
     if not reason:
         advice = "Set CONSUL_HTTP_TOKEN or -token-file to a token with agent:read, node:read and service:read."
+        if "ACL not found" in str(refusal) and (stored := read_stored_token()) and stored.secret == api.token:
+            advice = "The stored token was deleted. If this host was removed, `lictor cluster start` says what to do."
         raise ApiError(f"{refusal}\n{advice}", refusal.status)
     joining = JoinFacts(reason)
     advice = "Without servers, the agent cannot look tokens up. Use its acl.tokens.agent_recovery, or read its log."

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,17 @@ from agent.cli.commands.cluster.operators import find_or_create_management_token
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output_files import write_files
+from agent.config.settings import ConfigError
+from agent.config.sources import read_sources
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY
 from eventloop.launcher import COMMAND_LINE, compose_command
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.invitations import backup_accessor
 
 SYSTEM_DIRECTORY = Path("/var/backups/lictor")
+_ENCRYPTED = "Encrypted backups on "
+"""How the description of a host's token begins if its backups are encrypted."""
 
 
 def backup(flags: Flags) -> int:
@@ -34,10 +40,20 @@ def backup(flags: Flags) -> int:
         return _turn_off(agent, api)
     if flags.arguments and flags["config-file"]:
         raise CommandError("Specify a directory or -config-file, not both")
-    node, directory = config.node_name, None if flags["config-file"] else _create_directory(agent, flags)
+    node, is_encrypted = config.node_name, _encrypts(flags)
+    others = _find_backup_hosts(api)
+    if not is_encrypted and (encrypting := [name for name, encrypts in others.items() if encrypts]):
+        raise CommandError(
+            f"The backups on {', '.join(encrypting)} are encrypted, and these would not be. Add -encrypt-to, or first "
+            "run `lictor cluster backup -off` there (`lictor cluster remove` for a host that is gone)"
+        )
+    directory = None if flags["config-file"] else _create_directory(agent, flags)
     secret = find_or_create_management_token(api, backup_accessor(node), f"Backups on {node}")
     files = _compose_files(flags, directory, {"http_addr": find_http_address(config), "token": secret})
     _save_first(files)
+    if is_encrypted:
+        path = f"/v1/acl/token/{backup_accessor(node)}"
+        api.put(path, {**api.get(path), "Description": f"{_ENCRYPTED}{node}"})
     with defer_interrupts():
         agent.backup.stop()
         shutil.rmtree(agent.host.backup_dir, ignore_errors=True)
@@ -48,11 +64,34 @@ def backup(flags: Flags) -> int:
     print(agent.backup.describe())
     if directory:
         print("Copy the snapshots to another place regularly, unless that directory would outlast this host.")
-    if not flags["encrypt-to"] and not flags["config-file"]:
-        print(
-            "They are not encrypted, and contain all tokens and keys. To encrypt them, start with `lictor keygen -age`."
-        )
+    if not is_encrypted:
+        print("They are not encrypted, and contain all tokens and keys. For -encrypt-to, see `lictor keygen -age`.")
+    elif plain := [name for name, encrypts in others.items() if not encrypts and name != node]:
+        print(f"Warning: the backups on {', '.join(plain)} are not encrypted. Run this there, too.", file=sys.stderr)
     return 0
+
+
+def _encrypts(flags: Flags) -> bool:
+    if flags["encrypt-to"] or not flags["config-file"]:
+        return bool(flags["encrypt-to"])
+    try:
+        sources = read_sources([("file", flags["config-file"])], "").parsed
+        return any(source["snapshot_agent"]["snapshot"]["encrypt_to"] for _, source in sources)
+    except (ConfigError, KeyError, TypeError):  # The snapshot agent reports an invalid file.
+        return False
+
+
+def _find_backup_hosts(api: ApiClient) -> dict[str, bool]:
+    """Return the hosts of this datacenter that have set up backups, and whether they encrypt them, by their tokens."""
+    try:
+        tokens = {token["AccessorID"]: token for token in api.get("/v1/acl/tokens")}
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        raise CommandError(f"{error}\nBackups need a management token: run this on a server") from None
+    names = sorted(member["Name"] for member in api.get("/v1/agent/members"))
+    found = ((name, tokens.get(backup_accessor(name))) for name in names)
+    return {name: token["Description"].startswith(_ENCRYPTED) for name, token in found if token}
 
 
 def _create_directory(agent: LocalAgent, flags: Flags) -> Path:
@@ -63,7 +102,9 @@ def _create_directory(agent: LocalAgent, flags: Flags) -> Path:
         raise CommandError("That is not a directory. For a bucket, use -config-file: see docs/backup.md")
     if directory.is_relative_to(data_dir):
         raise CommandError(f"Snapshots in {data_dir} would be lost with the data: choose another directory")
-    directory.mkdir(0o700, parents=True, exist_ok=True)
+    if not directory.is_dir():
+        directory.mkdir(0o700, parents=not flags.arguments)
+        print(f"Created the directory {directory}. If a disk belongs there, mount it, and run this again.")
     return directory
 
 

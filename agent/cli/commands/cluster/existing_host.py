@@ -8,6 +8,7 @@ from agent.cli.commands.cluster.host import Host
 from agent.cli.commands.cluster.local_agent import LocalAgent, explain_interrupt
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
+from agent.cluster.known_servers import FILE as KNOWN_SERVERS
 from agent.cluster.known_servers import add_known_servers
 from agent.config.settings import Config
 from agent.security.auto_encrypt import server_address
@@ -87,8 +88,12 @@ def resume(agent: LocalAgent, flags: Flags, is_server: bool, invitation: Invitat
     if agent.foreground is None:  # Otherwise it must not depend on the other hosts.
         with explain_interrupt():
             agent.wait_until_registered(agent.connect(config.acl.tokens.agent))
-    unchanged = " Nothing was changed." if was_running else " Nothing was changed in its configuration."
-    print(f"{state}, and its agent {'is running' if was_running else 'was started'}.{'' if is_changed else unchanged}")
+    if is_changed:
+        print(f"{state}, and its agent was started with the new addresses.")
+    elif was_running:
+        print(f"{state}, and its agent is running. Nothing was changed.")
+    else:
+        print(f"{state}, and its agent was started. Nothing was changed in its configuration.")
     return is_changed or not was_running
 
 
@@ -112,10 +117,17 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
         address=advertise or bind,
         agent_secret=config.acl.tokens.agent,
     )
-    status = query_status(more_servers, authority, args)  # These first: the others may be of a lost cluster.
-    status = status or query_status((server_address(item, config.ports.server) for item in known), authority, args)
+    invited = query_status(more_servers, authority, args)
+    status = query_status((server_address(item, config.ports.server) for item in known), authority, args)
+    if invited and invited.servers and status and status.servers and set(status.servers).isdisjoint(invited.servers):
+        # This host would connect their pools, and the original's servers would stop.
+        raise CommandError(
+            f"The invitation is of a restored copy of this host's cluster, but that is still running at "
+            f"{', '.join(status.servers)}. Nothing was changed. If this is no rehearsal, stop those servers first"
+        )
+    status = invited or status
     if status is not None and not status.is_admitted:
-        raise NotAdmitted(f"{config.node_name} was removed from the cluster", config)
+        raise NotAdmitted(f"{config.node_name} was removed from the cluster, or is newer than its snapshot", config)
     if status is not None and status.original and not _is_own_agent(agent, status.original):
         reason = f"This host is a copy of {config.node_name}, which is running at {status.original}"
         raise NotAdmitted(reason, config, "-node=NEW_NAME ")
@@ -157,6 +169,8 @@ def _start(agent: LocalAgent, flags: Flags, status: HostStatus | None) -> bool:
     if changes:
         agent.stop()
         agent.config = agent.host.change_config(changes)
+        if "retry_join" in changes:  # The agent would try these first, one after the other.
+            (agent.host.data_dir / KNOWN_SERVERS).unlink(missing_ok=True)
         for key, value in changes.items():
             print(f"Changed {key} in {agent.host.config_file} to {value}.")
     agent.start()

@@ -11,6 +11,7 @@ from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.errors import UnknownMethod
+from model.go.json import to_json
 from model.invitations import (
     NODE_NAME,
     NODE_NAME_RULE,
@@ -18,6 +19,7 @@ from model.invitations import (
     backup_accessor,
     replication_accessor,
     sidecar_accessor,
+    sidecar_token,
     user_accessor,
 )
 
@@ -50,9 +52,11 @@ def allow(flags: Flags) -> int:
     names = names - set(services) if flags["remove"] else names | set(services)
     identities = [{"ServiceName": name} for name in sorted(names)]
     api.put(f"/v1/acl/token/{token['AccessorID']}", {**token, "ServiceIdentities": identities})
-    for accessor in (sidecar_accessor(node, name) for name in services if flags["remove"]):
-        if accessor in _list_tokens(api):
-            api.call("DELETE", f"/v1/acl/token/{accessor}")
+    for sidecar in (sidecar_token(node, name) for name in set(services)):
+        if flags["remove"]:
+            _delete_tokens(api, _list_tokens(api), {sidecar.accessor_id})
+        elif sidecar.accessor_id not in tokens:  # Not on first use: a snapshot from before that would lack it.
+            api.put("/v1/acl/token", to_json(sidecar))
     print(f"{node} may run {', '.join(sorted(names)) or 'no services'}. Its agent applies this within 30 seconds.")
     return 0
 
@@ -112,7 +116,10 @@ def _refuse_other_datacenter(api: ApiClient, node: str, tokens: dict[str, dict[s
             item["Status"] == _ALIVE and item["Tags"].get("dc") == datacenter
             for item in api.get("/v1/agent/members", wan="1")
         ):
-            raise CommandError(f"{node} belongs to the datacenter {datacenter}: run this on a server there")
+            raise CommandError(
+                f"{node} belongs to the datacenter {datacenter}: run this on a server there. If those have just "
+                "failed, wait until `lictor members -wan` shows that"
+            )
 
 
 def _record_removal(api: ApiClient, node: str) -> None:

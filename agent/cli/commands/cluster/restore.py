@@ -52,8 +52,8 @@ class Backup:
         if others := sorted(set(self._origin.hosts) - {node}):
             lines.append(
                 f"Its other hosts were {printable(shorten(others, 10))}. Run the commands below on them, or on new "
-                "hosts with these\nnames, which get their services. `lictor cluster remove NAME` deletes the tokens of "
-                "one that is gone."
+                "hosts with these\nnames, which get their services; first on those whose services are called. "
+                "`lictor cluster remove NAME`\ndeletes the tokens of one that is gone."
             )
         if self.secrets is None:
             lines.append("The snapshot has no gossip key and no CA for agents, so these are new.")

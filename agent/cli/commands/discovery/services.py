@@ -112,7 +112,12 @@ def _sidecar_from_flags(flags: Flags) -> dict[str, Any]:
     """Return the sidecar that the flags describe. Raises CommandError."""
     from agent.cli.commands.connect.unregistered_proxy import parse_upstream
 
-    upstreams = [parse_upstream(text) for text in flags["upstream"]]
+    upstreams = [
+        {**parse_upstream(match[1]), "Datacenter": match[2]}
+        if (match := re.fullmatch(r"(.*:[0-9]+):([A-Za-z][\w-]*)", text))
+        else parse_upstream(text)
+        for text in flags["upstream"]
+    ]
     listeners = [(item["LocalBindAddress"] or "127.0.0.1", item["LocalBindPort"]) for item in upstreams]
     for text, listener in zip(flags["upstream"], listeners, strict=True):
         if listeners.count(listener) > 1 or listener == ("127.0.0.1", flags["port"]):

@@ -308,7 +308,7 @@ Lists the services that peers export to this cluster, in all namespaces.
             Flag("socket", "Path of the unix socket of the service, instead of address and port.", names="file"),
             Flag("tag", "Tag of the service.", "list"),
             Flag("tagged-address", "Additional address of the service, as NAME=ADDRESS:PORT.", "map"),
-            Flag("upstream", "Service that this one calls at a local port, as NAME:PORT. Implies -sidecar.", "list"),
+            Flag("upstream", "Service that this one calls, as NAME:LOCAL_PORT[:DATACENTER]. Implies -sidecar.", "list"),
         ),
         """
 Registers the services in definition files (JSON or HCL), or one service described by flags. The agent keeps them, also

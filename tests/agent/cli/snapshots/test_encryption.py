@@ -46,11 +46,11 @@ def test_wrong_keys_and_damaged_files_are_refused(tmp_path):
     path = save(tmp_path / "a.snap", public)
     with pytest.raises(CommandError, match="is encrypted"), open_snapshot(path, ""):
         pass
-    for key, problem in ((create_identity()[0], "Cannot decrypt"), (public, "a private key"), ("", "a private key")):
+    for key, problem in ((create_identity()[0], "another key"), (public, "a private key"), ("", "a private key")):
         with pytest.raises(CommandError, match=problem):
             read(path, key)
     path.write_bytes(path.read_bytes()[:-1])
-    with pytest.raises(CommandError, match="Cannot decrypt"):
+    with pytest.raises(CommandError, match="incomplete"):
         read(path, private)
 
 

@@ -83,8 +83,15 @@ async def test_the_snapshot_of_another_cluster_leaves_the_hosts_of_both_their_ri
     _, _, survivor = await join(old, invitation := await invite(old), "survivor")
     _, _, namesake = await join(old, invitation, "both")
     _, _, current = await join(new, await invite(new), "both")
+    other = await old.token("global-management", accessor_id=str(uuid.uuid4()), secret_id=str(uuid.uuid4()))
     await restore(new, await save(old))
-    assert [is_valid(new, secret) for secret in (ROOT, new.root, survivor, current, namesake)] == [1, 1, 1, 1, 0]
+    assert [is_valid(new, secret) for secret in (other.secret_id, new.root, survivor, current, namesake)] == [
+        1,
+        1,
+        1,
+        1,
+        0,
+    ]
     assert new.acl.authorizer(current).node_read("any")  # By the snapshot's policy of that name.
     assert "unknown" in await refusal(join(new, invitation, "late"))
 
@@ -111,6 +118,15 @@ async def test_only_an_invitation_to_replace_takes_a_lost_host_s_name_and_servic
     assert not any(is_valid(server, secret) for secret in lost)
     for name in ("lost", "alive", "boss"):
         assert "is taken" in await refusal(join(server, invitation, name))
+
+
+async def test_a_snapshot_has_the_token_of_a_sidecar_that_starts_later():
+    server = await create_cluster()
+    _, _, user = await join(server, await invite(server, services=["web"]), "one")
+    archive = await save(server)
+    secret = await server.call("Cluster.SidecarToken", node="one", service="web", token=user)
+    await restore(new := await create_cluster(str(uuid.uuid4())), archive)
+    assert new.acl.authorizer(secret).allowed("service", "write", "web")
 
 
 async def test_a_host_learns_only_with_its_own_token_that_it_is_admitted():

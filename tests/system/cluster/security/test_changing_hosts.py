@@ -77,6 +77,10 @@ def test_hosts_move_are_copied_and_return_after_their_removal(tmp_path):
         assert "at least 1s" in server.refused("lictor cluster backup -interval=0m")
         assert "public key" in server.refused("lictor cluster backup -encrypt-to=backup.key")
         assert not (server.home / ".config/lictor/agent.d/cluster-backup").exists()
+        server.type("lictor cluster backup -encrypt-to=$(lictor keygen -age 2>&1 | grep -o -m1 'age1.*')")
+        assert "on server are encrypted" in server.refused("lictor cluster backup -interval=2h")
+        assert "not encrypted" in server.type("lictor cluster backup -off && lictor cluster backup")
+        assert "on a server" in client.refused("lictor cluster backup")
 
         client.type("lictor cluster stop")
         server.power_off()
@@ -125,6 +129,9 @@ def test_clients_and_a_datacenter_outlive_the_servers(tmp_path):
         client.until("lictor catalog services -datacenter=dc2", "db")
         assert "belongs to the datacenter dc2" in old.refused("lictor cluster remove e")
         old.type(f"lictor kv put a kept && lictor snapshot save {tmp_path}/a.snap")
+        rehearsal = find_commands(new.type(f"lictor cluster init -restore={tmp_path}/a.snap"))[1]
+        assert "still running at" in client.refused(rehearsal)
+        new.type("lictor cluster stop && rm -r .config .local")
         old.power_off()
         client.type("lictor cluster stop")
 

@@ -142,7 +142,7 @@ def test_the_guides_work_one_after_the_other_on_one_cluster(tmp_path):
 
 def see_traffic_and_deny_by_default(hosts):
     host1 = hosts["host1"]
-    until(lambda: ("web", "api") in list_pairs(host1), 60)
+    until(lambda: list_pairs(host1).get(("web", "api"), {}).get("Requests"), 60)
     assert re.search(r"REQUESTS.*\nweb +api ", hosts.type("See the traffic")[0])
     hosts.type("Deny by default")
     assert host1.run("lictor intention check other api")[1].strip() == "Denied"
@@ -174,6 +174,9 @@ def add_a_datacenter_and_a_peer(hosts):
     dig = "dig +short @127.0.0.1 -p 8600"
     hosts["host5"].until(f"{dig} api.service.dc1.consul", hosts["host4"].host.address)
     hosts["host5"].until("lictor intention list -stale", "report")
+    hosts["host5"].type("lictor services register -name=web -upstream=api:9191:dc1")
+    hosts["host5"].type("nohup lictor connect envoy -sidecar-for web >web.log 2>&1 &")
+    hosts["host5"].until("curl -sS -m 2 127.0.0.1:9191", "Directory listing")
     hosts["host6"].until(f"{dig} api.service.east.peer.consul", hosts["host4"].host.address)
 
 
