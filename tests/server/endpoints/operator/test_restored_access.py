@@ -10,10 +10,12 @@ from mesh.identity.agent_ca import create_authority
 from model.commands import CommandType
 from model.errors import RpcError
 from model.invitations import SECRETS_KEY, agent_accessor, parse_invitation, user_accessor
+from model.structs.acl import ACLToken
 from model.structs.connect import CAConfiguration, CARequest
 from model.structs.operator import SnapshotRequest
 from rpc.snapshot_stream import RESTORE, SAVE
 from server.acl.agent_offers import JoinOffer
+from server.endpoints.acl.tokens import create_token
 from server.endpoints.operator.snapshot import handle_snapshot
 from server.query.context import ServerMember
 from server.query.writes import propose
@@ -83,7 +85,7 @@ async def test_the_snapshot_of_another_cluster_leaves_the_hosts_of_both_their_ri
     _, _, survivor = await join(old, invitation := await invite(old), "survivor")
     _, _, namesake = await join(old, invitation, "both")
     _, _, current = await join(new, await invite(new), "both")
-    other = await old.token("global-management", accessor_id=str(uuid.uuid4()), secret_id=str(uuid.uuid4()))
+    other = await create_token(old, ACLToken(accessor_id=str(uuid.uuid4()), secret_id=str(uuid.uuid4())))
     await restore(new, await save(old))
     assert [is_valid(new, secret) for secret in (other.secret_id, new.root, survivor, current, namesake)] == [
         1,
