@@ -119,7 +119,7 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
     )
     invited = query_status(more_servers, authority, args)
     status = query_status((server_address(item, config.ports.server) for item in known), authority, args)
-    if invited and invited.servers and status and status.servers and set(status.servers).isdisjoint(invited.servers):
+    if invited and status and status.servers and set(status.servers).isdisjoint(invited.servers or ()):
         # This host would connect their pools, and the original's servers would stop.
         raise CommandError(
             f"The invitation is of a restored copy of this host's cluster, but that is still running at "
@@ -143,10 +143,9 @@ def _is_own_agent(agent: LocalAgent, address: str) -> bool:
 
 def _choose_addresses(config: Config, flags: Flags) -> tuple[str, str]:
     """Return the address to listen on ("" if unknown), and the one to advertise if that is another."""
+    bind = read_address(flags, "bind") or follow_address(config.bind_addr)
     advertise = config.advertise_addr if config.advertise_addr != config.bind_addr else ""
-    return read_address(flags, "bind") or follow_address(config.bind_addr), read_address(
-        flags, "advertise"
-    ) or advertise
+    return bind, read_address(flags, "advertise") or advertise
 
 
 def _start(agent: LocalAgent, flags: Flags, status: HostStatus | None) -> bool:

@@ -116,6 +116,7 @@ class Host:
             files[self.init_file] = "# Removed by `lictor cluster init` when it has finished.\nbootstrap = true\n"
         files[self.config_file] = self.compose(settings)  # Last: it marks the host as set up.
         owner = pwd.getpwnam(account) if account else None
+        shutil.rmtree(self.backup_dir, ignore_errors=True)  # Its token is of an earlier cluster.
         self.data_dir.mkdir(0o750 if owner else 0o700, parents=True, exist_ok=True)
         self.ca_file.parent.mkdir(parents=True, exist_ok=True)
         write_files({path: text.encode() for path, text in files.items()}, 0o600)

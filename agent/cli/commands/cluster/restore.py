@@ -51,9 +51,9 @@ class Backup:
         lines = ["All data and tokens of the snapshot are restored. Its invitations have ended."]
         if others := sorted(set(self._origin.hosts) - {node}):
             lines.append(
-                f"Its other hosts were {printable(shorten(others, 10))}. Run the commands below on them, or on new "
-                "hosts with these\nnames, which get their services; first on those whose services are called. "
-                "`lictor cluster remove NAME`\ndeletes the tokens of one that is gone."
+                f"Its other hosts were {printable(shorten(others, 10))}.\n"
+                "Run the commands below on them, or on new hosts with these names, which get their services. Begin\n"
+                "with those whose services are called. `lictor cluster remove NAME` forgets a host that is gone."
             )
         if self.secrets is None:
             lines.append("The snapshot has no gossip key and no CA for agents, so these are new.")
