@@ -292,6 +292,8 @@ def _check_sidecars(facts: Facts) -> Iterator[Finding]:
         namespace, name = split_namespace(service) if facts.has_namespaces else ("", service)
         flags = f"-namespace={namespace} -sidecar-for={name}" if namespace else f"-sidecar-for={name}"
         advice = f"Start one: lictor connect envoy {flags} (or, for TCP, lictor connect proxy)"
+        if facts.security.acl is not None:
+            advice += ". If one is running, its token is refused, and it misses new intentions: stop it first"
         if facts.grpc_problem:
             advice = f'Fix "gRPC" first. {advice}'
         yield Finding(Result.FAULT, "sidecars", f"no proxy is running for {service}", advice)

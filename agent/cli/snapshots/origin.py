@@ -15,11 +15,14 @@ from server.snapshot_archive import ArchiveError, read_archive
 
 
 class Origin(NamedTuple):
-    """The cluster of a snapshot: the ID in its mesh's trust domain, its invited hosts, and its tokens' secrets."""
+    """The cluster of a snapshot: the ID in its mesh's trust domain, and its tokens' secrets.
+
+    `hosts` has the datacenter of each invited host.
+    """
 
     cluster_id: str
     datacenter: str
-    hosts: list[str]
+    hosts: dict[str, str]
     tokens: set[str]
     secrets: ClusterSecrets | None
 
@@ -41,9 +44,6 @@ def read_origin(source: BinaryIO) -> Origin:
         except (ValueError, WireError, JsonError, AttributeError, KeyError, msgpack.UnpackException) as error:
             raise ArchiveError(f"its state cannot be read: {error}") from None
     datacenter = secrets.datacenter if secrets else datacenter
-    hosts = [
-        name
-        for name, group in group_by_host(tokens).items()
-        if any(identity.datacenter == datacenter for identity in group[-1].node_identities or ())
-    ]
+    agents = (group[-1] for group in group_by_host(tokens).values())
+    hosts = {item.node_name: item.datacenter for token in agents for item in token.node_identities or ()}
     return Origin(cluster_id, datacenter, hosts, {token.secret_id for token in tokens}, secrets)

@@ -49,11 +49,17 @@ class Backup:
     def describe(self, node: str) -> str:
         """Return what the operator must do about the other hosts."""
         lines = ["All data and tokens of the snapshot are restored. Its invitations have ended."]
-        if others := sorted(set(self._origin.hosts) - {node}):
+        hosts, own = self._origin.hosts, self._origin.datacenter
+        if others := sorted(name for name, datacenter in hosts.items() if datacenter == own and name != node):
             lines.append(
                 f"Its other hosts were {printable(shorten(others, 10))}.\n"
                 "Run the commands below on them, or on new hosts with these names, which get their services. Begin\n"
                 "with those whose services are called. `lictor cluster remove NAME` forgets a host that is gone."
+            )
+        if datacenters := sorted(set(hosts.values()) - {own}):
+            lines.append(
+                f"If `lictor members -wan` lacks {printable(shorten(datacenters))}, run `lictor join -wan ADDRESS` "
+                "with a server there, unless this is a rehearsal."
             )
         if self.secrets is None:
             lines.append("The snapshot has no gossip key and no CA for agents, so these are new.")

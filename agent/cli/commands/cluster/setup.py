@@ -103,8 +103,9 @@ def _init(agent: LocalAgent, flags: Flags) -> Result:
         print("\nKeep both secret. They are valid for 24 hours; `lictor cluster invite` creates others.")
     else:
         print(f"Invite more hosts with `lictor cluster invite{' -replace' * bool(backup)}`.")
+    command = "lictor cluster backup" + " -encrypt-to=KEY" * bool(flags["identity-file"])
     print(
-        "\nNext, run `lictor cluster backup`, and keep its snapshots away from these hosts. If all hosts are lost, a\n"
+        f"\nNext, run `{command}`, and keep its snapshots away from these hosts. If all hosts are lost, a\n"
         "snapshot (with its key, if you encrypt it) is all that `lictor cluster init -restore` needs."
     )
     return {"Changed": True, "Invitations": {item["Role"].capitalize(): item["Text"] for item in invitations}}
@@ -245,6 +246,7 @@ def _admit(agent: LocalAgent, admission: Admission) -> None:
         try:
             if host.is_set_up():
                 print(f"Its earlier configuration, data and registrations are in {host.set_aside()}.")
+                print("Stop the Envoys that are still running here: without their tokens, they miss later denials.")
             token_file = host.store_token(token)
             host.write(admission.settings, reply.authorities, reply.authority_key, account)
         except OSError as error:

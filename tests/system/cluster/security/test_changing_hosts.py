@@ -129,8 +129,9 @@ def test_clients_and_a_datacenter_outlive_the_servers(tmp_path):
         client.until("lictor catalog services -datacenter=dc2", "db")
         assert "belongs to the datacenter dc2" in old.refused("lictor cluster remove e")
         old.type(f"lictor kv put a kept && lictor snapshot save {tmp_path}/a.snap")
-        rehearsal = find_commands(new.type(f"lictor cluster init -restore={tmp_path}/a.snap"))[1]
-        assert "still running at" in client.refused(rehearsal)
+        rehearsal = find_commands(new.type(f"lictor cluster init -restore={tmp_path}/a.snap"))
+        for machine, command in zip((old, client), rehearsal, strict=True):
+            assert "still running at" in machine.refused(command)
         new.type("lictor cluster stop && rm -r .config .local")
         old.power_off()
         client.type("lictor cluster stop")
@@ -140,7 +141,7 @@ def test_clients_and_a_datacenter_outlive_the_servers(tmp_path):
         assert "Nothing was changed" in new.refused(f"lictor cluster init -restore={tmp_path}/cut.snap")
         assert not new.list_files()
         output = new.type(f"lictor cluster init -restore={tmp_path}/a.snap")
-        assert "other hosts were a, b." in output
+        assert "other hosts were a, b." in output and "lacks dc2" in output
         assert invitation.rpartition("/")[2][:8] not in new.type("lictor cluster invitations")
         for_servers, for_clients = find_commands(output)
         token = client.token
