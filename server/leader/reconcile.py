@@ -251,8 +251,8 @@ class Reconciler:
         """Remove the node of an agent that came back without its data, and so with a new ID.
 
         A pool has one live member per name, so the agent with the old ID is gone, and with it what it had
-        registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed:
-        the node then only loses its ID, which would reserve the name for good.
+        registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed.
+        That ID reserves the name, as in Consul; if hosts join by invitation, their tokens do that, and it is dropped.
         """
         key, node_id = NodeName(member.name), member.tags.get("id", "").lower()
         before, self._ids[key] = self._ids.get(key, node_id), node_id
@@ -264,7 +264,7 @@ class Reconciler:
             log.info("deregistering member: member=%s reason=lost its data", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
-        elif catalog.check(member.name, SERF_HEALTH) is not None:  # Otherwise it is an external node.
+        elif self._context.join_offer is not None and catalog.check(member.name, SERF_HEALTH) is not None:
             release = RegisterRequest(datacenter=self._context.datacenter, node=member.name, address=member.address)
             await propose(self._context, CommandType.REGISTER, release)
 

@@ -140,8 +140,9 @@ async def test_a_restored_node_keeps_its_dependent_rows() -> None:
     assert len(server.store.catalog.instances) == 1
 
 
-async def test_a_member_takes_over_the_restored_node_of_another_agent_with_its_name() -> None:
+async def test_an_invited_host_takes_over_the_restored_node_of_another_agent_with_its_name() -> None:
     server = FakeServer()
+    server.join_offer = object()
     own = {"node": "n1", "id": "c" + NODE_ID[1:], "address": "10.0.0.9", "check": serf_check("n1", alive=True)}
     await server.call("Catalog.Register", **own, service=NodeService(service="web", port=80))
     await Reconciler(server, server.raft).reconcile_member(MEMBER)  # type: ignore[arg-type]

@@ -204,7 +204,10 @@ def test_a_name_in_use_is_named(cluster: Cluster) -> None:
 
 
 def test_a_reserved_name_is_named_and_the_cure_works(cluster: Cluster) -> None:
-    cluster.put("/v1/catalog/register", {"Node": "old", "ID": UNKNOWN[:-1] + "9", "Address": "127.0.1.1"})
+    alive = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"}
+    cluster.put(
+        "/v1/catalog/register", {"Node": "old", "ID": UNKNOWN[:-1] + "9", "Address": "127.0.1.1", "Check": alive}
+    )
     agent = cluster.start("old")
     assert "`lictor leave`" in expect(agent, "✗ catalog +cannot sync node .* is reserved")
     assert agent.cli("leave", CONSUL_HTTP_TOKEN=ROOT).returncode == 0
