@@ -57,7 +57,13 @@ READERS: tuple[tuple[Page, ...], ...] = (
             "docs/operations.md", {"sudo install": _STORY, "lictor check": Skip("needs other machines and Kubernetes")}
         ),
         Page("docs/load.md", {"lictor top -by=namespace": Skip("needs namespaces, and has its own test")}),
-        Page("docs/backup.md", {"lictor snapshot agent": Skip("does not end, and has its own test")}),
+        Page(
+            "docs/backup.md",
+            {
+                "lictor snapshot agent": Skip("does not end, and has its own test"),
+                "lictor cluster": Skip("needs a host of its own, and is typed by test_second_day.py"),
+            },
+        ),
         Page("docs/members.md", {"lictor keyring": Skip("needs encrypted gossip, and has its own test")}),
         Page("docs/datacenters.md"),
         Page(
