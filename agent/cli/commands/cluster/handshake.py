@@ -62,14 +62,15 @@ async def _call(address: str, authority: ClusterAuthority, method: str, args: Wi
 def query_status(addresses: Iterable[str], authority: ClusterAuthority, args: HostStatusRequest) -> HostStatus | None:
     """Return the first reply of the servers at `addresses`; None without a leader, or with one before 0.8."""
 
-    async def query() -> HostStatus | None:
-        calls = [_call(address, authority, "Cluster.HostStatus", args, STATUS_TIMEOUT) for address in set(addresses)]
-        for call in asyncio.as_completed(calls):
-            with contextlib.suppress(RpcError, OSError):
-                return cast(HostStatus, await call)
+    async def query(address: str) -> HostStatus | None:
+        with contextlib.suppress(RpcError, OSError):
+            return cast(HostStatus, await _call(address, authority, "Cluster.HostStatus", args, STATUS_TIMEOUT))
         return None
 
-    return asyncio.run(query())
+    async def query_all() -> list[HostStatus | None]:
+        return await asyncio.gather(*map(query, dict.fromkeys(addresses)))
+
+    return next(filter(None, asyncio.run(query_all())), None)
 
 
 def find_server(invitation: InvitationText) -> VerifiedServer:

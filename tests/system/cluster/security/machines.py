@@ -63,7 +63,9 @@ class Machine:
     def refused(self, command: str) -> str:
         """Return the output of a line that must fail."""
         code, output = self.run(command)
-        assert code != 0 and "Internal error" not in output, f"{self.name}$ {command}\n{output}"
+        assert code != 0 and not re.search("Internal error|never retrieved", output), (
+            f"{self.name}$ {command}\n{output}"
+        )
         return output
 
     def until(self, command: str, expected: str, seconds: float = 60) -> str:
