@@ -2,12 +2,15 @@
 
 from pathlib import Path
 
+import msgspec
+
 from agent.cli.commands.cluster.addresses import follow_address, read_address
 from agent.cli.commands.cluster.handshake import query_status
 from agent.cli.commands.cluster.host import Host
 from agent.cli.commands.cluster.local_agent import LocalAgent, explain_interrupt
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
+from agent.clouds.auto_join import is_provider_query
 from agent.cluster.known_servers import FILE as KNOWN_SERVERS
 from agent.cluster.known_servers import add_known_servers
 from agent.config.settings import Config
@@ -98,9 +101,12 @@ def resume(agent: LocalAgent, flags: Flags, is_server: bool, invitation: Invitat
 
 
 def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str, ...] = ()) -> HostStatus | None:
-    """Return what the servers know of this host; None if they do not respond. Raises NotAdmitted."""
+    """Return what the servers know of this host; None if they do not respond. Raises NotAdmitted.
+
+    The result has `servers` only if none of the known ones has responded.
+    """
     config = agent.require_config()
-    if not config.acl.tokens.agent:
+    if not config.acl.tokens.agent or not config.tls.internal_rpc.ca_file:
         return None
     # The original of a copied server may be the only one.
     known = [*add_known_servers(config, agent.host.data_dir).retry_join, *[config.advertise_addr] * config.server]
@@ -118,14 +124,16 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
         agent_secret=config.acl.tokens.agent,
     )
     invited = query_status(more_servers, authority, args)
-    status = query_status((server_address(item, config.ports.server) for item in known), authority, args)
+    addresses = (server_address(item, config.ports.server) for item in known if not is_provider_query(item))
+    status = query_status(addresses, authority, args)
     if invited and status and status.servers and set(status.servers).isdisjoint(invited.servers or ()):
         # This host would connect their pools, and the original's servers would stop.
         raise CommandError(
             f"The invitation is of a restored copy of this host's cluster, but that is still running at "
             f"{', '.join(status.servers)}. Nothing was changed. If this is no rehearsal, stop those servers first"
         )
-    status = invited or status
+    # Addresses that work need no replacement, even if they are spelled differently.
+    status = msgspec.structs.replace(status, servers=None) if status else invited
     if status is not None and not status.is_admitted:
         raise NotAdmitted(f"{config.node_name} was removed from the cluster, or is newer than its snapshot", config)
     if status is not None and status.original and not _is_own_agent(agent, status.original):

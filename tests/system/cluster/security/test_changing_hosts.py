@@ -41,6 +41,12 @@ def test_hosts_move_are_copied_and_return_after_their_removal(tmp_path):
         join = "lictor cluster join -invitation-file=invitation"
         assert [is_changed(client, line) for line in (join, join, "lictor cluster join")] == [True, False, False]
 
+        # The operator's own spelling of a server that responds stays.
+        own = client.home / ".config/lictor/agent.d/cluster.hcl"
+        own.write_text(own.read_text().replace(":8301", ""))
+        client.type("rm -f .local/state/lictor/known-servers")
+        assert not is_changed(client, join)
+
         client.type("lictor services register -name=web && lictor reload && lictor maint -enable")
         assert "_node_maintenance" in server.get("/v1/health/node/client")
         client.type("lictor maint -disable")
