@@ -12,7 +12,7 @@ from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
-from agent.diagnostics.snapshot_agents import BackupAge, SnapshotAgent
+from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, BackupAge, SnapshotAgent
 from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
 from model.feature_gates import RESTRICT_PROXY_CODE
@@ -293,7 +293,7 @@ def _check_sidecars(facts: Facts) -> Iterator[Finding]:
         flags = f"-namespace={namespace} -sidecar-for={name}" if namespace else f"-sidecar-for={name}"
         advice = f"Start one: lictor connect envoy {flags} (or, for TCP, lictor connect proxy)"
         if facts.security.acl is not None:
-            advice += ". If one is running, its token is refused, and it misses new intentions: stop it first"
+            advice += ". If one is running, its token may be refused, so that it misses new intentions: stop it first"
         if facts.grpc_problem:
             advice = f'Fix "gRPC" first. {advice}'
         yield Finding(Result.FAULT, "sidecars", f"no proxy is running for {service}", advice)
@@ -321,7 +321,10 @@ def _check_snapshots(facts: Facts) -> Iterator[Finding]:
         yield finding
     if (age := facts.backup_age) is not None and age.is_overdue:
         since, interval = (format_duration(round(seconds) * SECOND) for seconds in age)
-        advice = "Run `lictor cluster backup` on a server. If you want none, run `lictor cluster backup -off`."
+        advice = (
+            "Run `lictor cluster backup` on a server, or start your own `lictor snapshot agent`. "
+            f"If you want no backups, stop it, and run `lictor kv delete {DEFAULT_LOCK_KEY}`."
+        )
         yield Finding(Result.FAULT, "snapshots", f"the last one is {since} old; they are due every {interval}", advice)
     if not by_service and not facts.sees_snapshot_agents:
         advice = "If snapshot agents run, give the token service:read for their service, and node:read."
