@@ -5,6 +5,7 @@ from typing import Any
 
 from agent.cli.errors import CommandError
 from agent.cli.terminal import printable
+from agent.diagnostics.findings import shorten
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import format_address
@@ -26,9 +27,8 @@ def compose_configuration(api: ApiClient) -> dict[str, Any]:
     if not servers:
         raise CommandError("This agent knows no server, or the token may not read their nodes: see `lictor members`")
     if closed := sorted(member["Name"] for member in members if METRICS_PORT_TAG not in member["Tags"]):
-        more = f" and {len(closed) - MAX_NAMED} more" if closed[MAX_NAMED:] else ""
         print(
-            f"Warning: Prometheus cannot scrape {printable(', '.join(closed[:MAX_NAMED]))}{more} yet. On each, upgrade "
+            f"Warning: Prometheus cannot scrape {printable(shorten(closed, MAX_NAMED))} yet. On each, upgrade "
             "lictor to 0.8 or later, put this line into metrics.hcl in its configuration directory, and restart the "
             f"agent (servers one at a time):\n  ports {{ metrics = {METRICS_PORT} }}",
             file=sys.stderr,

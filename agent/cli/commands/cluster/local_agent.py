@@ -57,7 +57,7 @@ class LocalAgent:
             return 0
         sys.stdout.flush()
         exit_code = self.foreground.wait()
-        choose_supervisors(self.host)[1].stop()
+        choose_supervisors(self.host)[1].stop()  # `self.backup` would kill its own child, which must deregister.
         return exit_code
 
     def connect(self, secret: str, timeout: float = 15) -> ApiClient:

@@ -52,11 +52,13 @@ def allow(flags: Flags) -> int:
     names = names - set(services) if flags["remove"] else names | set(services)
     identities = [{"ServiceName": name} for name in sorted(names)]
     api.put(f"/v1/acl/token/{token['AccessorID']}", {**token, "ServiceIdentities": identities})
-    for sidecar in (sidecar_token(node, name) for name in set(services)):
-        if flags["remove"]:
-            _delete_tokens(api, _list_tokens(api), {sidecar.accessor_id})
-        elif sidecar.accessor_id not in tokens:  # Not on first use: a snapshot from before that would lack it.
-            api.put("/v1/acl/token", to_json(sidecar))
+    sidecars = [sidecar_token(node, name) for name in set(services)]
+    if flags["remove"]:
+        _delete_tokens(api, _list_tokens(api), {sidecar.accessor_id for sidecar in sidecars})
+    else:  # Not on first use: a snapshot from before that would lack them.
+        for sidecar in sidecars:
+            if sidecar.accessor_id not in tokens:
+                api.put("/v1/acl/token", to_json(sidecar))
     print(f"{node} may run {', '.join(sorted(names)) or 'no services'}. Its agent applies this within 30 seconds.")
     return 0
 
