@@ -164,10 +164,12 @@ class IndexedServiceList(Meta, frozen=True):
 
     `barred` are addresses of services that must not be called, but accept connections from outside the mesh.
     `forbidden` are those of HTTP services that policies deny: barred ones, and those in the caller's namespace.
+    `reads_catalog` says that the token may read all services and nodes, so it can share replies with others that may.
     """
 
     barred: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
     forbidden: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    reads_catalog: Annotated[bool, HIDDEN, WIRE_OMIT] = False
     services: list[ServiceRef] | None = None
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.commands import Command, CommandType, Record
 from model.errors import BootstrapNotAllowed, MalformedId, RpcError
 from model.go.durations import SECOND
@@ -159,6 +160,28 @@ class Acl:
         """Return the topics that are touched when the permissions of a token change."""
         token = self.tokens_by_secret.first(secret)
         return topics.rights_in(token.namespace if token else ""), topics.token_rights(secret)
+
+    def rights_index(self, secret: str) -> int:
+        """Return the index of the last change of a row that the permissions of a token depend on."""
+        token = self.tokens_by_secret.first(secret or ANONYMOUS_SECRET)
+        if token is None:
+            return 0
+        home, index = self._namespaces.get(token.namespace)
+        if home is not None and home.acls is not None:
+            index = max(index, self._links_index("", home.acls.policy_defaults, home.acls.role_defaults))
+        return max(index, token.modify_index, self._links_index(token.namespace, token.policies, token.roles))
+
+    def _links_index(self, namespace: Stored, policies: list[ACLLink] | None, roles: list[ACLLink] | None) -> int:
+        """Return the highest index of the linked rows; for one that was deleted, that of its table."""
+        index, policies = 0, list(policies or ())
+        for link in roles or ():
+            role = self.roles.find(link.id, namespace)
+            index = max(index, role.modify_index if role else self.roles.track(namespace, None))
+            policies += (role and role.policies) or ()
+        for link in policies:
+            policy = self.policies.find(link.id, namespace)
+            index = max(index, policy.modify_index if policy else self.policies.track(namespace, None))
+        return index
 
     # Namespaces
 

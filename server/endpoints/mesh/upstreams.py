@@ -14,6 +14,7 @@ from mesh.policies.selection import ANY_POD
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, SYNTHETIC, metadata_key
 from mesh.services.unproxied_pods import is_unproxied
 from mesh.snapshot.endpoints import CLUSTER, is_from_controller
+from model.acl.identities import ANONYMOUS_ID
 from model.kinds import CONNECT_PROXY, ROUTING_KINDS, WAKE_TIMEOUT, EntryKind
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.store.watches import Watch
@@ -94,7 +95,23 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
         instances += (row.service for row in rows if row.service.namespace not in namespaces)
         index = max(index, changed)
     barred, forbidden = _unreachable_addresses(mesh, call, instances, reachable, authz, lookup)
-    return IndexedServiceList(services=names, barred=barred or None, forbidden=forbidden or None, index=index)
+    return IndexedServiceList(
+        services=names,
+        barred=barred or None,
+        forbidden=forbidden or None,
+        reads_catalog=_reads_catalog(context, args.token, authz),
+        index=max(index, store.acl.rights_index(args.token)),
+    )
+
+
+def _reads_catalog(context: Context, secret: str, authz: Authorizer) -> bool:
+    """Return whether a token may read all services and nodes, and a blocked query would notice the end of that."""
+    if not context.acl.enabled:
+        return True
+    if authz.accessor == ANONYMOUS_ID or not context.acl.is_local(secret):
+        return False
+    everywhere = authz.within(context.fsm.store.namespaces.every)
+    return everywhere.allowed_every("service", "read") and everywhere.allowed_every("node", "read")
 
 
 def _kubernetes_services(caller: ServiceRef, instances: Sequence[NodeService]) -> list[ServiceRef]:
