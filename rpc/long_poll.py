@@ -188,6 +188,10 @@ class LongPoll(Generic[T]):
                 index = 0
                 continue
             except Exception as error:
+                if self.can_repeat(error):
+                    await asyncio.sleep(self.poll_settings.least)
+                    index = 0
+                    continue
                 try:
                     await self._handle_failure(error, failures)
                 except Done:
@@ -201,6 +205,10 @@ class LongPoll(Generic[T]):
                     await self._interruptible(asyncio.sleep(pause))
                 except _Interrupted:
                     index = 0  # Otherwise the query would wait for the next change.
+
+    def can_repeat(self, error: Exception) -> bool:
+        """Return whether an error does not count, because the next query will differ. For subclasses."""
+        return False
 
     async def _poll_once(self, index: int, rest: Work[Any] | None) -> tuple[int, float]:
         """Query once and handle the reply; return the index to wait from, and how long to pause."""

@@ -189,7 +189,7 @@ class ProxyInspector:
         else:
             is_stalled, endpoints, ports = await asyncio.gather(
                 is_unresponsive(snapshot, is_local=True),
-                _test_endpoints(snapshot, query),
+                _test_endpoints(snapshot.whole(), query),
                 _test_ports(snapshot, is_sleeping(self._list_checks(key))),
             )
             report = msgspec.structs.replace(report, ports=ports, endpoints=endpoints)

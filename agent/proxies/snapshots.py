@@ -1,52 +1,45 @@
 """Keeps the snapshots of this agent's proxies up to date while they have users.
 
-The composition itself (`mesh.snapshot.compose`) returns the queries that it depends on. Each dependency has one
-`LongPoll`, shared by all proxies with the same dependency and token; when its reply changes, they are composed again.
-On a client agent, those of a service's instances subscribe to its view.
+The composition itself (`mesh.snapshot.compose`) returns the queries that it depends on, and `agent.proxies.composer`
+repeats it when their replies change.
 """
 
 import asyncio
 import contextlib
 import logging
 import time
-import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from agent.proxies.key_discovery import KeyDiscovery
-from agent.proxies.module_store import ModuleStore
+from agent.proxies.catalog_readers import CatalogReaders
+from agent.proxies.composer import Composer, Follower, Source, Token
+from agent.proxies.queries import Queries
+from agent.proxies.shared_calls import CallsSource
 from agent.security.leaf_certificates import LeafCertificates
 from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.change_counter import ChangeCounter
-from eventloop.fairness import checkpoint, defer
+from eventloop.fairness import Slices
 from eventloop.offload import BudgetExceeded, run_within_budget
-from eventloop.tasks import Tasks
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
-from mesh.snapshot.compose import Composition, Reusable, compose
-from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule
-from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
+from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
+from mesh.snapshot.compose import Composition, compose
+from mesh.snapshot.dependencies import Dependency, Identity, IntentionUpstreams
+from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
     AccessDenied,
     ACLNotFound,
-    ClusterUnavailable,
     NamespaceNotFound,
-    NotReadyForConsistentReads,
-    RateLimited,
-    RpcError,
-    UnknownMethod,
 )
 from model.kinds import GATEWAY_KINDS, PROXY_KINDS
-from model.methods import METHODS
 from model.namespaces import Stored
 from model.scoped_ids import ScopedID
-from model.structs.base import Query
 from model.structs.catalog import ExposePath, Locality, NodeService
 from rpc.caller import Caller
-from rpc.long_poll import LongPoll, PollSettings
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -54,14 +47,8 @@ SNAPSHOT_TTL = 180.0
 """Seconds for which a snapshot is kept fresh after its last user is gone."""
 DEREGISTERED_TTL = 10.0
 """The same for a proxy that is no longer registered; enough for it to reconnect."""
-REPLY_TIMEOUT = 5.0
-"""Seconds after which a proxy goes without a query that keeps failing, unless that would allow more."""
-DEBOUNCE = 0.25
-"""Seconds without a new reply after which a proxy is composed despite missing ones: it may no longer need them."""
 THREAD_THRESHOLD = 0.01
 """CPU seconds above which a proxy's next composition also runs in a thread."""
-_AVAILABILITY_ERRORS = (ClusterUnavailable, NotReadyForConsistentReads, RateLimited)
-"""Errors that are independent of the query: a running proxy must not lose anything because of them."""
 
 
 class ProxyRegistry(Protocol):
@@ -112,7 +99,11 @@ class ProxySnapshotHandle(ChangeCounter):
         """Called by the thread that has composed a large snapshot, so that dependent work is done there, too."""
         self.needs_thread = False
         """Whether composing is slow enough to need a thread."""
-        self.reusable = Reusable()
+        self.follower: Follower
+        self.calls: Set[SharedCalls] = frozenset()
+        """The shared parts that its last composition has asked for."""
+        self.reader: str | None = None
+        """Its token, while that is among the `CatalogReaders`."""
         self.origin: tuple[Registration, str] | None = None
         """The registration and the token of the snapshot, if its proxy may outlive that registration."""
         self.is_deregistered = False
@@ -145,15 +136,8 @@ class ProxySnapshotHandle(ChangeCounter):
             callback()
 
 
-_LongPollKey = tuple[Dependency[Any], str]
-"""A dependency, and the token for its query."""
 _ProxyKey = tuple[ScopedID, bool]
 """The ID of a proxy, and whether its data plane parses HTTP."""
-
-
-class _SharedLongPoll(NamedTuple):
-    long_poll: LongPoll[Any]
-    users: set[_ProxyKey]
 
 
 class ProxySnapshots:
@@ -179,32 +163,20 @@ class ProxySnapshots:
         """
         self._remote_address = remote_address
         self._find_pod = find_pod
-        self._has_namespaces = has_namespaces
         self._namespaces = namespaces or NamespaceTracker(caller, cluster.datacenter)
         self._namespaces.on_change.append(self._namespace_changed)
         self._has_seen_namespace = False
         """Whether a proxy outside `default` has shown that there are namespaces, which the agent may learn later."""
-        self._caller = caller
-        self._synced = synced
-        self._frozen = False
         self._proxies = proxies
-        self._leafs = leafs
-        self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
-        self._modules = ModuleStore()
+        self._readers = CatalogReaders(self._check_token)
+        self._queries = Queries(caller, leafs, self._readers, lambda: self._has_seen_namespace or has_namespaces())
+        self._composer = Composer(self._open_source, _choose_token, cluster.datacenter, synced)
         self._cluster = cluster
         self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}
         self._user_counts: dict[_ProxyKey, int] = {}
         """The number of users of each snapshot."""
         self._expiry_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
-        self._long_polls: dict[_LongPollKey, _SharedLongPoll] = {}
-        self._long_poll_keys: dict[_ProxyKey, set[_LongPollKey]] = {}
-        """The long polls that each proxy uses."""
-        self._missing_replies: dict[_ProxyKey, int] = {}
-        """For each proxy whose composition is blocked, the number of outstanding replies."""
-        self._debounce_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
-        self._pending: dict[_ProxyKey, None] = {}
-        self._tasks = Tasks(log)
-        self._compose_task: asyncio.Task[None] | None = None
+        self._by_follower: dict[Follower, ProxySnapshotHandle] = {}
         proxies.on_change.append(self._registration_changed)
         self._activator_ports: dict[ScopedID, ActivatorPorts] = {}
         self._exposed = exposed
@@ -230,7 +202,9 @@ class ProxySnapshots:
         """
         proxy = proxy_id, reads_http
         if proxy not in self._handles:
-            self._handles[proxy] = ProxySnapshotHandle()
+            handle = self._handles[proxy] = ProxySnapshotHandle()
+            handle.follower = Follower(partial(self._compose, proxy))
+            self._by_follower[handle.follower] = handle
             self._namespaces.set_user(proxy_id.namespace, proxy, True)
             self._compose_soon(proxy)
         self._user_counts[proxy] = self._user_counts.get(proxy, 0) + 1
@@ -256,31 +230,30 @@ class ProxySnapshots:
         self._expiry_timers[proxy] = asyncio.get_running_loop().call_later(seconds, self._forget, proxy)
 
     def _forget(self, proxy: _ProxyKey) -> None:
-        for mapping in (self._expiry_timers, self._user_counts, self._handles, self._pending, self._missing_replies):
-            mapping.pop(proxy, None)
+        del self._expiry_timers[proxy], self._user_counts[proxy]
+        if (handle := self._handles.pop(proxy, None)) is None:
+            return  # All are closed.
+        del self._by_follower[handle.follower]
         self._namespaces.set_user(proxy[0].namespace, proxy, False)
-        self._release_long_polls(proxy, set())
+        self._release(handle)
+        self._composer.remove(handle.follower)
 
     def freeze(self) -> None:
         """Stop following the cluster: the last snapshots stay available."""
-        self._frozen = True
-        self._tasks.cancel()
-        self._modules.stop()
-        for shared in self._long_polls.values():
-            shared.long_poll.close()
+        self._composer.stop()
+        self._queries.modules.stop()
 
     def close(self) -> None:
         """Stop everything. Handles keep their last snapshot."""
         self.freeze()
         for expiring in self._expiry_timers.values():
             expiring.cancel()
-        self._long_polls.clear()
         self._handles.clear()
 
     def refresh(self) -> None:
         """Repeat all queries after a change of tokens or permissions."""
-        for shared in self._long_polls.values():
-            shared.long_poll.refresh_now()
+        for followed in self._composer.followed.values():
+            followed.source.refresh_now()
         for proxy in self._handles:
             self._compose_soon(proxy)
 
@@ -304,15 +277,15 @@ class ProxySnapshots:
         """Stop the proxies of a deleted namespace, and drop the replies that they were composed of."""
         for proxy, handle in list(self._handles.items()):
             if self._namespace_of(proxy[0]) == namespace:
-                self._withdraw(proxy, handle)
+                self._withdraw(handle)
 
     def _namespace_of(self, proxy_id: ScopedID) -> Stored:
         """Return a proxy's namespace; a Pod may have left the one that it started in."""
         pod = self._find_pod(proxy_id)
         return pod.main.namespace if pod is not None else proxy_id.namespace
 
-    def _withdraw(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> None:
-        self._release_long_polls(proxy, set())
+    def _withdraw(self, handle: ProxySnapshotHandle) -> None:
+        self._release(handle)
         handle.withdraw()
 
     def _namespace_changed(self, namespace: Stored) -> None:
@@ -332,64 +305,30 @@ class ProxySnapshots:
                 self._expire_later(proxy)
             self._compose_soon(proxy)
 
-    def _on_reply(self, proxy: _ProxyKey) -> None:
-        """Compose a proxy once all of its outstanding replies have arrived, or after a short pause without one."""
-        self._missing_replies[proxy] = missing = self._missing_replies.get(proxy, 0) - 1
-        if missing <= 0:
-            self._compose_soon(proxy)
-        else:
-            if proxy in self._debounce_timers:
-                self._debounce_timers[proxy].cancel()
-            self._debounce_timers[proxy] = asyncio.get_running_loop().call_later(DEBOUNCE, self._compose_soon, proxy)
-
     def _compose_soon(self, proxy: _ProxyKey) -> None:
-        """Schedule a composition; changes that arrive together share one."""
-        self._missing_replies.pop(proxy, None)
-        timer = self._debounce_timers.pop(proxy, None)
-        if timer is not None:
-            timer.cancel()
-        if self._frozen:
-            return
-        self._pending[proxy] = None
-        if self._compose_task is None or self._compose_task.done():
-            self._compose_task = self._tasks.run("composing the snapshots of proxies", self._compose_all())
-
-    async def _compose_all(self) -> None:
-        if self._synced is not None:
-            await self._synced.wait()
-        while self._pending:
-            await asyncio.sleep(0)  # More replies may arrive in this iteration of the event loop.
-            await checkpoint()
-            if not self._pending:
-                return
-            proxy = next(iter(self._pending))
-            del self._pending[proxy]
-            try:
-                await self._compose(proxy)
-            except Exception:
-                log.exception("cannot compose the snapshot of a proxy: proxy=%s", proxy[0])
+        self._composer.compose_soon(self._handles[proxy].follower)
 
     async def _compose(self, proxy: _ProxyKey) -> None:
         proxy_id = proxy[0]
-        self._missing_replies.pop(proxy, None)
         handle, service = self._handles.get(proxy), self._proxies.services.get(proxy_id)
         if handle is None:
             return
         if self._namespaces.is_missing(self._namespace_of(proxy_id)):
-            self._withdraw(proxy, handle)
+            self._withdraw(handle)
             return
         if handle.is_deregistered and handle.origin is not None:  # It may be draining, and must learn of denials.
             await self._publish(proxy, handle, *handle.origin)
         elif service is None or service.kind not in PROXY_KINDS:
-            self._release_long_polls(proxy, set())
+            self._release(handle)
             handle.update(None)
         elif (effective := self._proxies.find_effective(proxy_id)) is not None:
             await self._publish(proxy, handle, self._describe(proxy, effective), self._proxies.service_token(proxy_id))
         elif service.namespace:  # With a refused token, its defaults may never come.
             token = self._proxies.service_token(proxy_id)
             identity = Identity(defaults_name(service), namespace=service.namespace)
-            await self._follow_dependencies(proxy, (identity,), token)
-            if not self._withdraw_if_outlived(proxy, handle) and self._is_identity_refused((identity,), token):
+            self._set_token(handle, token)
+            await self._composer.follow(handle.follower, (identity,))
+            if not self._withdraw_if_outlived(proxy, handle) and _is_identity_refused(handle, (identity,)):
                 handle.mark_refused()
 
     def _describe(self, proxy: _ProxyKey, effective: EffectiveProxy) -> Registration:
@@ -416,31 +355,38 @@ class ProxySnapshots:
         self, proxy: _ProxyKey, handle: ProxySnapshotHandle, registration: Registration, token: str
     ) -> None:
         """Give a proxy a whole snapshot, or leave it its last one."""
-        proxy_id, service, version = proxy[0], registration.service, handle.version
-        answers = await self._follow_dependencies(
-            proxy, {dependency for dependency, _ in self._long_poll_keys.get(proxy, ())}, token
-        )
+        proxy_id, service, version, follower = proxy[0], registration.service, handle.version, handle.follower
+        self._set_token(handle, token)
+        if _has_lost_token(follower):  # It keeps what it has, as with its own queries.
+            self._follow_calls(handle, frozenset())
+            self._composer.release(follower, {item for item in follower.sources if not isinstance(item, SharedCalls)})
+            return
+        follower.changed.clear()
+        answers = self._composer.read(follower, follower.sources)
         while True:
             composition = await _compose_or_offload(handle, registration, answers)
-            handle.reusable = composition.reusable
-            new_answers = await self._follow_dependencies(proxy, composition.dependencies - answers.keys(), token)
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
-            if handle.version != version:  # It was withdrawn or registered anew meanwhile.
-                self._release_long_polls(proxy, set())
-                self._compose_soon(proxy)
+            self._follow_calls(handle, {item for item in composition.dependencies if isinstance(item, SharedCalls)})
+            missing = composition.dependencies - answers.keys()
+            await self._composer.follow(follower, missing)
+            if (
+                self._handles.get(proxy) is not handle or handle.version != version
+            ):  # It was withdrawn or registered anew.
+                self._release(handle)
+                self._composer.compose_soon(follower)
                 return
-            if composition.snapshot is not None or not new_answers:
+            if composition.snapshot is not None or not (new_answers := self._composer.read(follower, missing)):
                 break
             answers |= new_answers
         if self._withdraw_if_outlived(proxy, handle):
             return
         if composition.snapshot is None:
-            self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
-            if service.namespace and self._is_identity_refused(composition.dependencies, token):
+            follower.missing = len(missing)
+            if service.namespace and _is_identity_refused(handle, composition.dependencies):
                 handle.mark_refused()
             return  # The last snapshot stays valid until the next is complete.
-        self._release_long_polls(proxy, {(dependency, token) for dependency in composition.dependencies})
+        self._composer.release(follower, composition.dependencies)
         for problem in composition.snapshot.problems:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
@@ -451,107 +397,69 @@ class ProxySnapshots:
         """Stop a proxy that would start in the successor of a deleted namespace with a token that is gone."""
         if handle.snapshot is not None or proxy[0].namespace not in self._namespaces.deleted:
             return False
-        token = self._proxies.service_token(proxy[0])
-        keys = (key for key in self._long_poll_keys.get(proxy, ()) if key[1] == token)
-        has_outlived = any(isinstance(self._long_polls[key].long_poll.error, ACLNotFound) for key in keys)
+        has_outlived = any(isinstance(item.source.error, ACLNotFound) for item in handle.follower.sources.values())
         if has_outlived and not handle.is_withdrawn:
             handle.withdraw()
         return has_outlived
 
-    def _is_identity_refused(self, dependencies: Iterable[Dependency[Any]], token: str) -> bool:
-        polls = (self._long_polls.get((item, token)) for item in dependencies if isinstance(item, Identity))
-        return any(poll and isinstance(poll.long_poll.error, AccessDenied | NamespaceNotFound) for poll in polls)
+    def _set_token(self, handle: ProxySnapshotHandle, token: str) -> None:
+        if handle.follower.token != token:
+            self._release(handle)
+            handle.follower.token = token
 
-    async def _follow_dependencies(
-        self, proxy: _ProxyKey, dependencies: Iterable[Dependency[Any]], token: str
-    ) -> dict[Dependency[Any], Any]:
-        """Follow all of the proxy's dependencies; returns the replies that have already arrived."""
-        answers = {}
-        for dependency in dependencies:
-            await checkpoint()  # A gateway has thousands of dependencies.
-            if proxy not in self._handles:
-                break  # It has no users any more.
-            key = dependency, token
-            shared = self._long_polls.get(key)
-            if shared is None:
-                shared = self._long_polls[key] = _SharedLongPoll(self._follow(dependency, token), set())
-            shared.users.add(proxy)
-            self._long_poll_keys.setdefault(proxy, set()).add(key)
-            if shared.long_poll.version:
-                answers[dependency] = shared.long_poll.answer
-            elif dependency.is_optional and isinstance(shared.long_poll.error, UnknownMethod):
-                answers[dependency] = dependency.extract(METHODS[dependency.method].reply())
-            elif (reason := self._find_unavailable_reason(proxy, dependency, shared.long_poll)) is not None:
-                answers[dependency] = Unavailable(reason)
-        return answers
+    def _release(self, handle: ProxySnapshotHandle) -> None:
+        self._follow_calls(handle, frozenset())
+        self._composer.release(handle.follower)
 
-    def _find_unavailable_reason(
-        self, proxy: _ProxyKey, dependency: Dependency[Any], long_poll: LongPoll[Any]
-    ) -> str | None:
-        """Return why a missing reply is no longer awaited; None while it is.
+    def _follow_calls(self, handle: ProxySnapshotHandle, calls: Set[SharedCalls]) -> None:
+        """Note the shared parts that a proxy may get from now on; its token may then make their queries."""
+        reader = handle.follower.token if any(item.allowed.reads_catalog for item in calls) else None
+        if reader != handle.reader:
+            if reader is not None:
+                self._readers.add(reader)
+            if handle.reader is not None:
+                self._readers.remove(handle.reader)
+        handle.calls, handle.reader = calls, reader
 
-        A running proxy must lose nothing because the servers are unreachable.
-        """
-        error = long_poll.error
-        if error is None:
-            return None
-        reason = f"{long_poll.what}: {error}"
-        if isinstance(error, AccessDenied):
-            return reason
-        servers_unavailable = not isinstance(error, RpcError) or isinstance(error, _AVAILABILITY_ERRORS)
-        if servers_unavailable and getattr(dependency, "datacenter", "") == self._cluster.datacenter:
-            return None
-        remaining = REPLY_TIMEOUT - long_poll.seconds_failing
-        if remaining <= 0:
-            return reason
-        asyncio.get_running_loop().call_later(remaining + 0.01, self._compose_soon, proxy)
-        return None
+    def _check_token(self, token: str) -> None:
+        """Ask the servers again whether a token reads the whole catalog."""
+        for handle in self._handles.values():
+            for dependency, followed in handle.follower.sources.items() if handle.reader == token else ():
+                if type(dependency) is IntentionUpstreams:
+                    followed.source.refresh_now()
 
-    def _follow(self, dependency: Dependency[Any], token: str) -> LongPoll[Any]:
-        # A closure that referred to the long poll itself would be a reference cycle.
-        def request() -> Query:
-            # A proxy may still be running with data from before this agent's restart. The first reply must not be older
-            # than that; later ones cannot be.
-            shared = self._long_polls.get((dependency, token))
-            is_first = shared is None or shared.long_poll.version == 0
-            return msgspec.structs.replace(
-                dependency.args(self._has_seen_namespace or self._has_namespaces()),
-                token=token,
-                allow_stale=not is_first,
-                require_consistent=is_first and not dependency.poll,
-            )
+    def _open_source(self, dependency: Dependency[Any], token: Token) -> Source:
+        if isinstance(dependency, SharedCalls):
+            return CallsSource(self._composer, dependency, token, partial(self._pass_on, dependency, token))
+        return self._queries.start(dependency, token)
 
-        def on_change() -> None:
-            shared = self._long_polls.get((dependency, token))
-            for proxy in shared.users if shared is not None else ():
-                self._on_reply(proxy)
+    async def _pass_on(self, wanted: SharedCalls, token: Token, previous: Calls, calls: Calls) -> None:
+        """Give new shared parts to the proxies that have the previous ones, and may still get them."""
+        followed, slices = self._composer.followed.get((wanted, token)), Slices()
+        for follower in list(followed.followers) if followed is not None else ():
+            handle = self._by_follower.get(follower)
+            if handle is not None and isinstance(snapshot := handle.snapshot, TransparentSnapshot):
+                if snapshot.calls is previous and wanted in handle.calls and not follower.changed:
+                    handle.update(msgspec.structs.replace(snapshot, calls=calls))
+                elif not calls.summary.questions:
+                    self._composer.compose_soon(follower)
+            if slices.is_over:
+                await slices.pause()
 
-        caller: Caller = self._leafs if isinstance(dependency, Identity) else self._caller
-        if isinstance(dependency, KeysAddress):
-            caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
-        elif isinstance(dependency, PluginModule):
-            caller = self._modules.acquire(dependency)
-        poll_settings = PollSettings(poll=dependency.poll, least=dependency.min_interval)
-        long_poll = LongPoll(
-            caller, dependency.method, request, dependency.extract, str(dependency), poll_settings=poll_settings
-        )
-        long_poll.on_change.append(on_change)
-        long_poll.start()
-        return long_poll
 
-    def _release_long_polls(self, proxy: _ProxyKey, keys: set[_LongPollKey]) -> None:
-        """Close the long polls that become unused now that a proxy needs only `keys`."""
-        previous = self._long_poll_keys.pop(proxy, set())
-        if keys:
-            self._long_poll_keys[proxy] = keys
-        for key in previous - keys:
-            shared = self._long_polls[key]
-            shared.users.discard(proxy)
-            if not shared.users:
-                del self._long_polls[key]
-                if isinstance(key[0], PluginModule):
-                    self._modules.release(key[0])
-                defer(shared.long_poll.close)  # A gateway has thousands, and each close costs a loop iteration.
+def _choose_token(dependency: Dependency[Any], token: Token) -> Token:
+    return None if isinstance(dependency, SharedCalls) and dependency.allowed.reads_catalog else token
+
+
+def _has_lost_token(follower: Follower) -> bool:
+    """Return whether the servers have stopped telling a transparent proxy what it may call."""
+    sources = (item.source for key, item in follower.sources.items() if type(key) is IntentionUpstreams)
+    return any(source.version and isinstance(source.error, AccessDenied) for source in sources)
+
+
+def _is_identity_refused(handle: ProxySnapshotHandle, dependencies: Iterable[Dependency[Any]]) -> bool:
+    followed = (handle.follower.sources.get(item) for item in dependencies if isinstance(item, Identity))
+    return any(item and isinstance(item.source.error, AccessDenied | NamespaceNotFound) for item in followed)
 
 
 async def _compose_or_offload(
@@ -560,7 +468,7 @@ async def _compose_or_offload(
     """Compose on the event loop if that is quick; otherwise start over in a thread."""
     if not handle.needs_thread and registration.service.kind not in GATEWAY_KINDS:
         try:
-            return run_within_budget(lambda: compose(registration, answers, handle.reusable))
+            return run_within_budget(lambda: compose(registration, answers))
         except BudgetExceeded:
             handle.needs_thread = True
     return await asyncio.to_thread(_compose_in_thread, handle, registration, answers)
@@ -571,7 +479,7 @@ def _compose_in_thread(
 ) -> Composition:
     """Compose in a thread; all data that it reads is immutable."""
     start = time.thread_time()
-    composition = compose(registration, answers, handle.reusable)
+    composition = compose(registration, answers)
     if composition.snapshot is not None:  # An incomplete composition does not predict how long a complete one takes.
         handle.needs_thread = time.thread_time() - start > THREAD_THRESHOLD
     if composition.snapshot is not None and composition.snapshot != handle.snapshot:

@@ -21,6 +21,7 @@ from mesh.envoy.resource import Resources
 from mesh.envoy.versions import NETWORK_NAMESPACES, describe_requirement, parse_release
 from mesh.pod_proxies import Network
 from mesh.proxy_code import KEY_HOLDING_KINDS, NOT_SERVED
+from mesh.snapshot.calls.shared_parts import Outline, TransparentSnapshot
 from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter
 
@@ -42,6 +43,14 @@ class _TranslationInput(NamedTuple):
         return self.snapshot is other.snapshot and (self.taps, self.network) == (other.taps, other.network)
 
 
+class _Single(NamedTuple):
+    """The translation of the parts that a proxy does not share with others."""
+
+    snapshot: Snapshot
+    resources: Resources
+    problems: tuple[str, ...]
+
+
 class Translation(NamedTuple):
     """The resources of one proxy, and their input; `own` is set if the Envoy represents several proxies."""
 
@@ -49,6 +58,11 @@ class Translation(NamedTuple):
     resources: Resources
     own: "ProxyResources | None"
     problems: tuple[str, ...]
+    single: _Single
+
+
+_BUSY: dict[Outline, asyncio.Future[Translation]] = {}
+"""The threads that are translating for transparent proxies."""
 
 
 class Translator:
@@ -59,7 +73,7 @@ class Translator:
 
     __slots__ = (
         *("_admin", "_envoy_version", "_hosted", "_on_change", "_prepared", "_threads", "_translate", "_translations"),
-        "_counts_traffic",
+        *("_calls", "_counts_traffic"),
     )
 
     def __init__(
@@ -74,7 +88,8 @@ class Translator:
         self._admin = admin
         self._on_change = changed
         self._envoy_version = envoy_version
-        # Both need protobuf, which an agent without Envoys never loads.
+        # These need protobuf, which an agent without Envoys never loads.
+        self._calls: ModuleType = importlib.import_module("mesh.envoy.shared_calls")
         self._translate: ModuleType = importlib.import_module("mesh.envoy.translate")
         self._hosted: ModuleType | None = importlib.import_module("mesh.envoy.shared_envoy") if is_shared else None
         self._translations: dict[str, Translation] = {}
@@ -97,15 +112,24 @@ class Translator:
             try:
                 translation = run_within_budget(job)
             except BudgetExceeded:
-                thread = asyncio.get_running_loop().run_in_executor(None, job)
-                self._threads[proxy_id] = thread
-                thread.add_done_callback(lambda _: self._on_change())
+                self._start_thread(proxy_id, snapshot, job)
                 return None
         for problem in translation.problems:
             if previous is None or problem not in previous.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
         self._translations[proxy_id] = translation
         return translation
+
+    def _start_thread(self, proxy_id: str, snapshot: Snapshot, job: Callable[[], Translation]) -> None:
+        """Translate in a thread, unless another is busy with the same shared parts: little is left to do after that."""
+        outline = snapshot.calls.outline if isinstance(snapshot, TransparentSnapshot) else None
+        thread = _BUSY.get(outline) if outline is not None else None
+        if thread is None:
+            thread = self._threads[proxy_id] = asyncio.get_running_loop().run_in_executor(None, job)
+            if outline is not None:
+                _BUSY[outline] = thread
+                thread.add_done_callback(lambda _: _BUSY.pop(outline))
+        thread.add_done_callback(lambda _: self._on_change())
 
     def problems_of(self, proxy_id: str) -> tuple[str, ...]:
         """Return what the last translation of a proxy left out, and why."""
@@ -137,35 +161,48 @@ class Translator:
         return translation if translation.source.is_same(source) else None
 
     def _translate_now(self, proxy_id: str, source: _TranslationInput, previous: Translation | None) -> Translation:
-        translate, problems = self._translate, list[str]()
+        problems = list[str]()
         holds_keys = self._hosted is not None or source.snapshot.kind in KEY_HOLDING_KINDS
         # A Pod's connections start in its own network namespace, which cannot reach the node proxy's loopback.
         admin = self._admin if holds_keys and source.network is None else None
-        if (
-            previous is not None
-            and previous.source.taps == source.taps
-            and not any(problem.endswith(MAY_BE_ADMIN) for problem in previous.problems)  # It may be fixed by now.
-            and translate.differs_only_in_endpoints(previous.source.snapshot, source.snapshot)
-        ):
-            problems += previous.problems
-            resources = translate.update_endpoints(
-                previous.resources, source.snapshot, problems.append, self._envoy_version, admin
-            )
-        else:
-            snapshot = self._select_parts(source, problems.append)
-            resources = translate.translate_snapshot(
-                snapshot, problems.append, self._envoy_version, source.taps, admin, self._counts_traffic
-            )
+        snapshot = self._select_parts(source, problems.append)
+        if previous is not None and (previous.source.taps, previous.source.network) != (source.taps, source.network):
+            previous = None
+        single = self._translate_single(snapshot.own_part(), source.taps, admin, previous and previous.single)
+        resources = single.resources
+        problems += single.problems
+        if isinstance(snapshot, TransparentSnapshot):
+            form = self._calls.Form.of(snapshot, self._envoy_version, admin, self._counts_traffic, self._hosted is None)
+            shared = self._calls.translate_calls(snapshot, form)
+            resources = self._calls.combine(resources, shared.resources)
+            problems += shared.list_problems()
         hosted_part = (
             self._hosted.rename_resources(proxy_id, resources, source.network) if self._hosted is not None else None
         )
-        return Translation(source, resources, hosted_part, tuple(dict.fromkeys(problems)))
+        return Translation(source, resources, hosted_part, tuple(dict.fromkeys(problems)), single)
+
+    def _translate_single(
+        self, snapshot: Snapshot, taps: tuple[TapFilter, ...], admin: Address | None, previous: _Single | None
+    ) -> _Single:
+        if previous is not None and previous.snapshot == snapshot:
+            return previous
+        translate, problems, version = self._translate, list[str](), self._envoy_version
+        if (
+            previous is not None
+            and not any(problem.endswith(MAY_BE_ADMIN) for problem in previous.problems)  # It may be fixed by now.
+            and translate.differs_only_in_endpoints(previous.snapshot, snapshot)
+        ):
+            problems += previous.problems
+            resources = translate.update_endpoints(previous.resources, snapshot, problems.append, version, admin)
+        else:
+            resources = translate.translate_snapshot(
+                snapshot, problems.append, version, taps, admin, self._counts_traffic
+            )
+        return _Single(snapshot, resources, tuple(dict.fromkeys(problems)))
 
     def _select_parts(self, source: _TranslationInput, problem: Callable[[str], None]) -> Snapshot:
         """Return a snapshot without the parts that this Envoy must not get."""
         snapshot, is_shared = source.snapshot, self._hosted is not None
-        if is_shared:  # Each of its proxies would have the same ports.
-            snapshot = msgspec.structs.replace(snapshot, name_servers=())
         if is_shared or snapshot.kind in KEY_HOLDING_KINDS:
             telemetry = msgspec.structs.replace(snapshot.telemetry, hides_environment=True)
             snapshot = msgspec.structs.replace(snapshot, telemetry=telemetry)
@@ -175,4 +212,6 @@ class Translator:
             problem(describe_requirement("a node's proxy for Pods", NETWORK_NAMESPACES))  # Would use the wrong netns.
         else:
             return snapshot
-        return msgspec.structs.replace(snapshot, listeners=(), udp_listeners=(), routes=(), clusters=(), extensions=())
+        return msgspec.structs.replace(
+            snapshot.own_part(), listeners=(), udp_listeners=(), routes=(), clusters=(), extensions=()
+        )

@@ -31,7 +31,8 @@ from eventloop.tasks import Tasks
 from mesh import naming
 from mesh.envoy.bootstrap import traffic_sink
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
-from mesh.envoy.delta import DeltaStream, Request
+from mesh.envoy.delta.messages import Request
+from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import LISTENER, ORDER, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
@@ -437,7 +438,7 @@ class DeltaXdsStream:
             if not self._is_withdrawn and not self._update_target():
                 return
             for response in self._delta.responses():
-                self._call.send(response.encode(), response.tail)
+                self._call.send(*response.encode())
         except RpcError as error:
             self._reject(error)
             return
@@ -621,6 +622,6 @@ def strip_port(client: str) -> str:
 
 def _import_protobuf() -> ModuleType:
     """Import the modules that need protobuf; returns the one with the discovery messages. Raises ImportError."""
-    importlib.import_module("mesh.envoy.translate")
+    importlib.import_module("mesh.envoy.shared_calls")
     importlib.import_module("mesh.envoy.retention.history")
     return importlib.import_module("envoy.service.discovery.v3.discovery_pb2")

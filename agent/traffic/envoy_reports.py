@@ -112,11 +112,13 @@ class EnvoyReports:
 
 def _count_bytes(report: "EnvoyReport", snapshot: Snapshot, owner: str) -> list[Observation]:
     """Return the bytes that a proxy has sent to and received from its TCP upstreams."""
-    observations = []
-    for cluster in snapshot.clusters if report.clusters else ():
-        if cluster.protocol == "tcp":
-            name = naming.owned_name(owner, cluster.name) if owner else cluster.name
-            if counts := report.clusters.get(name.replace(":", "_")):
+    observations, prefix = [], f"{owner}~" if owner else ""
+    own = {cluster.name.replace(":", "_"): cluster for cluster in snapshot.clusters} if report.clusters else {}
+    for name, counts in report.clusters.items():
+        if name.startswith(prefix.replace(":", "_")) and counts:
+            name = name[len(prefix) :]
+            cluster = own.get(name) or snapshot.find_cluster(name) or snapshot.find_cluster(name.replace("_", ":"))
+            if cluster is not None and cluster.protocol == "tcp":
                 sent, received = counts["bytes_sent"], counts["bytes_received"]
                 observations.append(Observation(cluster=cluster.name, bytes_sent=sent, bytes_received=received))
     return observations

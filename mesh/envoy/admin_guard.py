@@ -11,32 +11,23 @@ from collections.abc import Callable
 import msgspec
 
 from mesh.envoy.bootstrap.config import Address
-from mesh.snapshot.parts import Cluster, Endpoint, Snapshot
+from mesh.snapshot.parts import Cluster, Endpoint
 
 MAY_BE_ADMIN = "it may be the admin interface of an Envoy with the keys of others"
 
 
 def guard_cluster(cluster: Cluster, admin: Address, problem: Callable[[str], None]) -> Cluster:
     """Return a cluster without the endpoints that may be the admin interface. The cluster is kept for its listeners."""
-    endpoints = _filter_endpoints(cluster, cluster.endpoints, admin, problem)
+    endpoints = guard_endpoints(cluster, cluster.endpoints, admin, problem)
     if len(endpoints) == len(cluster.endpoints):
         return cluster
     return msgspec.structs.replace(cluster, endpoints=endpoints, discovery=cluster.discovery if endpoints else "static")
 
 
-def guard_endpoints(snapshot: Snapshot, admin: Address, problem: Callable[[str], None]) -> Snapshot:
-    """Return a snapshot without the discovered endpoints that may be the admin interface."""
-    guarded = {
-        cluster.name: _filter_endpoints(cluster, snapshot.endpoints[cluster.name], admin, problem)
-        for cluster in snapshot.clusters
-        if cluster.name in snapshot.endpoints
-    }
-    return msgspec.structs.replace(snapshot, endpoints=snapshot.endpoints | guarded)
-
-
-def _filter_endpoints(
+def guard_endpoints(
     cluster: Cluster, endpoints: tuple[Endpoint, ...], admin: Address, problem: Callable[[str], None]
 ) -> tuple[Endpoint, ...]:
+    """Return those of a cluster's endpoints that are certainly not the admin interface."""
     if cluster.tls is not None and not cluster.has_unproxied:  # The admin interface completes no handshake.
         return endpoints
     kept = []

@@ -8,6 +8,7 @@ Envoy has no filter for tables, so each is a string in an expression of CEL.
 import functools
 import hashlib
 import ipaddress
+import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -47,14 +48,21 @@ def listener_filters() -> Iterator[dict[str, Any]]:
         yield {"name": f"{SERVICE}.table{shard}", "config_discovery": {"config_source": ADS, "type_urls": [_CONFIG]}}
 
 
-def list_tables(pods: Mapping[str, Sequence[Endpoint]]) -> Iterator[Resource]:
-    """Yield the configurations of those filters, given the Pods of each cluster."""
+@functools.lru_cache(4)
+def list_tables(pods: tuple[tuple[str, tuple[Endpoint, ...]], ...]) -> Mapping[str, Resource]:
+    """Return the configurations of those filters by name, given the Pods of each cluster."""
     rows: dict[str, list[str]] = {shard: [] for shard in _SHARDS}
-    for cluster, endpoints in pods.items():
-        for item in endpoints:
-            address = str(ipaddress.ip_address(item.address)) if ":" in item.address else item.address
-            rows.get(address[-1], rows[""]).append(f",{address}={service_key(cluster)}")
-    return (_translate_table(shard, tuple(sorted(found))) for shard, found in rows.items())
+    for shard, row in itertools.chain.from_iterable(itertools.starmap(_list_rows, pods)):
+        rows[shard].append(row)
+    tables = (_translate_table(shard, tuple(sorted(found))) for shard, found in rows.items())
+    return {table.name: table for table in tables}
+
+
+@functools.lru_cache(16_384)
+def _list_rows(cluster: str, endpoints: tuple[Endpoint, ...]) -> list[tuple[str, str]]:
+    """Return the shard and the row of each Pod."""
+    addresses = (str(ipaddress.ip_address(x.address)) if ":" in x.address else x.address for x in endpoints)
+    return [(x[-1] if x[-1].isdigit() else "", f",{x}={service_key(cluster)}") for x in addresses]
 
 
 @functools.lru_cache(256)

@@ -1,6 +1,7 @@
 """An encoded resource, and the kinds of resources in the order in which Envoy needs changes."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Set
+from itertools import count
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -54,3 +55,75 @@ class Resource(NamedTuple):
 
 Resources = Mapping[str, Mapping[str, Resource]]
 """By type URL and name. Has every kind of `ORDER`, possibly empty."""
+NO_RESOURCES: Mapping[str, Resource] = {}
+_SERIALS = count()
+
+
+class SharedResources(dict[str, Resource]):
+    """Resources of one kind that many Envoys get. They must not change once any has them."""
+
+    __slots__ = ("changes", "serial")
+
+    def __init__(self, resources: Mapping[str, Resource] = NO_RESOURCES) -> None:
+        super().__init__(resources)
+        self.serial = next(_SERIALS)
+        self.changes: dict[int, Set[str]] = {}
+        """The `changed_names` since some earlier ones, by their serials."""
+
+
+class Layers(Mapping[str, Resource]):
+    """The resources of one kind: a proxy's own, which hide shared ones of the same name."""
+
+    __slots__ = ("own", "shared")
+
+    def __init__(self, own: Mapping[str, Resource], shared: SharedResources) -> None:
+        self.own, self.shared = own, shared
+
+    def __getitem__(self, name: str) -> Resource:
+        return self.own.get(name) or self.shared[name]
+
+    def __contains__(self, name: object) -> bool:
+        return name in self.shared or name in self.own
+
+    def __bool__(self) -> bool:
+        return bool(self.shared or self.own)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(flatten(self))
+
+    def __len__(self) -> int:
+        return len(flatten(self))
+
+
+def flatten(resources: Mapping[str, Resource]) -> Mapping[str, Resource]:
+    """Return resources as a dictionary, which is quicker for work on all of them."""
+    return {**resources.shared, **resources.own} if type(resources) is Layers else resources
+
+
+def with_resources(resources: Mapping[str, Resource], more: Mapping[str, Resource]) -> Mapping[str, Resource]:
+    """Return resources with some that are added or replaced, without copying the shared ones."""
+    if not more:
+        return resources
+    return Layers({**resources.own, **more}, resources.shared) if type(resources) is Layers else {**resources, **more}
+
+
+def changed_names(old: Mapping[str, Resource], new: Mapping[str, Resource]) -> Set[str]:
+    """Return the names of all resources that differ, and perhaps of some that are hidden."""
+    if old is new:
+        return frozenset()
+    if type(old) is not Layers or type(new) is not Layers:
+        return _compare(flatten(old), flatten(new))
+    own = frozenset[str]() if old.own is new.own else _compare(old.own, new.own)
+    if old.shared is new.shared:
+        return own
+    if (shared := new.shared.changes.get(old.shared.serial)) is None:
+        shared = new.shared.changes[old.shared.serial] = _compare(old.shared, new.shared)
+    return shared | own if own else shared
+
+
+def _compare(old: Mapping[str, Resource], new: Mapping[str, Resource]) -> Set[str]:
+    if old == new:
+        return frozenset()
+    return {name for name, item in new.items() if (other := old.get(name)) is not item and other != item} | (
+        old.keys() - new.keys()
+    )

@@ -30,7 +30,7 @@ from mesh import naming
 from mesh.envoy.extensions.filters import terminates_tunnels
 from mesh.envoy.http.probes import prefix_clusters
 from mesh.envoy.messages import Message, encode_resource, pack, unpack
-from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ORDER, SECRET, Resource, Resources
+from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ORDER, SECRET, Resource, Resources, flatten
 from mesh.naming import AGENT_CLUSTER
 from mesh.pod_proxies import Network
 
@@ -128,7 +128,7 @@ def rename_resources(proxy_id: str, resources: Resources, network: Network | Non
         rename = _rename_resource if kind == SECRET else _rename_cached
         prefixed = (
             item if item.tail or item.is_placeholder else rename(owner, kind, item, network)
-            for item in resources[kind].values()
+            for item in flatten(resources[kind]).values()
         )
         renamed[kind] = {item.name: item for item in prefixed}
     return ProxyResources(renamed, {name: _listener_address(item) for name, item in renamed[LISTENER].items()})

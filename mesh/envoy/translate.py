@@ -2,7 +2,8 @@
 
 import functools
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import msgspec
 
@@ -22,6 +23,7 @@ from mesh.envoy.extensions.apply import (
     endpoint_extensions,
     extension_clusters,
     select_by_version,
+    select_for_parts,
 )
 from mesh.envoy.extensions.plugins import plugin_resources
 from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
@@ -40,7 +42,18 @@ from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
 from mesh.envoy.listeners import listener_message, log_unmatched
 from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
-from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
+from mesh.envoy.resource import (
+    CLUSTER,
+    ENDPOINTS,
+    FILTER,
+    LISTENER,
+    ORDER,
+    ROUTES,
+    SECRET,
+    Resource,
+    Resources,
+    with_resources,
+)
 from mesh.envoy.retention.admissions import Admission, describe_admissions
 from mesh.envoy.retention.chains import prepare_chains
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
@@ -89,6 +102,7 @@ def translate_snapshot(
     selected = select_by_version(snapshot.extensions, envoy_version)
     extensions = tuple(item for item in selected if item.name not in COMBINED)
     combined = tuple(item for item in selected if item.name in COMBINED)
+    for_clusters, for_routes = select_for_parts(extensions)
     release = parse_release(envoy_version)
     result: dict[str, list[Resource]] = {kind: [] for kind in ORDER}
 
@@ -107,7 +121,7 @@ def translate_snapshot(
         if trusts_system_roots(cluster) and not has_system_roots:
             raise ValueError("the agent's host has no bundle of certificate authorities")
         location = istio_metrics.locate_cluster(cluster, telemetry.workload) if telemetry.workload else None
-        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, envoy_version, location)
+        return _translate_cluster(cluster_with_groups(cluster, envoy_version), for_clusters, envoy_version, location)
 
     def make_listener(listener: Listener) -> Resource:
         counted_kind = snapshot.kind if counts_traffic else None
@@ -145,7 +159,7 @@ def translate_snapshot(
     normalizations = {proxy.routes: proxy.normalization for proxy in proxies if isinstance(proxy, HttpProxy)}
     for table in snapshot.routes:
         normalization = normalizations.get(table.name, Normalization())
-        make_table = functools.partial(_translate_route_table, table, normalization, extensions, taps, envoy_version)
+        make_table = functools.partial(_translate_route_table, table, normalization, for_routes, taps, envoy_version)
         if not add(ROUTES, f"route table {table.name}", make_table):
             # Envoy ignores the removal of a table, and would keep its earlier rules.
             result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
@@ -185,32 +199,38 @@ def update_endpoints(
     admin: Address | None = None,
 ) -> Resources:
     """Return the current resources with the endpoints of a snapshot; a cluster that was left out needs none."""
-    charge(sum(map(len, snapshot.endpoints.values())))
-    if admin is not None:
-        snapshot = guard_endpoints(snapshot, admin, problem)
-    clusters, pods = current[CLUSTER], {}
-    if finding := next((listener for listener in snapshot.listeners if listener.finds_pods), None):
-        pods = {chain.pods: snapshot.endpoints[chain.pods] for chain in finding.chains if chain.pods}
-        current = {**current, FILTER: {**current[FILTER], **{x.name: x for x in pod_directory.list_tables(pods)}}}
-    has_labels = snapshot.telemetry.workload is not None
     endpoints = {
-        name: _translate_endpoints(name, ones, has_labels)
-        for name, ones in snapshot.endpoints.items()
-        if name in clusters and name not in pods
+        cluster.name: translate_endpoints(snapshot, cluster, problem, envoy_version, admin)
+        for cluster in snapshot.clusters
+        if cluster.name in snapshot.endpoints and cluster.name in current[CLUSTER] and cluster.discovery == "endpoints"
     }
-    if extensions := endpoint_extensions(select_by_version(snapshot.extensions, envoy_version)):
-        for cluster in snapshot.clusters:
-            if cluster.name in endpoints:
-                try:
-                    endpoints[cluster.name] = _translate_extended_endpoints(
-                        cluster, snapshot.endpoints[cluster.name], extensions, has_labels
-                    )
-                except ValueError as error:
-                    problem(f"endpoints of {cluster.name} are left out: {error}")
-                    endpoints[cluster.name] = _translate_endpoints(
-                        cluster.name, ()
-                    )  # Otherwise the cluster never becomes ready.
-    return {**current, ENDPOINTS: endpoints}
+    return {**current, ENDPOINTS: endpoints, FILTER: with_resources(current[FILTER], list_pod_tables(snapshot))}
+
+
+def translate_endpoints(
+    snapshot: Snapshot, cluster: Cluster, problem: Callable[[str], None], envoy_version: str, admin: Address | None
+) -> Resource:
+    """Return the endpoints of one of a snapshot's clusters."""
+    endpoints, has_labels = snapshot.endpoints[cluster.name], snapshot.telemetry.workload is not None
+    charge(5 + len(endpoints))
+    if admin is not None:
+        endpoints = guard_endpoints(cluster, endpoints, admin, problem)
+    if not (extensions := endpoint_extensions(select_by_version(snapshot.extensions, envoy_version))):
+        return _translate_endpoints(cluster.name, endpoints, has_labels)
+    try:
+        return _translate_extended_endpoints(cluster, endpoints, extensions, has_labels)
+    except ValueError as error:
+        problem(f"endpoints of {cluster.name} are left out: {error}")
+        return _translate_endpoints(cluster.name, ())  # Otherwise the cluster never becomes ready.
+
+
+def list_pod_tables(snapshot: Snapshot) -> Mapping[str, Resource]:
+    """Return the filters by which a snapshot's listeners find Pods, if they do."""
+    if (finding := next((listener for listener in snapshot.listeners if listener.finds_pods), None)) is None:
+        return {}
+    charge(len(finding.chains))
+    pods = (chain.pods for chain in finding.chains if chain.pods)
+    return pod_directory.list_tables(tuple({name: snapshot.endpoints.get(name, ()) for name in pods}.items()))
 
 
 @functools.lru_cache(CACHE_SIZE)
@@ -249,8 +269,12 @@ def _translate_extended_endpoints(
     return encode_resource(cluster.name, message)
 
 
-@functools.lru_cache(CACHE_SIZE)
-def _translate_listener(
+def _translate_listener(listener: Listener, *details: Any) -> Resource:
+    """Translate a listener, see `_encode_listener`. That of a transparent proxy may have megabytes."""
+    return (_encode_large_listener if len(listener.chains) > 50 else _encode_small_listener)(listener, *details)
+
+
+def _encode_listener(
     listener: Listener,
     admissions: tuple[Admission, ...],
     telemetry: Telemetry,
@@ -270,6 +294,10 @@ def _translate_listener(
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
     return _encode(listener.name, message, release)._replace(layout=layout)
+
+
+_encode_small_listener = functools.lru_cache(CACHE_SIZE)(_encode_listener)
+_encode_large_listener = functools.lru_cache(8)(_encode_listener)
 
 
 def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry, release: Release) -> Resource:

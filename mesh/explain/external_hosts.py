@@ -11,8 +11,9 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
 from mesh.naming import split_label
 from mesh.policies.selection import select, workload_of
-from mesh.snapshot.egress.hosts import Hosts, home_of, index_hosts, is_binding
-from mesh.snapshot.egress.scope import EgressFilter
+from mesh.snapshot.calls.callers import home_of
+from mesh.snapshot.egress.hosts import Hosts, index_hosts, is_binding
+from mesh.snapshot.egress.scope import EgressFilter, effective_egress
 from model.kinds import CONNECT_PROXY, EntryKind
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
 from model.structs.config_entries import ExternalHost, MeshConfigEntry
@@ -39,16 +40,14 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
     proxy = next(_list_proxies(call, cluster), None)
     if proxy is None:
         return call.destination
-    scope = _read_scopes(cluster)(proxy)
-    covering.sort(
-        key=lambda item: (not is_binding(item[1], proxy), -len(item[1].host), item[1].owner != home_of(proxy))
-    )
+    scope, is_home = _read_scopes(cluster)(proxy), home_of(proxy).__eq__
+    covering.sort(key=lambda item: (not is_binding(item[1], is_home), -len(item[1].host), not is_home(item[1].owner)))
     for service, external in covering:
         destination = ServiceRef(*split_label(external.destination))
         if external.destination and hosts.is_linked(destination):
             findings.note("host-behind-gateway", f"Calls to {name} go through a terminating gateway, as {destination}")
             return destination
-        if scope.visible_ports(external) and is_binding(external, proxy):
+        if scope.visible_ports(external) and is_binding(external, is_home):
             return service
     if scope.passes_through or any(scope.visible_ports(item) for _, item in covering):
         text = f"Calls of {call.source} to {name} go to the address that it dials; no route or rule applies to them"
@@ -117,4 +116,6 @@ def _list_proxies(call: Call, cluster: Cluster) -> Iterator[NodeService]:
 def _read_scopes(cluster: Cluster) -> Callable[[NodeService], EgressFilter]:
     entry, policies = cluster.entry(EntryKind.MESH, "mesh"), _list_entries(cluster, EntryKind.WORKLOAD_POLICY)
     mesh = entry if isinstance(entry, MeshConfigEntry) else MeshConfigEntry()
-    return lambda proxy: EgressFilter(proxy, select(policies, workload_of(proxy)), mesh)
+    return lambda proxy: EgressFilter(
+        effective_egress(select(policies, workload_of(proxy))), proxy.namespace, home_of(proxy).__eq__, mesh
+    )

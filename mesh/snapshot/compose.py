@@ -4,7 +4,7 @@ One function finds the dependencies and combines their results, so a new input i
 needed, and nothing else has to change.
 """
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,9 +12,10 @@ import msgspec
 from mesh.extensions.rules import ISTIO_METRICS
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, code_of_proxy, is_marked
 from mesh.snapshot.api_gateway import compose_api_gateway
-from mesh.snapshot.calls.limits import add_call_limits, lift_default_limits
+from mesh.snapshot.calls.finish import finish_calls
+from mesh.snapshot.calls.shared_parts import TransparentSnapshot
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
-from mesh.snapshot.draft import Draft, Registration, Results, Section
+from mesh.snapshot.draft import Draft, Registration, Results
 from mesh.snapshot.endpoints import workload_labels
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
@@ -23,7 +24,6 @@ from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, 
 from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.policies.chains import add_policy_filters
 from mesh.snapshot.policies.gateways import add_gateway_policies
-from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.kinds import CONNECT_PROXY, ServiceKind
 from model.structs.catalog import AccessLogsConfig
@@ -38,13 +38,6 @@ _COMPOSERS: dict[str, Callable[[Draft, str], None]] = {
 """The functions that fill a draft for each kind of proxy, given the trust domain."""
 
 
-class Reusable(NamedTuple):
-    """What a composition leaves for the next one of its proxy."""
-
-    registration: Registration | None = None
-    sections: Mapping[Hashable, Section] = {}
-
-
 class Composition(NamedTuple):
     """The snapshot, None while a result is missing, and its dependencies.
 
@@ -53,12 +46,11 @@ class Composition(NamedTuple):
 
     snapshot: Snapshot | None
     dependencies: frozenset[Dependency[Any]]
-    reusable: Reusable
 
 
-def compose(registration: Registration, results: Results, earlier: Reusable = Reusable()) -> Composition:
-    """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`. `earlier` only saves time."""
-    draft = Draft(registration, results, earlier.sections if earlier.registration == registration else {})
+def compose(registration: Registration, results: Results) -> Composition:
+    """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`."""
+    draft = Draft(registration, results)
     service = registration.service
     name = service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
     roots = draft.require(Roots(draft.datacenter))
@@ -67,31 +59,16 @@ def compose(registration: Registration, results: Results, earlier: Reusable = Re
     add_telemetry_listener(draft, trust_domain)
     add_extensions(draft, trust_domain)
     merge_further_services(draft, trust_domain)
-    add_safe_retries(draft)
-    add_call_limits(draft)
-    lift_default_limits(draft)
+    finish_calls(draft)
     add_gateway_policies(draft, trust_domain)
     add_policy_filters(draft)
-    if registration.activator_ports or any(cluster.wake_timeout for cluster in draft.clusters.values()):
-        from mesh.snapshot.calls.on_demand import extend_timeouts, route_through_activator
-
-        route_through_activator(draft)
-        extend_timeouts(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
-    routes = list(draft.routes.values())
-    if routes and draft.mesh.validate_clusters:
-        routes = [msgspec.structs.replace(table, validates_clusters=True) for table in routes]
-    dependencies, reusable = frozenset(draft.dependencies), Reusable(registration, draft.sections)
+    dependencies = frozenset(draft.dependencies)
     if draft.missing or roots is None or leaf is None:
-        return Composition(None, dependencies, reusable)
+        return Composition(None, dependencies)
     logs = _access_log(draft, service.proxy.access_logs)
-    fetch_timeout = draft.settings.milliseconds("xds_fetch_timeout_ms")
     listeners = [item for item in draft.listeners if item.chains or item.default is not None]
     listeners = list(map(_with_server_names, _with_dual_stack(listeners)))
-    clusters = list(draft.clusters.values())
-    if fetch_timeout is not None:
-        listeners = [msgspec.structs.replace(item, initial_fetch_timeout=fetch_timeout) for item in listeners]
-        clusters = [msgspec.structs.replace(item, initial_fetch_timeout=fetch_timeout) for item in clusters]
     snapshot = Snapshot(
         proxy_id=service.id,
         kind=service.kind,
@@ -101,13 +78,12 @@ def compose(registration: Registration, results: Results, earlier: Reusable = Re
         leaf=leaf,
         trust=(roots, *(bundle for _, bundle in sorted(draft.peers.items()))),
         listeners=tuple(listeners),
-        routes=tuple(routes),
-        clusters=tuple(clusters),
+        routes=tuple(draft.routes.values()),
+        clusters=tuple(draft.clusters.values()),
         endpoints=draft.endpoints,
         certificates=tuple(draft.certificates.values()),
         extensions=tuple(draft.extensions),
         telemetry=Telemetry(logs, draft.settings.string("envoy_listener_tracing_json"), _own_labels(draft, leaf)),
-        name_servers=tuple(draft.name_servers),
         udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
         has_unprivileged_code=any(map(_has_unprivileged_code, (draft, *draft.further))),
@@ -117,7 +93,9 @@ def compose(registration: Registration, results: Results, earlier: Reusable = Re
         further_services=tuple(item.service.destination for item in draft.further),
         further_ids=tuple(item.service.id for item in draft.further),
     )
-    return Composition(snapshot, dependencies, reusable)
+    if draft.calls is not None:
+        snapshot = TransparentSnapshot(**msgspec.structs.asdict(snapshot), calls=draft.calls)
+    return Composition(snapshot, dependencies)
 
 
 def _has_unprivileged_code(draft: Draft) -> bool:

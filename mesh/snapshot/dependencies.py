@@ -37,7 +37,7 @@ from mesh.snapshot.endpoints import (
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.wasm.references import Module
-from model.kinds import CRITICAL, ServiceKind
+from model.kinds import CRITICAL, EntryKind, ServiceKind
 from model.namespaces import Stored, spelled
 from model.structs.base import Meta, Query
 from model.structs.catalog import (
@@ -92,13 +92,15 @@ class Dependency(Part, Generic[T_co], frozen=True, kw_only=True):
 
     `poll`: seconds after which to repeat it, where there are no blocking reads; 0 for blocking reads. `min_interval`:
     minimum seconds between two queries, however fast the results change. `is_optional`: servers of the first release
-    do not support the query, as they have none of its data.
+    do not support the query, as they have none of its data. `is_of_catalog`: to read every service and node is enough
+    to get the whole reply.
     """
 
     method: ClassVar[str] = ""
     poll: ClassVar[float] = 0.0
     min_interval: ClassVar[float] = 0.05
     is_optional: ClassVar[bool] = False
+    is_of_catalog: ClassVar[bool] = False
     namespace: Stored = ""
     """The namespace of its subject, or "*" for a list of all."""
 
@@ -111,6 +113,10 @@ class Dependency(Part, Generic[T_co], frozen=True, kw_only=True):
         return re.sub(r"(?<!^)(?=[A-Z])", " ", type(self).__name__).lower() + (
             f" ({description})" if description else ""
         )
+
+    def is_common(self, datacenter: str) -> bool:
+        """Return whether all tokens that read the whole catalog of this datacenter get the same reply."""
+        return self.is_of_catalog and getattr(self, "datacenter", "") == datacenter
 
     def args(self, has_namespaces: bool) -> Query:
         """Return the arguments of `method`. With namespaces they name even `default`, or the token's would apply."""
@@ -212,6 +218,7 @@ class EnabledFeatures(Dependency[frozenset[str]], frozen=True):
     """The features of `model.feature_gates` that are enabled."""
 
     method = "Operator.EnabledFeatures"
+    is_of_catalog = True
     is_optional = True
     datacenter: str
 
@@ -226,6 +233,7 @@ class NamespacesEnabled(Dependency[bool], frozen=True):
     """Whether the cluster has namespaces."""
 
     method = "Namespace.Status"
+    is_of_catalog = True
     is_optional = True
     datacenter: str
 
@@ -294,6 +302,7 @@ class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):
     """The discovery chain of a service, as seen from a datacenter; the other fields are this caller's overrides."""
 
     method = "DiscoveryChain.Get"
+    is_of_catalog = True
     service: str
     datacenter: str
     evaluate_in: str = ""
@@ -366,6 +375,7 @@ class Endpoints(Dependency[Instances], frozen=True):
     """
 
     method = "Health.ServiceNodes"
+    is_of_catalog = True
     service: str
     datacenter: str
     connect: bool = True
@@ -499,6 +509,7 @@ class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
     """The healthy gateways of a kind in a datacenter; `wan` as for `Endpoints`."""
 
     method = "Internal.ServiceDump"
+    is_of_catalog = True
     kind: str
     datacenter: str
     wan: bool = False
@@ -547,6 +558,9 @@ class Entry(Dependency[Any], frozen=True):
     name: str
     datacenter: str
 
+    def is_common(self, datacenter: str) -> bool:
+        return self.kind == EntryKind.MESH and self.datacenter == datacenter
+
     def request(self) -> Query:
         return ConfigEntryQuery(kind=self.kind, name=self.name, datacenter=self.datacenter)
 
@@ -572,6 +586,7 @@ class Defaults(Dependency[ServiceConfigResponse], frozen=True):
     """The central defaults of a service's proxies."""
 
     method = "ConfigEntry.ResolveServiceConfig"
+    is_of_catalog = True
     service: str
     datacenter: str
 
@@ -602,6 +617,8 @@ class AllowedUpstreams(Part, frozen=True):
     services: tuple[ServiceRef, ...] = ()
     barred: tuple[str, ...] = ()
     forbidden: tuple[str, ...] = ()
+    reads_catalog: bool = False
+    """Whether the token may read every service and node."""
 
 
 class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
@@ -615,13 +632,15 @@ class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
         return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter)
 
     def extract(self, reply: IndexedServiceList) -> AllowedUpstreams:
-        return AllowedUpstreams(tuple(reply.services or ()), tuple(reply.barred or ()), tuple(reply.forbidden or ()))
+        barred, forbidden = tuple(reply.barred or ()), tuple(reply.forbidden or ())
+        return AllowedUpstreams(tuple(reply.services or ()), barred, forbidden, reply.reads_catalog)
 
 
 class ImportedServices(Dependency[tuple[tuple[ServiceRef, str], ...]], frozen=True):
     """The services of peers that have a virtual address here, each with its peer."""
 
     method = "Internal.PeeredUpstreams"
+    is_of_catalog = True
     is_optional = True
     min_interval = 2.0  # A peer may export thousands, which arrive one by one, and each updates all agents.
     datacenter: str

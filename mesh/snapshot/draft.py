@@ -4,7 +4,7 @@ A composition continues when a result is missing, so that all its dependencies a
 Its parts are used only when nothing was missing.
 """
 
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
@@ -16,6 +16,8 @@ from mesh.naming import PREPARED_QUERY, gateway_wildcards, local_cluster_name
 from mesh.policies.selection import Workload, select, workload_of
 from mesh.requests import Normalization
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
+from mesh.snapshot.calls.callers import CallerFact, IsHome, IsSelected, OwnNamespace
+from mesh.snapshot.calls.shared_parts import Calls
 from mesh.snapshot.dependencies import (
     Chain,
     Dependency,
@@ -32,10 +34,8 @@ from mesh.snapshot.parts import (
     Cluster,
     Endpoint,
     Extension,
-    FilterChain,
     KeyPair,
     Listener,
-    NameServer,
     RouteTable,
     TlsVersions,
     TrustBundle,
@@ -54,6 +54,7 @@ from model.structs.config_entries import (
     MeshTLSConfig,
     RequestNormalizationMeshConfig,
 )
+from model.structs.routing import CallerSelector
 from model.structs.workload_policy import PolicyAuthorization, PolicyRule, WorkloadPolicyConfigEntry
 
 T = TypeVar("T")
@@ -107,20 +108,6 @@ Results = Mapping[Dependency[Any], Any]
 """By dependency: what its `extract` returned for the reply, or `Unavailable`."""
 
 
-class Section(NamedTuple):
-    """The parts for one called service, and all that they were made of besides the registration."""
-
-    inputs: object
-    dependencies: tuple[Dependency[Any], ...]
-    results: tuple[object, ...]
-    chains: tuple[FilterChain, ...]
-    clusters: Mapping[str, Cluster]
-    endpoints: Mapping[str, tuple[Endpoint, ...]]
-    routes: Mapping[str, RouteTable]
-    peers: Mapping[str, TrustBundle]
-    problems: Sequence[str]
-
-
 def _add_problem(problems: list[str], text: str) -> None:
     if text not in problems:
         problems.append(text)
@@ -140,14 +127,12 @@ def replaces_other_mesh(proxy: NodeService) -> bool:
 class Draft:
     """A snapshot that is being composed."""
 
-    def __init__(self, registration: Registration, results: Results, earlier: Mapping[Hashable, Section] = {}) -> None:
-        """`earlier` are the sections of an earlier draft for the same registration."""
-        self.earlier = earlier
-        self.sections: dict[Hashable, Section] = {}
+    def __init__(self, registration: Registration, results: Results, is_shared: bool = False) -> None:
+        """`is_shared`: the parts are for many proxies, and the registration has only what those have in common."""
+        self._is_shared = is_shared
         self.registration = registration
         self.service = registration.service
         self.datacenter = registration.datacenter
-        self.namespace = registration.service.namespace
         self.results = results
         self.dependencies: set[Dependency[Any]] = set()
         self.missing = False
@@ -160,7 +145,8 @@ class Draft:
         """The CA roots of each peer whose services call or are called."""
         self.extensions: list[Extension] = []
         self.modules: dict[str, Module] = {}
-        self.name_servers: list[NameServer] = []
+        self.calls: Calls | None = None
+        """The shared parts of a transparent proxy."""
         self.udp_listeners: list[UdpListener] = []
         self.problems: list[str] = []
         self.inbound_suffix = ""
@@ -189,12 +175,23 @@ class Draft:
         self.further.append(draft)
         return draft
 
-    def begin_section(self) -> "Draft":
-        """Return an empty draft for the calls to one service. It has no upstreams, which may be many."""
-        proxy = msgspec.structs.replace(self.service.proxy, upstreams=None)
-        return Draft(
-            self.registration._replace(service=msgspec.structs.replace(self.service, proxy=proxy)), self.results
-        )
+    def ask(self, fact: CallerFact[T]) -> T:
+        """Return the answer to a question about the proxy."""
+        answer = self.require(fact) if self._is_shared else None
+        return fact.answer(self.service, self.registration.locality) if answer is None else answer
+
+    @property
+    def namespace(self) -> Stored:
+        """That of the proxy."""
+        return self.ask(OwnNamespace()) if self._is_shared else self.service.namespace
+
+    def is_home(self, namespace: str) -> bool:
+        """Return whether the proxy counts to a namespace for external hosts."""
+        return self.ask(IsHome(namespace))
+
+    def is_selected(self, selector: CallerSelector | None) -> bool:
+        """Return whether a route or a setting for some callers applies to the proxy; None selects all."""
+        return selector is None or self.ask(IsSelected.of(selector))
 
     def local_cluster_name(self, port: str) -> str:
         """Return the cluster for a port of the sidecar's service; `port` is "" for the default one."""
@@ -203,7 +200,7 @@ class Draft:
     @property
     def has_namespaces(self) -> bool:
         """Whether namespaces are enabled. Until then those that a registration names have no effect, as in Consul."""
-        if self.namespace:
+        if self.service.namespace:  # Shared parts do not ask for it, as all namespaces can then have the same.
             return True
         dependency = NamespacesEnabled(self.datacenter)
         # Without an answer from the servers, another namespace must not be taken for `default`.

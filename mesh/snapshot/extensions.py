@@ -117,6 +117,8 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     cluster = next(
         (item.name for item in draft.clusters.values() if target_service and item.service_label == target_service), ""
     )
+    if target_service and not cluster and draft.calls is not None:
+        cluster = draft.calls.summary.clusters.get(target_service, "")
     if target_service and not cluster:
         draft.add_problem(f'extension {extension.name}: "{target_service}" is not among the upstreams of the proxy')
     settings = dict(extension.arguments or {})

@@ -536,3 +536,15 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     def service_refs(self) -> tuple[ServiceRef, ...]:
         """All services whose calls the proxy accepts."""
         return (self.service_ref, *self.further_services)
+
+    def find_cluster(self, name: str) -> Cluster | None:
+        """Return the cluster of a name, also a shared one."""
+        return next((item for item in self.clusters if item.name == name), None)
+
+    def own_part(self) -> "Snapshot":
+        """Return it without what it shares with other proxies; see `mesh.snapshot.calls.shared_parts`."""
+        return self
+
+    def whole(self) -> "Snapshot":
+        """Return it with the shared parts among its own."""
+        return self

@@ -156,6 +156,10 @@ class Settings:
             value = {}
         return Settings(value, f"{self._context}: {name}", self._report, known_keys)
 
+    def select(self, names: Iterable[str]) -> dict[str, Any]:
+        """Return those of some settings that are set."""
+        return {name: self._values[key] for name in names if (key := _normalize_key(name)) in self._values}
+
     def items(self) -> Mapping[str, Any]:
         """Return all settings, with keys lowercased and stripped of underscores."""
         return self._values

@@ -25,7 +25,7 @@ from mesh.requests import (
     WeightedCluster,
     header_match,
 )
-from mesh.snapshot.calls.callers import selects_caller
+from mesh.snapshot.calls.callers import OwnLocality
 from mesh.snapshot.calls.extensions import (
     cluster_extensions,
     decode_extensions,
@@ -71,7 +71,6 @@ from model.structs.discovery_chain import (
 )
 from model.structs.routing import (
     BackendTLS,
-    CallerSelector,
     HTTPDirectResponse,
     HTTPHeaderModifiers,
     HTTPMirror,
@@ -249,7 +248,7 @@ class _ChainTranslator:
     def traffic(self) -> Traffic:
         if self._chain.tcp_routes:
             return self._tcp_traffic()
-        start = for_caller(self._nodes[self._chain.start_node], self._is_caller)
+        start = for_caller(self._nodes[self._chain.start_node], self._draft.is_selected)
         if start.type == "router":
             routes = self._routes(start.routes or ())
             dialed = {number: (*self._routes(items), routes[-1]) for number, items in dialed_routes(start).items()}
@@ -257,14 +256,11 @@ class _ChainTranslator:
         route = self._route(ServiceRoute(), self._chain.start_node)
         return Traffic(self._protocol, route.clusters, (route,), declared_protocol=self._chain.protocol)
 
-    def _is_caller(self, selector: CallerSelector | None) -> bool:
-        return selects_caller(selector, self._draft.service)
-
     def _tcp_traffic(self) -> Traffic:
         """Return the traffic by the TCP routes up to the first that takes all of this proxy's connections."""
         named = []
         for route in self._chain.tcp_routes or ():
-            if not self._is_caller(route.definition.callers):
+            if not self._draft.is_selected(route.definition.callers):
                 continue
             clusters = tuple(self._weighted_cluster(split) for split in route.splits or () if split.weight)
             if not route.definition.server_names:
@@ -401,7 +397,7 @@ class _ChainTranslator:
         if policy is None or policy.mode != BY_LOCALITY:
             return targets
         instances = [(key, self._instances(self._targets[key])) for key in targets]
-        return sort_targets(instances, self._draft.registration.locality, policy)
+        return sort_targets(instances, self._draft.ask(OwnLocality()), policy)
 
     def _instances(self, target: DiscoveryTarget) -> Instances:
         if self._options.dialed and find_host(self._draft, target) is not None:
@@ -436,7 +432,7 @@ class _ChainTranslator:
         instances = self._instances(target)
         near_first = target.prioritize_by_locality is not None
         endpoints = (
-            prioritize_endpoints(instances, self._draft.registration.locality) if near_first else instances.endpoints
+            prioritize_endpoints(instances, self._draft.ask(OwnLocality())) if near_first else instances.endpoints
         )
         if target.peer:
             bundles = self._draft.require(PeerRoots("", self._draft.datacenter, namespace=self._draft.namespace)) or ()

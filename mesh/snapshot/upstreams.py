@@ -106,7 +106,7 @@ class Upstreams:
             return self._query_traffic(upstream, settings)
         if upstream.destination_peer:
             return peer_traffic(self._draft, upstream, self._trust_domain, settings)
-        dependency = self.with_own_router(self._chain_dependency(upstream, settings))
+        dependency = with_own_router(self._draft, self._chain_dependency(upstream, settings))
         return chain_traffic(self._draft, dependency, self._trust_domain, parse_upstream_options(settings))
 
     def _traffic_chain(
@@ -121,16 +121,6 @@ class Upstreams:
         routes = traffic.dialed.get(dialed, traffic.routes)
         self._draft.routes[label] = RouteTable(label, (VirtualHost(label, ("*",), routes),))
         return FilterChain(with_filters(HttpProxy(label, traffic.protocol), routes), stat_prefix, addresses=addresses)
-
-    def with_own_router(self, dependency: Chain) -> Chain:
-        """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
-        routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
-        router = find_router(routers, dependency.service, dependency.namespace, self._draft.namespace)
-        if not router:
-            return dependency
-        own = msgspec.structs.replace(dependency, service=router, namespace=self._draft.namespace)
-        chain = self._draft.require(own)
-        return own if chain is not None and (chain.has_router or chain.tcp_routes) else dependency
 
     def _chain_dependency(self, upstream: Upstream, settings: Settings) -> Chain:
         return Chain(
@@ -184,6 +174,16 @@ class Upstreams:
         )
         draft.add_cluster(cluster, result.endpoints)
         return single_cluster_traffic(name, protocol)
+
+
+def with_own_router(draft: Draft, dependency: Chain) -> Chain:
+    """Return the chain of the router that a caller has for an upstream, if it has routes for the port."""
+    routers = (draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
+    if not routers or not (router := find_router(routers, dependency.service, dependency.namespace, draft.namespace)):
+        return dependency
+    own = msgspec.structs.replace(dependency, service=router, namespace=draft.namespace)
+    chain = draft.require(own)
+    return own if chain is not None and (chain.has_router or chain.tcp_routes) else dependency
 
 
 def _service_label(upstream: Upstream) -> str:

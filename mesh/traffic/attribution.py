@@ -28,7 +28,6 @@ class Attribution:
 
     def find(self, snapshot: Snapshot, observations: Sequence[Observation]) -> list[tuple[Pair, Detail] | None]:
         """Return the series of each observation; None if it is not about a call between services."""
-        clusters: dict[str, Cluster] = {}
         if len(self._known) > 2 * MAX_OBSERVATIONS:
             self._known.clear()
         result = []
@@ -36,8 +35,9 @@ class Attribution:
             key = item.is_inbound, item.cluster, item.route, item.caller
             series = self._known.get(key)
             if series is None:
-                clusters = clusters or {cluster.name: cluster for cluster in snapshot.clusters}
-                series = (_inbound if item.is_inbound else _outbound)(snapshot, clusters.get(item.cluster), item)
+                series = (_inbound if item.is_inbound else _outbound)(
+                    snapshot, snapshot.find_cluster(item.cluster), item
+                )
                 if series is not None and max(map(len, (*series[0][0], *series[0][1], *series[1][1:]))) > MAX_NAME:
                     series = None
                 if series is not None:

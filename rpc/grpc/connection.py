@@ -38,7 +38,7 @@ MAX_RESETS = 1000
 Opening calls only to reset them is a known attack.
 """
 FEED_SIZE = 256 << 10
-"""Bytes of a backlog that are copied at a time."""
+"""Bytes of a call's queue that are copied to the output at a time."""
 _PREFIX = 5
 _PSEUDO = frozenset((":method", ":scheme", ":path", ":authority"))
 _RESPONSE_HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
@@ -85,14 +85,8 @@ class _Call:
     """The state of one call."""
 
     __slots__ = (
-        "backlog",
-        "buffer",
-        "credit",
-        "has_response",
-        "is_half_closed",
-        "outgoing",
-        "status",
-        "unacknowledged",
+        *("buffer", "credit", "has_response", "is_half_closed", "needs_ping", "queue", "status", "unacknowledged"),
+        "unsent",
     )
 
     def __init__(self) -> None:
@@ -102,10 +96,12 @@ class _Call:
         """Bytes for which the client has no window update yet."""
         self.is_half_closed = False
         """True once the client sends no more messages."""
-        self.outgoing = bytearray()
-        """The bytes to be sent."""
-        self.backlog: deque[memoryview] | None = None
-        """What follows `outgoing`, and is not copied yet."""
+        self.queue: deque[bytes | memoryview] | None = None
+        """What is to be sent, if anything. It is not copied yet, as thousands of calls may send the same."""
+        self.unsent = 0
+        """The bytes in it."""
+        self.needs_ping = False
+        """Whether a confirmation is to be requested once they are sent."""
         self.credit = 0
         """The client's window minus that of a new call; usually negative."""
         self.has_response = False
@@ -117,7 +113,7 @@ class Connection:
 
     __slots__ = (
         *("_block", "_calls", "_decoder", "_initial_window", "_given_up", "_largest", "_last", "_max_calls", "_out"),
-        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "_backlogs", "closed"),
+        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "_fed", "closed"),
     )
 
     def __init__(self, max_calls: int = MAX_CALLS) -> None:
@@ -129,8 +125,8 @@ class Connection:
         self._has_settings = False
         """True once the client has sent its settings, which must come first."""
         self._calls: dict[int, _Call] = {}
-        self._backlogs: tuple[int, ...] = ()
-        """The calls that may have a backlog."""
+        self._fed: tuple[int, ...] = ()
+        """The calls that may have room for more than was copied."""
         self._last = 0
         """The newest call."""
         self._room = frames.WINDOW
@@ -142,13 +138,13 @@ class Connection:
         self._unacknowledged = 0
         self._given_up = 0
         limits = {frames.MAX_STREAMS: max_calls, frames.MAX_HEADER_LIST: MAX_HEADERS}
-        self._out = bytearray(frames.encode_settings(limits))
+        self._out: list[bytes | memoryview] = [frames.encode_settings(limits)]
         self.closed = False
         """True once nothing more can be sent, except for the rest of `output`."""
 
     def output(self) -> bytes:
         """Return the bytes to send now."""
-        data = bytes(self._out)
+        data = b"".join(self._out)
         self._out.clear()
         return data
 
@@ -171,45 +167,38 @@ class Connection:
             self._calls.clear()
         return events
 
-    def send(self, call: int, message: bytes, tail: bytes = b"") -> None:
-        """Send a message. Nothing happens once the call is over.
-
-        `tail` is its end, if that is large and shared by many calls: it is copied only by `feed`.
-        """
+    def send(self, call: int, *parts: bytes) -> None:
+        """Send the message that consists of some parts. Nothing happens once the call is over."""
         state = self._calls.get(call)
         if state is None or state.status is not None:
             return
         if not state.has_response:
             state.has_response = True
-            self._out += frames.encode_headers(call, _RESPONSE_HEADERS, last=False)
-        prefix = b"\0" + (len(message) + len(tail)).to_bytes(4, "big")
-        if tail and state.backlog is None:
-            state.backlog, self._backlogs = deque(), (*self._backlogs, call)
-        if state.backlog is not None:
-            state.backlog.extend(map(memoryview, (prefix, message, tail)))
+            self._out.append(frames.encode_headers(call, _RESPONSE_HEADERS, last=False))
+        size, is_first = sum(map(len, parts)), state.queue is None
+        prefix, size = b"\0" + size.to_bytes(4, "big"), _PREFIX + size
+        if is_first and size <= min(self._initial_window + state.credit, self._room, self._largest):
+            self._out += frames.begin_frame(frames.DATA, 0, call, size), prefix, *parts
+            state.credit -= size
+            self._room -= size
             return
-        state.outgoing += prefix
-        state.outgoing += message
-        self._flush(call, state)
+        state.queue = state.queue or deque()
+        state.queue += prefix, *parts
+        state.unsent += size
+        if is_first:
+            self._flush(call, state)
 
     @property
     def can_feed(self) -> bool:
-        """Whether `feed` has something to do."""
-        return any(number not in self._calls or not self._calls[number].outgoing for number in self._backlogs)
+        """Whether `feed` may have something to do."""
+        return bool(self._fed)
 
     def feed(self) -> None:
-        """Send the next part of each backlog for which the client has room. Call it when `output` has been written."""
-        for number in self._backlogs:
-            if (state := self._calls.get(number)) is None:
-                continue
-            while state.backlog and (room := FEED_SIZE - len(state.outgoing)) > 0:
-                part = state.backlog.popleft()
-                state.outgoing += part[:room]
-                if len(part) > room:
-                    state.backlog.appendleft(part[room:])
-            state.backlog = state.backlog or None
-            self._flush(number, state)
-        self._backlogs = tuple(item for item in self._backlogs if item in self._calls and self._calls[item].backlog)
+        """Send the next part of each queue for which the client has room. Call it when `output` has been written."""
+        numbers, self._fed = self._fed, ()
+        for number in numbers:
+            if (state := self._calls.get(number)) is not None:
+                self._flush(number, state)
 
     def finish(self, call: int, code: Code = Code.OK, text: str = "") -> None:
         """End a call once all queued messages have been sent."""
@@ -220,12 +209,14 @@ class Connection:
 
     def request_read_confirmation(self, call: int) -> None:
         """Have the client confirm when it has read everything up to here. A busy client reads nothing."""
-        self._out += frames.encode_frame(frames.PING, 0, 0, call.to_bytes(8, "big"))
+        if (state := self._calls.get(call)) is not None:
+            state.needs_ping = True
+            self._flush(call, state)
 
     def unsent(self, call: int) -> int:
         """Return the bytes of a call for which the client has no room yet."""
         state = self._calls.get(call)
-        return len(state.outgoing) + sum(map(len, state.backlog or ())) if state is not None else 0
+        return state.unsent if state is not None else 0
 
     def shut_down(self) -> None:
         """Announce that no more calls are accepted on this connection."""
@@ -234,8 +225,8 @@ class Connection:
 
     def _send_go_away(self, reason: ErrorCode) -> None:
         self.closed = True
-        self._out += frames.encode_frame(
-            frames.GOAWAY, 0, 0, frames.encode_number(self._last) + frames.encode_number(reason)
+        self._out.append(
+            frames.encode_frame(frames.GOAWAY, 0, 0, frames.encode_number(self._last) + frames.encode_number(reason))
         )
 
     def _on_frame(self, frame: Frame, events: list[CallEvent]) -> None:
@@ -263,7 +254,7 @@ class Connection:
                 self._on_settings(frame)
             case PingFrame():
                 if "ACK" not in frame.flags:
-                    self._out += frames.encode_frame(frames.PING, frames.ACK, 0, frame.opaque_data)
+                    self._out.append(frames.encode_frame(frames.PING, frames.ACK, 0, frame.opaque_data))
                 elif (confirmed_call := int.from_bytes(frame.opaque_data, "big")) in self._calls:
                     events.append(ReadConfirmed(confirmed_call))
             case RstStreamFrame():
@@ -296,7 +287,7 @@ class Connection:
                 if not frames.MAX_FRAME_PAYLOAD <= value < 1 << 24:
                     raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
                 self._largest = value
-        self._out += frames.encode_frame(frames.SETTINGS, frames.ACK, 0)
+        self._out.append(frames.encode_frame(frames.SETTINGS, frames.ACK, 0))
         self._widened = True
 
     def _on_window_update(self, call: int, increment: int, events: list[CallEvent]) -> None:
@@ -314,7 +305,7 @@ class Connection:
                 self._flush(call, state)
 
     def _reset(self, call: int, reason: ErrorCode) -> None:
-        self._out += frames.encode_frame(frames.RESET, 0, call, frames.encode_number(reason))
+        self._out.append(frames.encode_frame(frames.RESET, 0, call, frames.encode_number(reason)))
 
     def _abort_call(self, call: int, reason: ErrorCode, events: list[CallEvent]) -> None:
         """Abort a call whose client violates the protocol."""
@@ -350,7 +341,7 @@ class Connection:
             self._count_reset()
             return
         if fields[":method"] != "POST" or not fields.get("content-type", "").startswith("application/grpc"):
-            self._out += frames.encode_headers(call, [(":status", "415")], last=True)
+            self._out.append(frames.encode_headers(call, [(":status", "415")], last=True))
             if not last:
                 self._reset(call, ErrorCode.NO_ERROR)
             return
@@ -368,7 +359,7 @@ class Connection:
         call, size = frame.stream_id, frame.body_len
         self._unacknowledged += size
         if self._unacknowledged > frames.WINDOW // 2:
-            self._out += frames.encode_frame(frames.UPDATE, 0, 0, frames.encode_number(self._unacknowledged))
+            self._out.append(frames.encode_frame(frames.UPDATE, 0, 0, frames.encode_number(self._unacknowledged)))
             self._unacknowledged = 0
         state = self._calls.get(call)
         if state is None:  # The call has ended on this side, and the client has not noticed yet.
@@ -379,7 +370,7 @@ class Connection:
         last = "END_STREAM" in frame.flags
         state.unacknowledged += size
         if state.unacknowledged > frames.WINDOW // 2 and not last:
-            self._out += frames.encode_frame(frames.UPDATE, 0, call, frames.encode_number(state.unacknowledged))
+            self._out.append(frames.encode_frame(frames.UPDATE, 0, call, frames.encode_number(state.unacknowledged)))
             state.unacknowledged = 0
         if self._parse_messages(call, state, frame.data, events) and last:
             self._half_close(call, events)
@@ -407,30 +398,50 @@ class Connection:
 
     def _flush_all(self) -> None:
         for call, state in list(self._calls.items()):
-            if state.outgoing:
+            if state.queue:
                 self._flush(call, state)
 
     def _flush(self, call: int, state: _Call) -> None:
-        """Send as much as there is room for, and the status once nothing is queued."""
-        waiting = state.outgoing
-        while waiting:
-            size = min(len(waiting), self._initial_window + state.credit, self._room, self._largest)
-            if size <= 0:
-                return
-            self._out += frames.encode_frame(frames.DATA, 0, call, bytes(waiting[:size]))
-            del waiting[:size]
-            state.credit -= size
-            self._room -= size
-        if state.status is not None and state.backlog is None:
+        """Send what there is room for, a part at a time, and the status once nothing is queued."""
+        room = min(state.unsent, self._initial_window + state.credit, self._room)
+        if state.queue and room > 0 and call not in self._fed:
+            data = _take(state.queue, min(room, FEED_SIZE))
+            for start in range(0, len(data), self._largest):
+                payload = data[start : start + self._largest]
+                self._out += frames.begin_frame(frames.DATA, 0, call, len(payload)), payload
+            state.unsent -= len(data)
+            state.credit -= len(data)
+            self._room -= len(data)
+            self._fed += (call,) if room > FEED_SIZE else ()
+        if state.unsent:
+            return
+        state.queue = None
+        if state.needs_ping:
+            state.needs_ping = False
+            self._out.append(frames.encode_frame(frames.PING, 0, 0, call.to_bytes(8, "big")))
+        if state.status is not None:
             code, text = state.status
             trailers = [("grpc-status", str(int(code)))] + ([("grpc-message", encode_text(text))] if text else [])
-            self._out += frames.encode_headers(
-                call, trailers if state.has_response else _RESPONSE_HEADERS + trailers, last=True
+            self._out.append(
+                frames.encode_headers(call, trailers if state.has_response else _RESPONSE_HEADERS + trailers, last=True)
             )
             del self._calls[call]
             self._given_up = max(0, self._given_up - 1)
             if not state.is_half_closed:  # After a complete response, the client must stop sending (RFC 9113, 8.1).
                 self._reset(call, ErrorCode.NO_ERROR)
+
+
+def _take(queue: deque[bytes | memoryview], size: int) -> memoryview:
+    """Remove some bytes from the beginning of a queue that has at least as many."""
+    taken = []
+    while size > 0:
+        taken.append(queue.popleft())
+        size -= len(taken[-1])
+    if size:
+        last = memoryview(taken.pop())
+        taken.append(last[:size])
+        queue.appendleft(last[size:])
+    return memoryview(taken[0] if len(taken) == 1 else b"".join(taken))
 
 
 def _parse_metadata(fields: list[tuple[bytes, bytes]]) -> dict[str, str] | None:

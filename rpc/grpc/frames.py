@@ -116,9 +116,14 @@ class GracefulGoAwayFilter:
         return b"".join(frames)
 
 
+def begin_frame(kind: int, flags: int, stream: int, size: int) -> bytes:
+    """Encode the header of a frame whose payload has some size."""
+    return (size << 48 | kind << 40 | flags << 32 | stream).to_bytes(_HEADER_BYTES, "big")
+
+
 def encode_frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     """Encode a frame."""
-    return b"%b%c%c%b%b" % (len(payload).to_bytes(3, "big"), kind, flags, stream.to_bytes(4, "big"), payload)
+    return begin_frame(kind, flags, stream, len(payload)) + payload
 
 
 def encode_number(value: int) -> bytes:

@@ -57,9 +57,9 @@ class Call:
         """The client's address without its port."""
         return self.client.rpartition(":")[0]
 
-    def send(self, message: bytes, tail: bytes = b"") -> None:
-        """Send a message; it is queued until the client has room. It ends with `tail`, which is copied only then."""
-        self._connection.http.send(self._number, message, tail)
+    def send(self, *parts: bytes) -> None:
+        """Send the message that consists of some parts. They are queued until the client has room, and copied then."""
+        self._connection.http.send(self._number, *parts)
         self._connection.flush()
 
     def finish(self, code: Code = Code.OK, text: str = "") -> None:
@@ -269,7 +269,7 @@ class _GrpcProtocol(asyncio.Protocol):
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """Resume reading, and sending backlogs."""
+        """Resume reading, and sending what is queued."""
         self._is_full = False
         if self.http.can_feed:
             defer(self.flush)

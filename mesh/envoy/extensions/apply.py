@@ -4,6 +4,7 @@ The type of an extension's arguments selects a function that changes the finishe
 route table. The part from which the message was translated determines whether the extension applies.
 """
 
+import functools
 import json
 import logging
 from collections.abc import Callable, Iterator, Sequence
@@ -89,6 +90,29 @@ def select_by_version(extensions: Sequence[Extension], envoy_version: str) -> tu
         for extension in extensions
         if not envoy_version or version_matches(extension.envoy_version, envoy_version)
     )
+
+
+def select_for_parts(extensions: Sequence[Extension]) -> tuple[tuple[Extension, ...], tuple[Extension, ...]]:
+    """Return the extensions that may change clusters, and those for route tables."""
+    for_clusters = tuple(item for item in extensions if KINDS[item.name] in (Lambda, PropertyOverride))
+    return for_clusters, tuple(item for item in extensions if KINDS[item.name] in (own.Cors, PropertyOverride))
+
+
+@functools.lru_cache(4096)
+def may_change_calls(extension: Extension) -> bool:
+    """Return whether an extension may change the parts for a proxy's own calls."""
+    kind = KINDS[extension.name]
+    if extension.parts or kind in (own.Cors, own.Fault, own.RateLimit, own.LinkerdIdentity):
+        return False
+    try:
+        arguments = decode_ignoring_unknown(kind, json.loads(extension.arguments))
+    except WeakError:
+        return True
+    if isinstance(arguments, ExtAuthz | AccessLogging):
+        return arguments.direction != "inbound"
+    if isinstance(arguments, Lua | Wasm):
+        return (arguments.listener if isinstance(arguments, Lua) else arguments.listener_type) != "inbound"
+    return True
 
 
 def apply_extensions(message: Message, part: Part, extensions: Sequence[Extension]) -> None:

@@ -9,12 +9,13 @@ from dataclasses import dataclass
 import msgspec
 
 from mesh import naming
-from mesh.envoy.delta import DeltaStream
-from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all
+from mesh.envoy.delta.stream import DeltaStream
+from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
+from mesh.envoy.retention.admissions import ListenerLayout
 from mesh.envoy.retention.chains import handover_resource
-from mesh.envoy.retention.guards import disable_removed_guards, list_http_guards
-from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state, parse_listener
+from mesh.envoy.retention.guards import disable_removed_guards
+from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state
+from mesh.envoy.retention.transitions import Transition, change_listener, list_chains, move_listener
 from mesh.traffic.observations import REPORT_INTERVAL
 
 LONG_DRAIN = 600.0
@@ -39,12 +40,14 @@ class _Usage:
 class _Listener:
     """The history of one listener."""
 
-    __slots__ = ("accepted", "added_at", "resource", "state", "usage")
+    __slots__ = ("accepted", "added_at", "resource", "state", "transition", "usage")
 
     def __init__(self, state: ListenerState) -> None:
         self.state = state
         self.accepted: ListenerState | None = None
         """The last state that Envoy is known to have accepted."""
+        self.transition: Transition | None = None
+        """The last one, which other Envoys find while this holds it."""
         self.resource: Resource | None = None
         """The encoding of `state`, once there is one."""
         self.added_at: dict[str, float] = {}
@@ -61,9 +64,15 @@ class _Listener:
         for chain in state.retired:
             usage = self.usage[chain.name]
             usage.deadline = min(usage.deadline, now + LONG_DRAIN) if chain.is_temporary else math.inf
-        known = dict(self.state.layout.chains).keys() - self.added_at.keys()
-        self.added_at = {name: self.added_at.get(name, now) for name, _ in state.layout.chains if name not in known}
         self.state, self.resource = state, None
+
+    def apply(self, transition: Transition, now: float) -> None:
+        """Replace the state by that of a transition."""
+        self.set_state(transition.state, now)
+        self.transition = transition
+        for name in transition.removed:
+            self.added_at.pop(name, None)
+        self.added_at.update(dict.fromkeys(transition.added, now))
 
     def has_expired(self, chain: RetiredChain, now: float) -> bool:
         """Return whether a retired chain is unused or has had its time."""
@@ -77,7 +86,7 @@ class _Listener:
             return
         kept = [chain for chain in state.retired if not self.has_expired(chain, now)]
         if is_rejected:
-            valid = dict(_list_chains(self.accepted)) if self.accepted is not None else {}
+            valid = dict(list_chains(self.accepted)) if self.accepted is not None else {}
             kept = [chain for chain in kept if chain.name in valid]
         # Those from a series of quick changes have the fewest connections.
         kept.sort(key=lambda chain: (usage[chain.name].is_open, usage[chain.name].lifetime), reverse=True)
@@ -89,21 +98,18 @@ class _Listener:
             self.set_state(msgspec.structs.replace(state, retired=tuple(kept)), now)
 
 
-def _list_chains(state: ListenerState) -> Iterator[tuple[str, Admission]]:
-    yield from state.layout.chains
-    yield from ((chain.name, chain.admission) for chain in state.retired)
-
-
 class ChainHistory:
     """Adds the retired chains to the resources of one Envoy. `now` is in seconds, from a monotonic clock."""
 
-    __slots__ = ("_delta", "_epochs", "_has_counted", "_listeners", "_reported_at", "_unread")
+    __slots__ = ("_delta", "_epochs", "_has_counted", "_listeners", "_plain", "_reported_at", "_unread")
 
     def __init__(self, delta: DeltaStream) -> None:
         self._delta = delta
         self._listeners: dict[str, _Listener] = {}
         self._epochs = Counter[str]()
         """By listener, the epoch of its new chains. It outlives the listener, whose removal Envoy may never see."""
+        self._plain: tuple[Mapping[str, Resource], Mapping[str, Resource]] | None = None
+        """The last listeners and what has become of them, unless time or Envoy's responses may change that."""
         self._reported_at = -math.inf
         self._has_counted = False
         self._unread: Iterator[tuple[str, str, ListenerState | None]] = iter(())
@@ -116,6 +122,7 @@ class ChainHistory:
     def restore(self, versions: Mapping[str, str]) -> None:
         """Begin with the listeners that Envoy has when it first asks for them."""
         self._listeners.clear()
+        self._plain = None
         room = Room()
         self._unread = ((name, version, room.decode(version)) for name, version in versions.items())
 
@@ -155,8 +162,15 @@ class ChainHistory:
         if not self._read_versions(now, must_pause):
             return None
         for listener in self._listeners.values():
-            if listener.resource is not None and self._delta.has_accepted(listener.resource):
+            if (
+                listener.accepted is not listener.state
+                and listener.resource
+                and self._delta.has_accepted(listener.resource)
+            ):
                 listener.accepted = listener.state
+        if self._plain is not None and self._plain[0] == target[LISTENER]:
+            return {**target, LISTENER: self._plain[1]}
+        self._plain = None
         layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
         added = [name for name in layouts if name not in self._listeners or self._listeners[name].state.successor]
         moved = [
@@ -179,29 +193,20 @@ class ChainHistory:
                 listeners[name] = listener.resource
             filters.update((item.name, item) for item in _list_handovers(listener.state))
             retired.setdefault(listener.state.layout.owner, []).extend(listener.state.retired)
-        tables = dict(target[ROUTES])
+        tables = target[ROUTES]
         for owner, chains in retired.items():
-            tables |= disable_removed_guards(target, chains, owner)
+            tables = with_resources(tables, disable_removed_guards(target, chains, owner))
+        if self._listeners.keys() == layouts.keys() and not any(retired.values()):
+            self._plain = target[LISTENER], listeners
         return {**target, LISTENER: listeners, FILTER: filters, ROUTES: tables}
 
     def _handle_change(self, name: str, layout: ListenerLayout, body: bytes, now: float) -> None:
         listener = self._listeners.get(name)
-        if listener is None:
-            listener = self._listeners[name] = _Listener(ListenerState(layout, b""))
-            allowed, retired = {}, []
-        elif (listener.state.body, listener.state.layout) == (body, layout):
+        if listener and listener.transition and (listener.state.body, listener.state.layout) == (body, layout):
             return
-        else:
-            allowed = self._find_allowed(name, listener.state, layout)
-            is_replaced = layout.settings != listener.state.layout.settings
-            retired = [] if is_replaced else _retire(listener.state, allowed, dict(layout.chains).keys())
-        state, earlier = ListenerState(layout, body, retired=tuple(retired)), dict(listener.state.epochs)
-        epochs = (
-            (chain, earlier.get(chain, 0) if chain in allowed else self._epochs[name])
-            for chain, admission in _list_chains(state)
-            if not admission.is_delegated
-        )
-        listener.set_state(msgspec.structs.replace(state, epochs=tuple(item for item in epochs if item[1])), now)
+        transition = change_listener(listener.state if listener else None, self._epochs[name], layout, body)
+        self._epochs[name] = transition.epoch
+        self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
 
     def _handle_removal(
         self, name: str, target: Resources, layouts: Mapping[str, ListenerLayout], added: list[str], now: float
@@ -218,53 +223,13 @@ class ChainHistory:
             del self._listeners[name]
             self._epochs[name] += 1
             return False
-        retired = _retire(state, self._find_allowed(name, state, layouts[successor]), frozenset())
-        retired = [msgspec.structs.replace(chain, is_temporary=True) for chain in retired]
-        moved = ListenerState(msgspec.structs.replace(own, chains=()), state.body, state.epochs, (*retired,), successor)
-        if moved != state:
-            listener.set_state(moved, now)
+        transition = move_listener(state, self._epochs[name], successor, layouts[successor])
+        self._epochs[name] = transition.epoch
+        if transition.state != state:
+            listener.apply(transition, now)
         return True
-
-    def _find_allowed(self, name: str, state: ListenerState, layout: ListenerLayout) -> dict[str, Admission]:
-        """Return the chains whose connections are all still allowed, with the admissions of their successors."""
-        by_name, by_purpose = dict(layout.chains), dict[str, list[Admission]]()
-        for admission in by_name.values():
-            for purpose in admission.purposes:
-                by_purpose.setdefault(purpose, []).append(admission)
-        allowed, has_revoked = {}, False
-        for chain, admission in _list_chains(state):
-            if by_name.get(chain) == admission:
-                allowed[chain] = admission
-                continue
-            others = filter(None, map(by_purpose.get, (*admission.purposes, *admission.fallbacks)))
-            successors = [by_name[chain]] if chain in by_name else next(others, [])
-            admitting = [item for item in successors if admits_all(admission, item)]
-            if admitting:
-                allowed[chain] = min(admitting, key=lambda item: item.is_http != admission.is_http)
-            elif not admission.is_delegated:
-                has_revoked = True
-        if has_revoked:
-            self._epochs[name] += 1
-        return allowed
 
 
 def _list_handovers(state: ListenerState) -> Iterator[Resource]:
     for name in (naming.handover_filter(chain.name) for chain in state.retired if chain.admission.is_http):
         yield handover_resource(naming.owned_name(state.layout.owner, name) if state.layout.owner else name)
-
-
-def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set[str]) -> list[RetiredChain]:
-    """Return the chains of a listener that are still `allowed`, but no longer current."""
-    names = allowed.keys() - current if state.layout.can_retire else set()
-    contents = {chain.name: (chain.encoded, chain.http_guards) for chain in state.retired}
-    if missing := names - contents.keys():
-        chains = (item for item in parse_listener(state.body).filter_chains if item.name in missing)
-        contents |= {item.name: (item.SerializeToString(deterministic=True), list_http_guards(item)) for item in chains}
-    retired = []
-    for name, own in _list_chains(state):
-        if name in names and name in contents:
-            successor, (encoded, guards) = allowed[name], contents[name]
-            # A chain for TCP contains its rules. One for HTTP shares the routes, and so the rules, of its successor.
-            admission = successor if own.is_http and successor.is_http else own
-            retired.append(RetiredChain(name, admission, encoded, own.is_http != successor.is_http, guards))
-    return retired

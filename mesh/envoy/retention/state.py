@@ -5,8 +5,8 @@ server continues where this one has stopped. An Envoy that forges it changes onl
 """
 
 import base64
-import functools
 import zlib
+from weakref import WeakKeyDictionary
 
 import msgspec
 from envoy.config.listener.v3 import listener_pb2
@@ -39,7 +39,7 @@ class RetiredChain(Part, frozen=True):
     """The names of its route table and of each HTTP filter that is a guard."""
 
 
-class ListenerState(Part, frozen=True):
+class ListenerState(Part, frozen=True, weakref=True):
     """A listener as it was translated, and what its Envoy gets beyond that."""
 
     layout: ListenerLayout
@@ -71,9 +71,9 @@ class Room:
     def encode(self, name: str, state: ListenerState, known: Resource | None = None) -> Resource:
         """Return the resource for Envoy; `known` is an earlier result for the same state."""
         has_body = len(state.body) <= min(MAX_BODY, self._bodies)
-        resource = known or _encode(name, state, _describe(state, has_body))
+        resource = known or _encode(name, state, has_body)
         if len(resource.version) > self._versions and not resource.version.endswith(_SEPARATOR):
-            resource = _encode(name, state, "")
+            resource = _encode(name, state, None)
         self._bodies -= len(state.body) * has_body
         self._versions -= len(resource.version)
         return resource
@@ -93,7 +93,6 @@ class Room:
         return state
 
 
-@functools.lru_cache(64)
 def _describe(state: ListenerState, has_body: bool) -> str:
     if not has_body:
         chains = tuple(item for item in state.layout.chains if not item[1].is_delegated)
@@ -101,12 +100,20 @@ def _describe(state: ListenerState, has_body: bool) -> str:
     return base64.b64encode(zlib.compress(msgspec.msgpack.encode(state), 1)).decode()
 
 
-@functools.lru_cache(64)
-def _encode(name: str, state: ListenerState, description: str) -> Resource:
-    epochs = dict(state.epochs)
-    # The rules for requests come with the routes. Before those, the new chain would admit what the old one has.
-    follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
-    return encode_resource(name, _assemble(state), _SEPARATOR + description)._replace(comes_last=follows_routes)
+_ENCODED = WeakKeyDictionary[ListenerState, dict[tuple[str, bool | None], Resource]]()
+"""Many Envoys have equal states, which may take megabytes."""
+
+
+def _encode(name: str, state: ListenerState, has_body: bool | None) -> Resource:
+    """Return a resource whose version has the state with or without its body; with None, no state at all."""
+    known = _ENCODED.setdefault(state, {})
+    if (name, has_body) not in known:
+        epochs = dict(state.epochs)
+        # The rules for requests come with the routes. Before those, the new chain would admit what the old one has.
+        follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
+        suffix = _SEPARATOR + ("" if has_body is None else _describe(state, has_body))
+        known[name, has_body] = encode_resource(name, _assemble(state), suffix)._replace(comes_last=follows_routes)
+    return known[name, has_body]
 
 
 def _assemble(state: ListenerState) -> Message:

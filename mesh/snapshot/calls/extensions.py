@@ -13,7 +13,6 @@ from mesh.extensions.base import Arguments
 from mesh.extensions.own import Mirror, UpstreamArguments
 from mesh.extensions.rules import CALL_EXTENSIONS, KINDS, version_matches
 from mesh.requests import UpstreamExtension
-from mesh.snapshot.calls.callers import selects_caller
 from mesh.snapshot.draft import Draft
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.structs.catalog import EnvoyExtension
@@ -58,7 +57,7 @@ def cluster_extensions(
         for extension, arguments in decode_extensions(draft, extensions)
         if isinstance(arguments, UpstreamArguments)
         and arguments.covers(subset, port)
-        and selects_caller(arguments.callers, draft.service)
+        and draft.is_selected(arguments.callers)
     )
 
 

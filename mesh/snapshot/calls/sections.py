@@ -1,54 +1,80 @@
-"""Reuses the parts for one called service while their inputs stay the same.
+"""Reuses what was composed for one called service while its inputs stay the same, also for other callers.
 
 A transparent proxy may call every service, and most changes concern one of them.
 """
 
-from collections.abc import Callable, Hashable, Iterable
-from typing import Any, TypeVarTuple
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from itertools import repeat
+from typing import Any, Generic, TypeVar, TypeVarTuple
+from weakref import WeakValueDictionary
+
+import msgspec
 
 from mesh.snapshot.dependencies import Dependency
-from mesh.snapshot.draft import Draft, Section
-from mesh.snapshot.parts import FilterChain
-from model.budget import charge
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import Cluster, Endpoint, RouteTable, TrustBundle
 
+T = TypeVar("T")
 Inputs = TypeVarTuple("Inputs")
-_MISSING = object()
+_MISSING = repeat(object())
 
 
-def add_section(
-    draft: Draft, key: Hashable, make: Callable[[Draft, *Inputs], list[FilterChain]], *inputs: *Inputs
-) -> tuple[FilterChain, ...]:
-    """Add what `make` adds to an empty draft, and return its chains. It may depend only on its arguments."""
-    section = draft.earlier.get(key)
-    if section is None or section.inputs != inputs or section.results != _find_results(draft, section.dependencies):
-        own = draft.begin_section()
-        chains = tuple(make(own, *inputs))
-        section = Section(
-            inputs,
-            tuple(own.dependencies),
-            _find_results(draft, own.dependencies),
-            chains,
-            own.clusters,
-            own.endpoints,
-            own.routes,
-            own.peers,
-            own.problems,
-        )
-    charge(10 * len(section.dependencies))
-    draft.sections[key] = section
-    draft.dependencies.update(section.dependencies)
-    draft.missing = draft.missing or any(result is _MISSING for result in section.results)
-    for name, cluster in section.clusters.items():
-        draft.clusters.setdefault(name, cluster)
-    for name, endpoints in section.endpoints.items():
-        if not endpoints or name not in draft.endpoints:  # A failover leaves out those that are a last resort.
-            draft.endpoints[name] = endpoints
-    draft.routes.update(section.routes)
-    draft.peers.update(section.peers)
-    for problem in section.problems:
-        draft.add_problem(problem)
-    return section.chains
+class Section(msgspec.Struct, Generic[T], frozen=True, eq=False, weakref=True):
+    """The `value` that a function has returned, what it has added to an empty draft, and all that it has read."""
+
+    inputs: object
+    dependencies: frozenset[Dependency[Any]]
+    results: tuple[object, ...]
+    is_missing: bool
+    value: T
+    clusters: Mapping[str, Cluster]
+    endpoints: Mapping[str, tuple[Endpoint, ...]]
+    routes: Mapping[str, RouteTable]
+    peers: Mapping[str, TrustBundle]
+    problems: Sequence[str]
+
+    def has_same_outline(self, other: "Section[T]") -> bool:
+        """Return whether another section differs at most in its value, and in the endpoints that its clusters have."""
+        return self._outline() == other._outline()
+
+    def _outline(self) -> tuple[object, ...]:
+        parts = self.clusters, self.endpoints.keys(), self.routes, self.peers, self.problems
+        return self.dependencies, self.is_missing, *parts
 
 
-def _find_results(draft: Draft, dependencies: Iterable[Dependency[Any]]) -> tuple[object, ...]:
-    return tuple([draft.results.get(dependency, _MISSING) for dependency in dependencies])
+_LATEST = WeakValueDictionary[Hashable, Section[Any]]()
+"""The last complete section of each key, while any composition holds it."""
+
+
+def compose_section(
+    draft: Draft, key: Hashable, earlier: Section[T] | None, make: Callable[[Draft, *Inputs], T], *inputs: *Inputs
+) -> Section[T]:
+    """Return the section that `make` composes; it may depend only on its arguments.
+
+    Drafts with the same `key` must have the same registration.
+    """
+    for known in (earlier, _LATEST.get(key)):
+        if known is not None and known.inputs == inputs and known.results == _find_results(draft, known.dependencies):
+            return known
+    own = Draft(draft.registration, draft.results, is_shared=True)
+    value = make(own, *inputs)
+    dependencies = frozenset(own.dependencies)
+    section = Section(
+        inputs,
+        dependencies,
+        _find_results(draft, dependencies),
+        own.missing,
+        value,
+        own.clusters,
+        own.endpoints,
+        own.routes,
+        own.peers,
+        own.problems,
+    )
+    if not own.missing:
+        _LATEST[key] = section
+    return section
+
+
+def _find_results(draft: Draft, dependencies: frozenset[Dependency[Any]]) -> tuple[object, ...]:
+    return tuple(map(draft.results.get, dependencies, _MISSING))

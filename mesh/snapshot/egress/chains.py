@@ -15,9 +15,9 @@ from mesh.entries.external_hosts import TLS, Network, covers, parse_network, por
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
-from mesh.snapshot.dependencies import Defaults, Endpoints, IntentionDestinations
+from mesh.snapshot.dependencies import Defaults, Endpoints
 from mesh.snapshot.draft import Draft, destination_of
-from mesh.snapshot.egress.hosts import home_of, is_binding, require_hosts
+from mesh.snapshot.egress.hosts import is_binding, require_hosts
 from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, RouteTable, TcpProxy
@@ -99,23 +99,26 @@ class EgressChains:
         self._hosts = require_hosts(draft)
         self._ports: dict[int, _Port] = {}
 
-    def compose(self, mesh_ports: Set[int]) -> list[FilterChain]:
-        """Return the chains; `mesh_ports` are the numbers at which the proxy calls services of the catalog."""
-        draft, home = self._draft, home_of(self._draft.service)
-        self._add_destinations()
+    def compose(self, destinations: Sequence[ServiceRef], mesh_ports: Set[int]) -> list[FilterChain]:
+        """Return the chains. `destinations` are the services with a `Destination` that the proxy may call.
+
+        `mesh_ports` are the numbers at which it calls services of the catalog.
+        """
+        draft = self._draft
+        self._add_destinations(destinations)
         visible = [
             (service, external, port)
             for service, external in self._hosts.by_service.items()
             for port in self._scope.visible_ports(external)
             if not (external.destination and self._has_gateway(_destination(external)))
         ]
-        visible.sort(key=lambda item: (item[1].owner != home, item[2].protocol not in L7_PROTOCOLS))
+        visible.sort(key=lambda item: (not draft.is_home(item[1].owner), item[2].protocol not in L7_PROTOCOLS))
         for service, external, port in visible:
-            if is_binding(external, draft.service):
+            if is_binding(external, draft.is_home):
                 self._add_host(service, external, port)
         if not self._scope.passes_through:
             self._open_hosts(
-                [(item.host, port) for _, item, port in visible if not is_binding(item, draft.service)], mesh_ports
+                [(item.host, port) for _, item, port in visible if not is_binding(item, draft.is_home)], mesh_ports
             )
         return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
 
@@ -127,19 +130,16 @@ class EgressChains:
         dependency = Endpoints(service.name, self._draft.datacenter, namespace=service.namespace)
         return self._hosts.is_linked(service) or bool(self._draft.instances(dependency).outside)
 
-    def _add_destinations(self) -> None:
+    def _add_destinations(self, services: Sequence[ServiceRef]) -> None:
         """Add the services with a `Destination`.
 
         An address in several namespaces is that of the proxy's own, else of `default`, else of the first by name.
         Any team can write such an entry, so that of another namespace needs a gateway, or must be an upstream.
         """
-        draft, datacenter = self._draft, self._draft.datacenter
-        caller = draft.service.proxy.destination_service_name
-        permitted = draft.require(IntentionDestinations(caller, datacenter, namespace=draft.namespace))
-        services = permitted.services if permitted is not None else ()
+        draft = self._draft
         hosts = self._hosts.by_service.values()
         of_hosts = set(map(_destination, hosts))
-        binding = {_destination(item) for item in hosts if is_binding(item, draft.service)}
+        binding = {_destination(item) for item in hosts if is_binding(item, draft.is_home)}
         named = {destination_of(item) for item in draft.upstreams if not item.destination_peer}
         is_pod = KUBERNETES_NAMESPACE in (draft.service.meta or ())
         for service in sorted(services, key=lambda item: (item.namespace != draft.namespace, item.namespace)):

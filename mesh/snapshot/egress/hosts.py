@@ -1,6 +1,6 @@
 """The external hosts that terminating-gateway entries list, and the clusters by which a proxy calls them itself."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -8,7 +8,6 @@ import msgspec
 from mesh import naming
 from mesh.entries.external_hosts import DNS_ROUND_ROBIN, NONE, STATIC, port_name
 from mesh.gateways.links import WILDCARD
-from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address, is_ip_address, is_remote_address
@@ -16,7 +15,7 @@ from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, TlsVersions
 from model.filter.errors import FilterError
 from model.filter.evaluate import compile_filter
 from model.kinds import CONNECT_PROXY, EntryKind
-from model.namespaces import ANY_NAMESPACE, spelled
+from model.namespaces import ANY_NAMESPACE
 from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode, NodeService, ServiceRef, referred_service
 from model.structs.config_entries import ExternalEndpoint, ExternalHost, ExternalPort, ExternalTLS
@@ -42,6 +41,7 @@ class ExternalHosts(Dependency[Hosts], frozen=True):
     """The external hosts."""
 
     method = "ConfigEntry.List"
+    is_of_catalog = True
     datacenter: str
 
     def request(self) -> Query:
@@ -65,14 +65,9 @@ def require_hosts(draft: Draft) -> Hosts:
     return draft.require(ExternalHosts(draft.datacenter, namespace=draft.every_namespace)) or Hosts()
 
 
-def home_of(proxy: NodeService) -> str:
-    """Return the namespace that a proxy counts to for external hosts: that of its Pod, or else its own."""
-    return (proxy.meta or {}).get(KUBERNETES_NAMESPACE) or spelled(proxy.namespace)
-
-
-def is_binding(external: ExternalHost, proxy: NodeService) -> bool:
+def is_binding(external: ExternalHost, is_home: Callable[[str], bool]) -> bool:
     """Return whether a host's definition decides where a proxy's calls go, instead of only permitting them."""
-    return external.all_namespaces or external.owner in ("", home_of(proxy))
+    return external.all_namespaces or not external.owner or is_home(external.owner)
 
 
 def find_host(draft: Draft, target: DiscoveryTarget) -> ExternalHost | None:
@@ -116,7 +111,7 @@ def external_cluster(draft: Draft, cluster: Cluster, called: ExternalTarget, tru
         Endpoint(item.address, 0 if item.address.startswith("/") else item.port or number, item.weight or 1)
         for item in _in_subset(draft, listed, target.subset.filter)
     ]
-    if not is_binding(external, draft.service) or draft.service.kind != CONNECT_PROXY:
+    if not is_binding(external, draft.is_home) or draft.service.kind != CONNECT_PROXY:
         endpoints = [item for item in endpoints if _is_remote(draft, external, item, tls is not None)]
     discovery: Literal["static", "strict-dns", "logical-dns"] = "static"
     if not all(is_address(item.address) for item in endpoints):

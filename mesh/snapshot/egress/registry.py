@@ -26,6 +26,7 @@ class Registry(Dependency[tuple[Listed, ...]], frozen=True):
     """The addresses of the Services without proxies."""
 
     method = "Health.ServiceNodes"
+    is_of_catalog = True
     datacenter: str
 
     def request(self) -> Query:

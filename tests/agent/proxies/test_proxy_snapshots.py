@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from agent.proxies import composer
 from agent.proxies import snapshots as module
 from agent.proxies.snapshot_sources import HostSidecarsSource
 from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
@@ -102,7 +103,7 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         agent.deregister("client-sidecar-proxy")
         await agent.write(Kind="service-intentions", Name="client", Sources=[{"Name": "web", "Action": "deny"}])
         await until_async(lambda: kept.snapshot.listeners[0].chains[0].proxy.authorization.rules)
-    await until_async(lambda: not agent.snapshots._long_polls)
+    await until_async(lambda: not agent.snapshots._composer.followed)
     agent.snapshots.close()
 
 
@@ -114,7 +115,7 @@ async def test_a_proxy_keeps_its_last_snapshot_until_its_central_defaults_are_kn
         version = handle.version
         agent.awaiting_defaults.add(proxy_id)
         await agent.put("web", "10.0.0.1", LocalServicePort=82)
-        await agent.snapshots._compose_task
+        await agent.snapshots._composer.task
         assert handle.version == version
         agent.awaiting_defaults.clear()
         agent.on_change[0](proxy_id)
@@ -148,7 +149,7 @@ async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkey
     monkeypatch.setattr(LongPoll, "close", lambda one: (ended.append(one.what), close(one)))
     with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
-    followed = len(agent.snapshots._long_polls)
+    followed = len(agent.snapshots._composer.followed)
     monkeypatch.setattr(fairness, "BATCH_SIZE", 3)
     agent.deregister("client-sidecar-proxy")
     most = 0
@@ -169,7 +170,7 @@ async def test_ended_watches_leave_no_garbage() -> None:
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
-    long_polls = [weakref.ref(shared.long_poll) for shared in agent.snapshots._long_polls.values()]
+    long_polls = [weakref.ref(shared.source) for shared in agent.snapshots._composer.followed.values()]
     gc.collect()
     gc.disable()
     try:
@@ -226,7 +227,7 @@ async def test_proxies_share_what_they_need() -> None:
         with agent.snapshots.track(ScopedID(f"{name}-sidecar-proxy")) as kept:
             assert await kept.wait(0, 60)
     followed = [
-        dependency for dependency, _ in agent.snapshots._long_polls if dependency.method == "Health.ServiceNodes"
+        dependency for dependency, _ in agent.snapshots._composer.followed if dependency.method == "Health.ServiceNodes"
     ]
     assert len(followed) == 1
     agent.snapshots.close()
@@ -249,7 +250,7 @@ async def test_a_peers_exports_are_not_refetched_on_every_change(monkeypatch: py
 
 
 async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "REPLY_TIMEOUT", 0.05)
+    monkeypatch.setattr(composer, "REPLY_TIMEOUT", 0.05)
     agent = Agent()
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     agent.broken["DiscoveryChain.Get"] = NoLeader()
@@ -303,7 +304,7 @@ async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: py
 async def test_not_every_reply_triggers_a_composition(monkeypatch: pytest.MonkeyPatch) -> None:
     agent, real, composed = Agent(), module.compose, list[None]()
     monkeypatch.setattr(module, "compose", lambda *args: composed.append(None) or real(*args))
-    monkeypatch.setattr(module, "DEBOUNCE", 60.0)
+    monkeypatch.setattr(composer, "DEBOUNCE", 60.0)
     monkeypatch.setattr(fairness, "TIME_SLICE", 0.0)  # Answers come one after the other.
     upstreams = [{"DestinationName": f"web{number}", "LocalBindPort": 9000 + number} for number in range(40)]
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
@@ -319,7 +320,7 @@ async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> 
     await agent.put("client", "10.0.0.1")
     with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
         assert await kept.wait(0, 60)
-    await until_async(lambda: not agent.snapshots._long_polls)
+    await until_async(lambda: not agent.snapshots._composer.followed)
     assert agent.snapshots.is_registered(ScopedID("client-sidecar-proxy")) and not agent.snapshots.is_registered(
         ScopedID("client")
     )

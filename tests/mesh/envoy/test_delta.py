@@ -5,7 +5,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from mesh.envoy.delta import DeltaStream, Request, Response
+from mesh.envoy.delta.messages import Request, Response
+from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
 
 discovery_pb2 = pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
@@ -394,7 +395,7 @@ def test_after_a_reconnect_envoy_gets_what_it_refused() -> None:
 def test_a_response_matches_protobufs_encoding() -> None:
     long = resource("x" * 300)
     ours = Response(CLUSTER, (long, resource("b")), ("c", "d"), "n1").encode()
-    theirs = discovery_pb2.DeltaDiscoveryResponse.FromString(ours)
+    theirs = discovery_pb2.DeltaDiscoveryResponse.FromString(b"".join(ours))
     assert [one.name for one in theirs.resources] == ["x" * 300, "b"]
     assert (theirs.type_url, theirs.nonce, list(theirs.removed_resources)) == (CLUSTER, "n1", ["c", "d"])
 

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
-from mesh.envoy.delta import DeltaStream, Request
+from mesh.envoy.delta.messages import Request
+from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
 from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions

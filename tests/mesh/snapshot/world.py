@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
+import msgspec
 import yaml
 
 from agent.proxies.key_discovery import KeyDiscovery
@@ -10,7 +11,10 @@ from mesh.documents.names import Names
 from mesh.documents.translation import translate
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
-from mesh.snapshot.compose import Composition, Reusable, compose
+from mesh.snapshot.calls import sections
+from mesh.snapshot.calls.shared_parts import Calls, SharedCalls
+from mesh.snapshot.calls.transparent import CallsComposition, compose_calls
+from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, RouteTable, Snapshot, TrustBundle
@@ -56,7 +60,9 @@ class World:
         self.modules: dict[str, ModuleState] = {}
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
-        self._reusable: dict[str, Reusable] = {}
+        self.shared: Snapshot | None = None
+        """The last snapshot as the agent has it, with its shared parts apart."""
+        self._earlier: dict[SharedCalls, tuple[CallsComposition, dict[Dependency[Any], Any]]] = {}
 
     async def write(self, **raw: Any) -> None:
         """Write a configuration entry."""
@@ -148,19 +154,42 @@ class World:
             pod=pod,
             activator_ports=self.activator_ports,
         )
-        self.answers, partial = {}, Composition(None, frozenset(), Reusable())
-        for _ in range(10):
-            found: Composition = compose(registration, self.answers)
+        self.answers, calls = {}, dict[Dependency[Any], Any]()
+        for _ in range(20):
+            found = compose(registration, self.answers | calls)
             if found.snapshot is not None:
-                again = compose(registration, self.answers, self._reusable.get(service.id, partial.reusable))
-                assert again[:2] == found[:2], "what is left from earlier compositions only saves time"
-                self._reusable[service.id] = again.reusable
-                assert again.snapshot is not None
-                return again.snapshot
-            for dependency in found.dependencies - self.answers.keys():
-                self.answers[dependency] = await self.answer(dependency)
-            partial = found
+                self.shared = found.snapshot
+                return found.snapshot.whole()
+            for dependency in found.dependencies - self.answers.keys() - calls.keys():
+                if isinstance(dependency, SharedCalls):
+                    calls[dependency] = await self._compose_calls(dependency)
+                else:
+                    self.answers[dependency] = await self.answer(dependency)
         raise AssertionError("needs without end")
+
+    async def _compose_calls(self, wanted: SharedCalls) -> Calls:
+        """Compose shared parts from nothing, and check that an update of the last ones has the same result."""
+        for _ in range(10):
+            sections._LATEST.clear()
+            found = compose_calls(wanted, self.answers)
+            if found.calls is not None:
+                earlier, answers = self._earlier.get(wanted, (CallsComposition(), {}))
+                changed = {item for item in earlier.dependencies if answers.get(item) != self.answers.get(item)}
+                again = compose_calls(wanted, self.answers, earlier, changed)
+                assert describe_calls(again) == describe_calls(found), "what is left from earlier only saves time"
+                self._earlier[wanted] = again, dict(self.answers)
+                return again.calls
+            missing = found.dependencies - self.answers.keys()
+            assert missing, "needs what it cannot get"
+            for dependency in missing:
+                self.answers[dependency] = await self.answer(dependency)
+        raise AssertionError("needs without end")
+
+
+def describe_calls(composition: CallsComposition) -> tuple[Any, ...]:
+    """The contents of shared parts, which compare by identity themselves."""
+    calls = composition.calls
+    return composition.dependencies, calls.summary, msgspec.structs.astuple(calls.outline), calls.endpoints
 
 
 def listener(snapshot: Snapshot, begins: str) -> Listener:

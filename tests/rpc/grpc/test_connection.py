@@ -35,8 +35,6 @@ def test_a_tail_is_not_fed_to_a_client_without_room_or_after_its_reset() -> None
     client.send_headers(1, HEAD)
     server.receive(client.data_to_send())
     server.send(1, b"a", bytes(10_000_000))
-    assert server.can_feed
-    server.feed()
     assert not server.can_feed
     assert server.unsent(1) > 9_000_000
     client.reset_stream(1)

@@ -335,7 +335,7 @@ async def _next_snapshot(
             if handle.is_withdrawn and request.param("hash"):
                 raise HttpError(410, NAMESPACE_DELETED)
             if (snapshot := handle.snapshot) is not None:
-                snapshot = snapshot if accepts_calls else _keep_outbound(snapshot)
+                snapshot = snapshot.whole() if accepts_calls else _keep_outbound(snapshot.whole())
                 if not request.agent.traffic.enabled:
                     snapshot = msgspec.structs.replace(snapshot, counts_traffic=False)
                 if is_outdated := not request.has(CHECKS_NAMESPACES) and needs_namespace_checks(snapshot):

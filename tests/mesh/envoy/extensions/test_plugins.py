@@ -8,7 +8,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from envoy.service.discovery.v3 import discovery_pb2
 
-from mesh.envoy.delta import Response
+from mesh.envoy.delta.messages import Response
 from mesh.envoy.messages import Message, unpack
 from mesh.envoy.resource import FILTER, LISTENER, Resources
 from mesh.envoy.shared_envoy import HostResources, rename_resources
@@ -91,7 +91,7 @@ async def test_a_pulled_module_is_sent_once_for_all_proxies_of_an_envoy(protocol
     assert [item.encoded.count(resource.name.encode()) for item in host.resources()[LISTENER].values()] == [1, 1]
     assert all(b"~lictor.plugin" not in item.encoded for item in host.resources()[LISTENER].values())
     response = Response(FILTER, (resource,), ("gone",), "7")
-    sent = discovery_pb2.DeltaDiscoveryResponse.FromString(response.encode() + response.tail)
+    sent = discovery_pb2.DeltaDiscoveryResponse.FromString(b"".join(response.encode()))
     assert (sent.nonce, sent.removed_resources, sent.resources[0].version) == ("7", ["gone"], resource.version)
     config = unpack(unpack(sent.resources[0].resource).typed_config).config
     assert (config.vm_config.code.local.inline_bytes, config.vm_config.runtime) == (

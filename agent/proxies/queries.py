@@ -1,0 +1,94 @@
+"""Starts the queries that snapshots depend on."""
+
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from agent.proxies.catalog_readers import CatalogReaders, require_whole
+from agent.proxies.composer import Token
+from agent.proxies.key_discovery import KeyDiscovery
+from agent.proxies.module_store import ModuleStore
+from agent.security.leaf_certificates import LeafCertificates
+from mesh.snapshot.dependencies import Dependency, Identity, IntentionUpstreams, KeysAddress, PluginModule
+from model.errors import AccessDenied
+from model.structs.base import Query
+from rpc.caller import Caller
+from rpc.long_poll import LongPoll, PollSettings
+
+
+class Queries:
+    """Finds who answers a dependency."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        leafs: LeafCertificates,
+        readers: CatalogReaders,
+        has_namespaces: Callable[[], bool],
+    ) -> None:
+        self._caller, self._leafs = caller, leafs
+        self.readers, self.has_namespaces = readers, has_namespaces
+        self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
+        self.modules = ModuleStore()
+
+    def start(self, dependency: Dependency[Any], token: Token) -> LongPoll[Any]:
+        """Return a running long poll."""
+        caller: Caller = self._leafs if isinstance(dependency, Identity) else self._caller
+        if isinstance(dependency, KeysAddress):
+            caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
+        elif isinstance(dependency, PluginModule):
+            caller = self.modules.acquire(dependency)
+        long_poll = _DependencyPoll(self, caller, dependency, token)
+        long_poll.start()
+        return long_poll
+
+
+class _DependencyPoll(LongPoll[Any]):
+    """The long poll of a dependency."""
+
+    def __init__(self, queries: Queries, caller: Caller, dependency: Dependency[Any], token: Token) -> None:
+        settings = PollSettings(poll=dependency.poll, least=dependency.min_interval)
+        super().__init__(
+            caller, dependency.method, self._compose_request, self._extract, str(dependency), self._fail, settings
+        )
+        self._queries, self._dependency, self._token = queries, dependency, token
+        self._sent_token = ""
+        self._is_closed = False
+
+    def _compose_request(self) -> Query:
+        # A proxy may still be running with data from before this agent's restart. The first reply must not be older
+        # than that; later ones cannot be.
+        dependency, is_first = self._dependency, self.version == 0
+        self._sent_token = self._queries.readers.choose() if self._token is None else self._token
+        return msgspec.structs.replace(
+            dependency.args(self._queries.has_namespaces()),
+            token=self._sent_token,
+            allow_stale=not is_first,
+            require_consistent=is_first and not dependency.poll,
+        )
+
+    def _extract(self, reply: Any) -> Any:
+        if self._token is None:
+            require_whole(reply)
+        result = self._dependency.extract(reply)
+        if type(self._dependency) is IntentionUpstreams:
+            if result.reads_catalog:
+                self._queries.readers.confirm(self._sent_token)
+            if self.version and isinstance(self.error, AccessDenied):
+                self.answer = None  # So that even an equal one is passed on.
+        return result
+
+    def can_repeat(self, error: Exception) -> bool:
+        return self._token is None and isinstance(error, AccessDenied) and self._queries.readers.doubt(self._sent_token)
+
+    def _fail(self, error: Exception) -> None:
+        if type(self._dependency) is IntentionUpstreams and self.version and isinstance(error, AccessDenied):
+            self._notify()  # Its proxies must not go on with the replies to other tokens.
+
+    def close(self) -> None:
+        if isinstance(self._dependency, PluginModule) and not self._is_closed:
+            self._queries.modules.release(self._dependency)
+        self._is_closed = True
+        super().close()

@@ -1,0 +1,330 @@
+"""One Envoy's subscriptions to its resources.
+
+`receive` handles Envoy's requests and acknowledgements, `set_target` defines its resources, `responses` returns what
+to send now.
+
+The order keeps requests from failing: new clusters are sent first, and routes and listeners that may name them only
+once Envoy has acknowledged them, which it does when it has their endpoints. Unused clusters are removed once the
+stream is idle, since only Envoy knows when it requests its routes again after a reconnect. Endpoints and secrets never
+wait for anything: to delay them until the clusters are acknowledged would be a deadlock.
+
+A request for a resource by name always gets a response, even if it was sent before: after a change of its cluster,
+and after a reconnect, Envoy may have dropped it. Missing resources are reported as removed, or Envoy would wait for
+them. The exceptions are modules that Envoy still has after a reconnect, and the placeholders for those.
+
+Rejected resources are sent again when something other than endpoints has changed, since that may have been the reason,
+and after some time, since the reason may lie on Envoy's host: a port that is in use, a file that is missing.
+"""
+
+from collections.abc import Callable, Collection, Mapping, Set
+from operator import attrgetter
+
+from mesh.envoy.delta.messages import Request, Response
+from mesh.envoy.delta.subscription import NO_NAMES, Subscription
+from mesh.envoy.resource import (
+    CLUSTER,
+    ENDPOINTS,
+    FILTER,
+    LISTENER,
+    ORDER,
+    ROUTES,
+    Resource,
+    Resources,
+    flatten,
+    with_resources,
+)
+from mesh.naming import is_handover_filter
+
+_WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
+"""Kinds for which a proxy gets all resources; it requests the other kinds by name."""
+_CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
+_REJECTED = attrgetter("rejected")
+
+
+def _is_never_undecided(name: str) -> bool:
+    return False
+
+
+def _is_kept(resource: Resource | None, version: str | None) -> bool:
+    """Return whether an Envoy that has a version of a module, or of its placeholder, must not get this resource."""
+    if resource is None or version is None:
+        return False
+    return resource.is_placeholder or (bool(resource.tail) and resource.version == version)
+
+
+class DeltaStream:
+    """One stream. `prefix` distinguishes its nonces from those of earlier streams, which Envoy may still mention."""
+
+    __slots__ = (
+        *("_awaits_routes", "_calls_until_retry", "_count", "_is_idle", "_is_resuming", "_is_undecided", "_prefix"),
+        *("_retry_interval", "_subscriptions", "_target"),
+    )
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+        self._count = 0
+        self._target: Resources | None = None
+        self._is_undecided: Callable[[str], bool] = _is_never_undecided
+        self._subscriptions = {kind: Subscription(kind in _WILDCARD_KINDS) for kind in ORDER}
+        """That to endpoints also has those of outdated clusters that Envoy still has, and may send requests to."""
+        self._is_idle = False
+        self._is_resuming = False
+        """Whether Envoy reconnected with clusters that may be without endpoints."""
+        self._awaits_routes = False
+        """Whether it reconnected with listeners, and has not said yet which routes it has."""
+        self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
+        """The number of `retry` calls between resends of rejected resources, and how many remain until the next."""
+
+    @property
+    def problems(self) -> dict[str, str]:
+        """Envoy's reasons for rejecting resources, by kind. It keeps its previous configuration."""
+        return {
+            kind: subscription.problem for kind, subscription in self._subscriptions.items() if subscription.problem
+        }
+
+    @property
+    def cluster_names(self) -> Collection[str]:
+        """The names of the clusters that Envoy has."""
+        return self._subscriptions[CLUSTER].list_present()
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether something is left to do: call `handle_idle` when Envoy sends nothing for some seconds."""
+        for state in self._subscriptions.values():
+            if state.pending_nonce:
+                return True
+        if self._is_resuming or not self._subscriptions[CLUSTER].is_active:
+            return True
+        if self._target is None:
+            return False
+        return bool((self._awaits_routes and self._outdated_names(LISTENER)) or self._unused_clusters())
+
+    @property
+    def has_rejections(self) -> bool:
+        """Whether Envoy rejects something: call `retry` every few seconds, whatever else happens."""
+        return any(map(_REJECTED, self._subscriptions.values()))
+
+    @property
+    def wants_listeners(self) -> bool:
+        """Whether Envoy has asked for its listeners."""
+        return self._subscriptions[LISTENER].is_known
+
+    def has_accepted(self, listener: Resource) -> bool:
+        """Return whether Envoy is known to have this version of a listener."""
+        state = self._subscriptions[LISTENER]
+        is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
+        return is_answered and state.version(listener.name) == listener.version
+
+    def rejects_listener(self, name: str) -> bool:
+        """Return whether a listener may have caused the last rejection, which usually names it."""
+        state = self._subscriptions[LISTENER]
+        return name in state.rejected and (name in state.problem or not any(x in state.problem for x in state.rejected))
+
+    def set_target(self, target: Resources, undecided: Callable[[str], bool] = _is_never_undecided) -> None:
+        """Set the resources that Envoy is to have from now on.
+
+        Names for which `undecided` returns true are not known yet: Envoy keeps its resources with those names.
+        """
+        self._is_undecided, self._target, has_changed = undecided, target, False
+        for kind, state in self._subscriptions.items():  # Clusters are first.
+            if kind == ENDPOINTS:
+                state.set_resources(with_resources(target[kind], self._outdated_endpoints(target[kind])))
+            elif state.resources is not target[kind]:
+                has_changed |= state.set_resources(target[kind])
+        if not self.has_rejections:
+            return
+        for state in self._subscriptions.values():
+            _drop_obsolete_rejections(state)
+        if has_changed:
+            self._retry_interval = _MIN_RETRY_CALLS
+            self._resend_rejected()
+
+    def _outdated_endpoints(self, wanted: Mapping[str, Resource]) -> dict[str, Resource]:
+        """Return the earlier endpoints of the clusters that Envoy has in another form than the target."""
+        clusters, earlier = self._subscriptions[CLUSTER], self._subscriptions[ENDPOINTS].resources
+        names = (*clusters.obsolete, *clusters.outdated)
+        return {
+            name: earlier[name]
+            for name in names
+            if name in earlier and name not in wanted and clusters.version(name) is not None
+        }
+
+    def _resend_rejected(self) -> None:
+        self._calls_until_retry = self._retry_interval
+        for state in self._subscriptions.values():
+            state.replace_versions(state.rejected, _UNKNOWN)
+
+    def receive(self, request: Request) -> None:
+        """Handle a request. Unsupported kinds are ignored."""
+        state = self._subscriptions.get(request.kind)
+        if state is None:
+            return
+        is_first = not state.is_known
+        if is_first:
+            state.is_known = True
+            state.activate(request.subscribe, request.known)
+            self._is_resuming = self._is_resuming or (request.kind == CLUSTER and bool(request.known))
+            is_resumed = self._awaits_routes or (request.kind == LISTENER and bool(request.known))
+            self._awaits_routes = is_resumed and not self._subscriptions[ROUTES].is_known
+        elif request.kind == FILTER:  # Envoy has dropped what it requests anew.
+            for name in request.subscribe:
+                state.forget(name)
+        if request.nonce:
+            self._awaits_routes = False  # It repeats all its subscriptions before it acknowledges anything.
+            if request.problem is not None and not self.has_rejections:
+                self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
+            state.handle_ack(request.nonce, request.problem)
+            if request.problem is not None and self._target is not None:
+                _drop_obsolete_rejections(state)
+        if state.is_wildcard:
+            return
+        if request.unsubscribe:
+            state.unsubscribe(request.unsubscribe)
+        if request.subscribe and (request.unsubscribe or not is_first):
+            state.subscribe(request.subscribe)
+
+    def handle_idle(self) -> None:
+        """Handle several seconds of silence from Envoy: continue as if it had acknowledged everything.
+
+        This keeps a cluster that cannot become ready from blocking other routes forever. Some Envoys never request
+        clusters again after a reconnect; they get them without a request. Others never request a new cluster's
+        endpoints; for them the cluster is recreated.
+        """
+        for state in self._subscriptions.values():
+            state.stop_waiting()
+        clusters, endpoints = self._subscriptions[CLUSTER], self._subscriptions[ENDPOINTS]
+        if not clusters.is_active:
+            clusters.activate((), {})
+        self._is_idle, self._is_resuming, self._awaits_routes = True, False, False
+        if self._target is not None:
+            wanted = self._target[ENDPOINTS]
+            unrequested = endpoints.unrequested if endpoints.is_active else wanted
+            clusters.replace_versions((name for name in unrequested if name in wanted), _RECREATE)
+
+    def retry(self) -> None:
+        """Resend rejected resources with increasing backoff; call this every few seconds."""
+        self._calls_until_retry -= 1
+        if self._calls_until_retry <= 0:
+            self._retry_interval = min(2 * self._retry_interval, _MAX_RETRY_CALLS)
+            self._resend_rejected()
+
+    def responses(self) -> list[Response]:
+        """Return what to send now, in this order."""
+        if self._target is None:
+            return []
+        if self._is_resuming:
+            self._is_resuming = self._lacks_endpoints(self._target)
+        result = []
+        for kind, state in self._subscriptions.items():
+            has_work = state.outdated or state.pending or state.obsolete or not state.was_sent
+            if has_work and state.is_active and (response := self._next_response(kind, state)) is not None:
+                result.append(response)
+        if self._is_idle and not result and (unused := self._unused_clusters()):
+            result.append(self._respond(CLUSTER, (), unused))
+        self._is_idle = False
+        return result
+
+    def _unused_clusters(self) -> list[str]:
+        """Return clusters that Envoy has but no longer needs."""
+        return [name for name in self._subscriptions[CLUSTER].obsolete if not self._is_undecided(name)]
+
+    def _next_response(self, kind: str, state: Subscription) -> Response | None:
+        if kind == FILTER and state.pending:
+            kept = (name for name in state.pending if _is_kept(state.resources.get(name), state.version(name)))
+            state.pending = state.pending.difference(kept) or NO_NAMES
+        if self._must_wait(kind, state):
+            return None
+        by_name = flatten(state.resources) if len(state.outdated) + len(state.pending) > 32 else state.resources
+        names = set(state.pending)
+        if not state.is_wildcard:
+            names.update([name for name, version in state.outdated.items() if version is None])
+        removed = [name for name in names if name not in by_name and not self._is_undecided(name)]
+        if not state.pending_nonce:
+            changed = self._outdated_names(kind)
+            # Clusters that lead to others are sent after those: Envoy uses them immediately, and would find no
+            # endpoints.
+            normal = [name for name in changed if not by_name[name].comes_last]
+            names.update(normal if normal or (changed and self._must_delay_last(kind)) else changed)
+            removed += self._list_removals(kind, state, removed)
+        resources = tuple([by_name[name] for name in sorted(names.difference(removed)) if name in by_name])
+        if kind == FILTER:
+            resources = tuple(resource for resource in resources if not resource.comes_alone) or resources[:1]
+        # Envoy does not start until it gets a response, even an empty one: a gateway may have no listeners yet.
+        is_empty = state.is_wildcard and state.is_known and not (state.was_sent or state.obsolete or by_name)
+        return self._respond(kind, resources, removed) if resources or removed or is_empty else None
+
+    def _must_wait(self, kind: str, state: Subscription) -> bool:
+        """Return whether no resource of a kind may be sent now."""
+        if kind in _CLUSTER_USERS and self._clusters_pending():
+            return True
+        if kind == ROUTES:  # They may require tokens that the filter does not verify yet.
+            filters = self._subscriptions[FILTER].resources
+            return any(not filters[name].comes_last for name in self._outdated_names(FILTER))
+        return state.is_wildcard and bool(state.pending_nonce)
+
+    def _list_removals(self, kind: str, state: Subscription, listed: Collection[str]) -> list[str]:
+        """Return what is removed although Envoy has not asked for it."""
+        if kind == CLUSTER:
+            return [name for name, version in state.outdated.items() if version == _RECREATE]
+        if kind not in (LISTENER, FILTER):
+            return []
+        unused = (name for name in state.obsolete if name not in listed and not self._is_undecided(name))
+        # Envoy returns to the default of a filter.
+        return [name for name in unused if kind == LISTENER or is_handover_filter(name)]
+
+    def _must_delay_last(self, kind: str) -> bool:
+        """Return whether something else has to be sent before the resources of a kind that come last."""
+        if kind == LISTENER and (self._awaits_routes or self._outdated_names(FILTER)):
+            return True
+        return self._endpoints_pending() if kind == CLUSTER else bool(self._outdated_names(ROUTES))
+
+    def _outdated_names(self, kind: str) -> Set[str]:
+        state = self._subscriptions[kind]
+        if kind != FILTER:
+            return state.outdated.keys()
+        return {name for name, version in state.outdated.items() if not _is_kept(state.resources[name], version)}
+
+    def _clusters_pending(self) -> bool:
+        state = self._subscriptions[CLUSTER]
+        return bool(state.pending_nonce or state.outdated) or self._endpoints_pending()
+
+    def _endpoints_pending(self) -> bool:
+        """Return whether Envoy has clusters with outdated endpoints, or may lack some after a reconnect.
+
+        A cluster without users for a while gets no updates, and Envoy may still have it when it is used again.
+        """
+        return self._is_resuming or bool(self._subscriptions[ENDPOINTS].outdated)
+
+    def _lacks_endpoints(self, target: Resources) -> bool:
+        """Return whether clusters from before a reconnect may lack endpoints: Envoy requests these again."""
+        endpoints = self._subscriptions[ENDPOINTS]
+        expected = flatten(target[ENDPOINTS]).keys() & self._subscriptions[CLUSTER].list_present()
+        is_answered = endpoints.is_active and not endpoints.pending_nonce and expected.isdisjoint(endpoints.pending)
+        return bool(expected) and not (is_answered and expected.isdisjoint(endpoints.unrequested))
+
+    def _respond(self, kind: str, resources: tuple[Resource, ...], removed: list[str]) -> Response:
+        self._count += 1
+        names, nonce = tuple([resource.name for resource in resources]), f"{self._prefix}{self._count}"
+        self._subscriptions[kind].note_response(nonce, names, removed)
+        if kind == CLUSTER:
+            # Envoy creates a changed cluster again, which waits for endpoints that it does not always request again.
+            endpoints = self._subscriptions[ENDPOINTS]
+            endpoints.pending = endpoints.pending.union(endpoints.select_requested(names)) or NO_NAMES
+        return Response(kind, resources, tuple(removed), nonce)
+
+
+def _drop_obsolete_rejections(state: Subscription) -> None:
+    """Drop rejections of resources that the target no longer has.
+
+    Their versions become unknown, so that they are sent again should they come back unchanged.
+    """
+    wanted = frozenset(name for name in state.rejected if name in state.resources and state.version(name) is not None)
+    state.replace_versions(state.rejected - wanted, _UNKNOWN)
+    state.set_rejected(wanted)
+
+
+_MIN_RETRY_CALLS, _MAX_RETRY_CALLS = 2, 64
+_UNKNOWN = "unknown"
+"""Placeholder for the version of a rejected resource: Envoy has an earlier one, or none."""
+_RECREATE = "anew"
+"""Placeholder for the version of a cluster that has to be removed and added again."""

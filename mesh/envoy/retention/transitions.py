@@ -1,0 +1,106 @@
+"""The next state of a listener after its translation has changed. Envoys in equal states share the work."""
+
+from collections.abc import Hashable, Iterator, Mapping, Set
+from weakref import WeakValueDictionary, ref
+
+import msgspec
+
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all
+from mesh.envoy.retention.guards import list_http_guards
+from mesh.envoy.retention.state import ListenerState, RetiredChain, parse_listener
+
+
+class Transition(msgspec.Struct, frozen=True, weakref=True):
+    """A new state, the epoch of chains from now on, and the names of the current chains that have come and gone."""
+
+    state: ListenerState
+    epoch: int
+    added: Set[str] = frozenset()
+    removed: Set[str] = frozenset()
+
+
+_KNOWN = WeakValueDictionary[Hashable, Transition]()
+
+
+def change_listener(state: ListenerState | None, epoch: int, layout: ListenerLayout, body: bytes) -> Transition:
+    """Return the transition to a translation, which is the same object while anything holds it."""
+    key = state and ref(state), epoch, layout, body  # A strong reference would keep all earlier states.
+    if (transition := _KNOWN.get(key)) is None:
+        transition = _KNOWN[key] = _change(state, epoch, layout, body)
+    return transition
+
+
+def _change(previous: ListenerState | None, epoch: int, layout: ListenerLayout, body: bytes) -> Transition:
+    if previous is None:
+        previous, allowed, has_revoked = ListenerState(layout, b""), dict[str, Admission](), False
+    elif (previous.body, previous.layout) == (body, layout):  # Let go of the copy that a version has brought.
+        return Transition(msgspec.structs.replace(previous, layout=layout, body=body), epoch)
+    else:
+        allowed, has_revoked = _find_allowed(previous, layout)
+    before, current, epoch = dict(previous.layout.chains).keys(), dict(layout.chains).keys(), epoch + has_revoked
+    retired = _retire(previous, allowed, current) if layout.settings == previous.layout.settings else []
+    state, earlier = ListenerState(layout, body, retired=tuple(retired)), dict(previous.epochs)
+    epochs = (
+        (chain, earlier.get(chain, 0) if chain in allowed else epoch)
+        for chain, admission in list_chains(state)
+        if not admission.is_delegated
+    )
+    state = msgspec.structs.replace(state, epochs=tuple(item for item in epochs if item[1]))
+    return Transition(state, epoch, current - before, before - current)
+
+
+def move_listener(state: ListenerState, epoch: int, successor: str, layout: ListenerLayout) -> Transition:
+    """Return the transition of a listener that stays for a while, beside a successor with this layout."""
+    allowed, has_revoked = _find_allowed(state, layout)
+    retired = tuple(msgspec.structs.replace(chain, is_temporary=True) for chain in _retire(state, allowed, frozenset()))
+    moved = ListenerState(
+        msgspec.structs.replace(state.layout, chains=()), state.body, state.epochs, retired, successor
+    )
+    return Transition(moved, epoch + has_revoked, removed=dict(state.layout.chains).keys())
+
+
+def list_chains(state: ListenerState) -> Iterator[tuple[str, Admission]]:
+    """Yield the current chains, and then the retired ones."""
+    yield from state.layout.chains
+    yield from ((chain.name, chain.admission) for chain in state.retired)
+
+
+def _find_allowed(state: ListenerState, layout: ListenerLayout) -> tuple[dict[str, Admission], bool]:
+    """Return the chains whose connections are all still allowed, with the admissions of their successors.
+
+    Also returns whether any other may have connections that must end.
+    """
+    by_name, by_purpose = dict(layout.chains), dict[str, list[Admission]]()
+    for admission in by_name.values():
+        for purpose in admission.purposes:
+            by_purpose.setdefault(purpose, []).append(admission)
+    allowed, has_revoked = {}, False
+    for chain, admission in list_chains(state):
+        if by_name.get(chain) == admission:
+            allowed[chain] = admission
+            continue
+        others = filter(None, map(by_purpose.get, (*admission.purposes, *admission.fallbacks)))
+        successors = [by_name[chain]] if chain in by_name else next(others, [])
+        admitting = [item for item in successors if admits_all(admission, item)]
+        if admitting:
+            allowed[chain] = min(admitting, key=lambda item: item.is_http != admission.is_http)
+        elif not admission.is_delegated:
+            has_revoked = True
+    return allowed, has_revoked
+
+
+def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set[str]) -> list[RetiredChain]:
+    """Return the chains of a listener that are still `allowed`, but no longer current."""
+    names = allowed.keys() - current if state.layout.can_retire else set()
+    contents = {chain.name: (chain.encoded, chain.http_guards) for chain in state.retired}
+    if missing := names - contents.keys():
+        chains = (item for item in parse_listener(state.body).filter_chains if item.name in missing)
+        contents |= {item.name: (item.SerializeToString(deterministic=True), list_http_guards(item)) for item in chains}
+    retired = []
+    for name, own in list_chains(state):
+        if name in names and name in contents:
+            successor, (encoded, guards) = allowed[name], contents[name]
+            # A chain for TCP contains its rules. One for HTTP shares the routes, and so the rules, of its successor.
+            admission = successor if own.is_http and successor.is_http else own
+            retired.append(RetiredChain(name, admission, encoded, own.is_http != successor.is_http, guards))
+    return retired
