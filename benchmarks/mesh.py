@@ -171,13 +171,14 @@ async def measure(
                 await envoys.start(real, app)
                 yield [Figure("a real Envoy: CPU of its start", precise_cpu_seconds(envoys.pids[-1]), "s")]
             await announce("start")
+            own = time.process_time()
             async with mesh.measuring(costs, quiet=1):
                 await mesh.start()
-            before, own = mesh.cpu_seconds(), time.process_time()
+            before, own = mesh.cpu_seconds(), time.process_time() - own
             await asyncio.sleep(seconds)
             yield [
                 *_describe("all start at once", costs, time_goal="60"),
-                Figure("CPU of this process until then", own, "s"),
+                Figure("all start at once: CPU of the simulated Envoys", own, "s"),
                 Figure("at rest: CPU", (mesh.cpu_seconds() - before) / seconds, "cores"),
             ]
             await announce("single changes")

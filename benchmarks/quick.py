@@ -20,6 +20,7 @@ from benchmarks.consensus import MANY, Writer
 from benchmarks.support.clusters import LictorCluster, eventually, running
 from benchmarks.support.fleet import Fleet, Size, every, fleet_in, secured
 from benchmarks.support.http_load import load
+from benchmarks.support.large_mesh import Cost, LargeMesh, Mix, large_mesh
 from benchmarks.support.measure import LOST, Figure, alternate, precise_cpu_seconds
 from benchmarks.support.workload import Workload
 from tests.system.upgrade.releases import RELEASES, checkout, program
@@ -64,6 +65,13 @@ async def _change(fleet: Fleet, total: int) -> float:
     before = sum(fleet.cpu_seconds())
     await every(50, fleet.flap, total)
     return (sum(fleet.cpu_seconds()) - before) / total * 1e6
+
+
+async def _add_instance(mesh: LargeMesh) -> float:
+    costs: list[Cost] = []
+    async with mesh.measuring(costs, quiet=0.1):
+        await mesh.add(next(_numbers) % mesh.mix.services)
+    return costs[0].cpu * 1e6
 
 
 def _list_measures(one: LictorCluster, three: LictorCluster) -> dict[str, Measure]:
@@ -120,6 +128,17 @@ async def compare_busy(
         return await compare("an instance changes among 80 watchers, both agents", measures, turns, release)
 
 
+async def compare_mesh(programs: Sequence[Sequence[str]], turns: int, release: str) -> Figure:
+    """Return the row of `mesh` for a new instance, on one server."""
+    async with contextlib.AsyncExitStack() as stack:
+        meshes = [await stack.enter_async_context(large_mesh(Mix(20, 40), 1, command)) for command in programs]
+        for mesh in meshes:
+            await mesh.fill()
+            await mesh.start()
+        measures = [partial(_add_instance, mesh) for mesh in meshes]
+        return await compare("a new instance among 40 transparent proxies", measures, turns, release)
+
+
 async def run(full: bool, prepare: Callable[[LictorCluster], None] = lambda cluster: None) -> list[Figure]:
     """Return the results; `full` runs three times as many rounds. `prepare` fills each cluster of this tree."""
     commit, release = list(RELEASES.items())[-1]
@@ -143,4 +162,5 @@ async def run(full: bool, prepare: Callable[[LictorCluster], None] = lambda clus
         figures = [await compare(name, (ours[name], theirs[name]), turns, release) for name in ours]
         rows = zip(rest.ROWS, *(cluster.end() for cluster in resting), strict=True)
         figures += [compare_figures(name, new, old, unit, release) for (name, unit, _), new, old in rows]
-    return [*figures, await compare_busy(programs, turns, release, prepare)]
+    figures.append(await compare_busy(programs, turns, release, prepare))
+    return [*figures, await compare_mesh(programs, turns, release)]

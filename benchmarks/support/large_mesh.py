@@ -16,6 +16,7 @@ from benchmarks.support.simulated_envoys import SimulatedEnvoy, until_all
 from kubernetes_controller.annotation_names import OPEN_PORTS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, Pod, PodSpec, PodStatus
 from kubernetes_controller.other_meshes.defaults import compose_defaults, compose_metrics
+from kubernetes_controller.pods.access_control import discovery_rules
 from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.services.memberships import Membership, PodPort
 from kubernetes_controller.services.registrations import pod_registrations
@@ -108,8 +109,12 @@ class LargeMesh:
     async def fill(self) -> None:
         """Create the services with their instances, and the Envoys with their tokens."""
         mix = self.mix
-        for service in range(mix.namespaces if mix.namespaces > 1 else 0):
-            await self.put("namespace", {"Name": self._namespace(service)})
+        if mix.namespaces > 1:
+            await self.put("namespace", {"Name": "first"})  # Enables them, which the policy needs.
+            await self.put("acl/policy", {"Name": "discovery", "Rules": json.dumps(discovery_rules(True))})
+            defaults = {"PolicyDefaults": [{"Name": "discovery"}]}
+            for service in range(mix.namespaces):
+                await self.put("namespace", {"Name": self._namespace(service), "ACLs": defaults})
         if not mix.intentions:
             anyone = {"Name": "*"} | ({"Namespace": "*"} if mix.namespaces > 1 else {})
             await self.put(

@@ -124,6 +124,18 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return _HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
+def open_call(token: str) -> bytes:
+    """Return the preface of a connection, and the headers of its call."""
+    client = H2Connection(H2Configuration())
+    client.initiate_connection()
+    client.update_settings({4: STREAM_WINDOW})
+    client.increment_flow_control_window(CONNECTION_WINDOW - _DEFAULT_WINDOW)
+    headers = {":method": "POST", ":path": METHOD, ":authority": "local_agent", ":scheme": "http", "te": "trailers"}
+    headers |= {"content-type": "application/grpc", "x-consul-token": token}
+    client.send_headers(1, list(headers.items()))
+    return bytes(client.data_to_send())
+
+
 class _Connection(asyncio.Protocol):
     """HTTP/2 with one gRPC call."""
 
@@ -136,14 +148,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        client = H2Connection(H2Configuration())
-        client.initiate_connection()
-        client.update_settings({4: STREAM_WINDOW})
-        client.increment_flow_control_window(CONNECTION_WINDOW - _DEFAULT_WINDOW)
-        headers = {":method": "POST", ":path": METHOD, ":authority": "local_agent", ":scheme": "http", "te": "trailers"}
-        headers |= {"content-type": "application/grpc", "x-consul-token": self._token}
-        client.send_headers(1, list(headers.items()))
-        self.transport.write(client.data_to_send())
+        self.transport.write(open_call(self._token))
 
     def connection_lost(self, error: Exception | None) -> None:
         self.closed.set()
