@@ -298,7 +298,8 @@ def _dynamic_resources(token: str, release: Release | None) -> dict[str, Any]:
     if release is not None and release >= RECONNECT_BACKOFF:  # A denial may be waiting when the agent returns.
         client["retry_policy"] = {"retry_back_off": {"base_interval": "0.5s", "max_interval": "3s"}}
     services = {"initial_metadata": [{"key": "x-consul-token", "value": token}], "envoy_grpc": client}
-    ads = {"api_type": "DELTA_GRPC", "transport_api_version": "V3", "grpc_services": services}
+    ads: dict[str, Any] = {"api_type": "DELTA_GRPC", "transport_api_version": "V3", "grpc_services": services}
+    ads["set_node_on_first_message_only"] = True  # It lists Envoy's extensions, in 60 kB.
     return {"lds_config": source, "cds_config": dict(source), "ads_config": ads}
 
 

@@ -1,15 +1,29 @@
 """Delta subscriptions: single exchanges, and random ones with a fake Envoy that is as strict as the real one."""
 
 import random
-from collections.abc import Iterable
+import tracemalloc
+from collections.abc import Iterable, Mapping
 
 import pytest
 
 from mesh.envoy.delta.messages import Request, Response
 from mesh.envoy.delta.stream import DeltaStream
-from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
+from mesh.envoy.resource import (
+    CLUSTER,
+    ENDPOINTS,
+    FILTER,
+    LISTENER,
+    ORDER,
+    ROUTES,
+    SECRET,
+    Layers,
+    Resource,
+    Resources,
+    SharedResources,
+)
 
 discovery_pb2 = pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
+SOURCE = tracemalloc.Filter(True, "*/mesh/envoy/delta/*")
 SHORT = {kind: kind.rpartition(".")[2] for kind in ORDER}
 
 
@@ -463,7 +477,13 @@ def test_no_request_fails_while_everything_changes(seed: int) -> None:
         listeners = dice.sample(["l1", "l2", "l3"], dice.randint(1, 3))
         routes = [f"{one}={','.join(dice.sample(clusters, dice.randint(1, len(clusters))))}" for one in listeners]
         versions = [f"{one}={dice.randint(1, 2)}" for one in clusters]
-        return target(clusters=versions, endpoints=clusters, listeners=listeners, routes=routes)
+        whole = target(clusters=versions, endpoints=clusters, listeners=listeners, routes=routes)
+        return {kind: in_layers(items) for kind, items in whole.items()} if seed % 2 else whole
+
+    def in_layers(items: Mapping[str, Resource]) -> Layers:
+        own = {name: item for name, item in items.items() if dice.random() < 0.3}
+        hidden = {name: resource(name, "hidden") for name in own if dice.random() < 0.5}
+        return Layers(own, SharedResources({name: item for name, item in items.items() if name not in own} | hidden))
 
     envoy, stream, wanted = ParticularEnvoy(), DeltaStream("0."), some()
     stream.set_target(wanted)
@@ -505,3 +525,23 @@ def test_a_plugin_has_a_response_to_itself(stream: DeltaStream) -> None:
         assert said(responses) == [f"TypedExtensionConfig {name}=1"]
         responses = acknowledge(stream, responses)
     assert responses == []
+
+
+def test_a_stream_that_is_up_to_date_holds_nothing_for_shared_resources() -> None:
+    def measure(count: int) -> int:
+        names = tuple(f"s{number}" for number in range(count))
+        wanted = target(clusters=names, endpoints=names)
+        wanted = {kind: Layers({}, SharedResources(items)) for kind, items in wanted.items()}
+        tracemalloc.start()
+        made = DeltaStream("a")
+        made.receive(Request(CLUSTER))
+        made.set_target(wanted)
+        sent = made.responses()
+        made.receive(Request(ENDPOINTS, names))
+        assert acknowledge(made, sent + made.responses()) == [] and not made.is_waiting
+        del sent
+        size = sum(item.size for item in tracemalloc.take_snapshot().filter_traces([SOURCE]).traces)
+        tracemalloc.stop()
+        return size
+
+    assert measure(2000) < 2 * measure(20)

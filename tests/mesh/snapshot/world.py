@@ -52,6 +52,8 @@ class World:
         catalog = self.server.store.catalog
         catalog.put_node(1, Node(node="s1", address="10.0.0.7", datacenter="dc1"))
         catalog.put_service(1, "s1", NodeService(id="consul", service="consul", meta={"version": "1.16.4"}))
+        self.token = ""
+        """For writing entries."""
         self.default_allow = True
         self.has_ipv6 = False
         self.reads_http = True
@@ -60,15 +62,15 @@ class World:
         self.modules: dict[str, ModuleState] = {}
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
-        self.shared: Snapshot | None = None
-        """The last snapshot as the agent has it, with its shared parts apart."""
         self._earlier: dict[SharedCalls, tuple[CallsComposition, dict[Dependency[Any], Any]]] = {}
 
     async def write(self, **raw: Any) -> None:
         """Write a configuration entry."""
         cls = CONFIG_ENTRY_KINDS[raw["Kind"]]
         ignored = frozenset() if "kind" in cls.__struct_fields__ else frozenset(("kind",))
-        await self.server.call("ConfigEntry.Apply", op="upsert", entry=decode_weakly(cls, raw, ignored=ignored))
+        await self.server.call(
+            "ConfigEntry.Apply", op="upsert", entry=decode_weakly(cls, raw, ignored=ignored), token=self.token
+        )
 
     async def write_documents(self, text: str, names: Names | None = None, remark: str = "") -> list[Any]:
         """Write and return the entries of YAML documents, which must have no problem but the one with a `remark`."""
@@ -158,7 +160,6 @@ class World:
         for _ in range(20):
             found = compose(registration, self.answers | calls)
             if found.snapshot is not None:
-                self.shared = found.snapshot
                 return found.snapshot.whole()
             for dependency in found.dependencies - self.answers.keys() - calls.keys():
                 if isinstance(dependency, SharedCalls):
