@@ -14,7 +14,8 @@ from typing import TypeVar
 
 from eventloop import child
 from eventloop.child import Unanswered
-from model.budget import BUDGET, BudgetExceeded, run_within_budget
+from eventloop.fairness import take_turn
+from model.budget import BUDGET, BudgetExceeded, Unfinished, run_within_budget
 
 __all__ = ["BUDGET", "BudgetExceeded", "Unanswered", "run_or_offload", "run_within_budget"]
 
@@ -24,6 +25,8 @@ T = TypeVar("T")
 
 FALLBACK_BUDGET = 25 * BUDGET
 """The budget on the event loop where no process can be forked: a pause of up to half a second beats an error."""
+_MAX_ATTEMPTS = 100
+"""Of a query that fills a cache: changes may empty that as fast."""
 
 
 async def run_or_offload(question: Callable[[], T], cost: float = 0) -> T:
@@ -32,12 +35,14 @@ async def run_or_offload(question: Callable[[], T], cost: float = 0) -> T:
     The function must change nothing, and its result must be picklable. `cost` is added to what it charges itself.
     Raises Unanswered.
     """
-    if cost <= BUDGET:
+    for _ in range(_MAX_ATTEMPTS if cost <= BUDGET else 0):
         try:
             return run_within_budget(question, BUDGET - cost)
+        except Unfinished:
+            await take_turn()
         except BudgetExceeded:
-            pass
-        await asyncio.sleep(0)  # Forking takes a moment, too.
+            await asyncio.sleep(0)  # Forking takes a moment, too.
+            break
     try:
         return await child.answer(question)
     except child.CannotFork as error:

@@ -7,11 +7,10 @@ calls only what its proxies register.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from mesh.intentions import EVERY_SERVICE, WILDCARD, destination_side, find_intention, for_destination, for_source
+from mesh.intentions import WILDCARD, find_intention, for_destination, for_source
 from mesh.policies.calls import CallFacts
 from mesh.policies.index import PolicyIndex
 from mesh.policies.summaries import summarize
-from model.namespaces import ANY_NAMESPACE, Stored
 from model.structs.catalog import BY_NAMESPACE, NodeService, ServiceRef
 from model.structs.catalog_rpc import IntentionDecisionSummary
 from model.structs.intentions import Intention
@@ -81,14 +80,6 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
 def allows_some_calls(decision: IntentionDecisionSummary) -> bool:
     """Return whether some calls get through."""
     return decision.allowed or decision.has_permissions
-
-
-def callable_namespaces(caller: ServiceRef, intentions: Sequence[Intention], default_allow: bool) -> list[Stored]:
-    """Return a caller's own namespace and those in which its `intentions` may let it call something; or only "*"."""
-    if summarize(find_intention(intentions, caller, EVERY_SERVICE), default_allow):
-        return [ANY_NAMESPACE]
-    opened = {destination_side(item).namespace for item in intentions if item.action != "deny" and not item.source_peer}
-    return sorted({caller.namespace, *opened} - {ANY_NAMESPACE})
 
 
 def upstreams(mesh: CallGraph, name: ServiceRef) -> Edges:

@@ -396,6 +396,7 @@ def load_records(store: Store, source: BinaryIO) -> dict[str, Any]:
         raise ValueError("an index is out of range")
     store.kv.history.resume(store.indexes.highest(), store.metadata.retention())
     store.catalog.connect_floor = store.indexes.get("services", "nodes", "checks", ANY_CHANGE)
+    store.upstream_inputs.rebuild(store.indexes.highest())
     store.journal.commit()
     return header
 

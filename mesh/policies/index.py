@@ -13,7 +13,7 @@ import msgspec
 from mesh.intentions import IntentionLike
 from mesh.policies.authorization import Policy
 from mesh.policies.calls import CallFacts
-from mesh.policies.conditions import PORT
+from mesh.policies.conditions import IDENTITY_KEYS, PORT
 from mesh.policies.decision import Evaluator, is_identity
 from mesh.policies.formulas import Term, find_necessary
 from mesh.policies.identities import name_patterns
@@ -33,6 +33,7 @@ from mesh.services.labels import KUBERNETES_NAMESPACE, metadata_key, shadow_key
 from model.budget import charge
 from model.namespaces import ANY_NAMESPACE, Stored, spelled
 from model.structs.catalog import NodeService
+from model.structs.workload_policy import PolicyCondition
 from model.structs.workload_policy import WorkloadPolicyConfigEntry as Entry
 
 _Key = frozenset[tuple[str, str]] | str | None
@@ -90,7 +91,7 @@ class _Group:
     def _add(self, entry: Entry, bare: Workload) -> None:
         selector, ports = entry.selector, (entry.authorization and entry.authorization.ports) or ()
         names = [*(selector.services or ()), *(host.partition("/")[2] for host in selector.hosts or ())]
-        self.has_ports = self.has_ports or bool(ports) or _has_port_condition(entry)
+        self.has_ports = self.has_ports or depends_on_ports(entry)
         self.has_names = self.has_names or bool(names)
         self.labels.update(selector.labels or (), (item.key for item in selector.expressions or ()))
         keys: list[_Key] = [name.lower() for name in names if name != "*"]
@@ -116,12 +117,30 @@ def _is_fallback(entry: Entry) -> bool:
     return entry.authorization is not None and entry.authorization.is_fallback
 
 
-def _has_port_condition(entry: Entry) -> bool:
+def _conditions(entry: Entry) -> Iterator[PolicyCondition]:
     rules = (entry.authorization and entry.authorization.rules) or ()
     holders: Iterator[Any] = (
         item for rule in rules for item in (rule, *(rule.sources or ()), *(rule.operations or ()))
     )
-    return any(condition.key == PORT for holder in holders for condition in holder.conditions or ())
+    return (condition for holder in holders for condition in holder.conditions or ())
+
+
+def depends_on_ports(entry: Entry) -> bool:
+    """Return whether a policy's decisions may differ between ports."""
+    has_ports = bool(entry.authorization and entry.authorization.ports)
+    return has_ports or any(condition.key == PORT for condition in _conditions(entry))
+
+
+def selected_keys(entry: Entry) -> set[str]:
+    """Return the metadata keys of the labels that a policy selects on."""
+    labels = (*(entry.selector.labels or ()), *(item.key for item in entry.selector.expressions or ()))
+    return {key for own in map(metadata_key, labels) for key in (own, shadow_key(own))}
+
+
+def named_identities(entry: Entry) -> set[tuple[str, str]]:
+    """Return the attributes and values by which a policy tells callers apart."""
+    conditions = (item for item in _conditions(entry) if item.key in IDENTITY_KEYS)
+    return {(item.key, value) for item in conditions for value in (*(item.values or ()), *(item.not_values or ()))}
 
 
 class Verdict(NamedTuple):
@@ -218,7 +237,7 @@ class PolicyIndex:
     def _simplify(self, call: CallFacts, entry: Entry, port: int, names: dict[str, int]) -> tuple[Policy, ...]:
         key = call[:3], id(entry), port, _numbers_of(entry, names)
         if key not in self._results:
-            self._results[key] = tuple(simplify_policies(self._compile(entry, names), call, port))
+            self._results[key] = tuple(simplify_policies(self._compile(entry, names), call.evaluate, port))
         return self._results[key]
 
     def _simplify_common(self, call: CallFacts, group: _Group, port: int) -> tuple[Policy, ...]:

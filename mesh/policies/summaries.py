@@ -11,9 +11,8 @@ import msgspec
 
 from mesh.intentions import WILDCARD, IntentionLike
 from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
-from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import SOURCE_IP
-from mesh.policies.decision import Atom, Evaluator, IsFrom, decide
+from mesh.policies.decision import Atom, Evaluator, Facts, IsFrom, decide
 from mesh.policies.formulas import Formula, Term
 from mesh.policies.rules import compile_policies
 from mesh.policies.selection import Policies, default_action
@@ -50,9 +49,9 @@ def _know_only_caller(atom: Atom) -> Formula:
     return isinstance(atom, IsFrom) or Term(atom)
 
 
-def simplify_policies(policies: Sequence[Policy], call: CallFacts, port: int) -> Iterator[Policy]:
+def simplify_policies(policies: Sequence[Policy], facts: Facts, port: int) -> Iterator[Policy]:
     """Yield for each enforced policy a nameless one that matches all, some or none of a caller's calls to a port."""
-    evaluator = Evaluator(msgspec.structs.replace(ANY_PROVIDER, port=port), True, call.evaluate)
+    evaluator = Evaluator(msgspec.structs.replace(ANY_PROVIDER, port=port), True, facts)
     for policy in policies:
         if not policy.dry_run and (is_selected := evaluator.selects_port(policy)) is not False:
             is_match = evaluator.matches_policy(policy)

@@ -16,7 +16,6 @@ KindAndName = tuple[str, ServiceName]
 PlacementKey = tuple[NodeName, Stored]
 VirtualIpKey = tuple[str, ServiceName, Stored]
 FreeIpKey = tuple[bool, bytes]
-NamespacedInstanceKey = tuple[Stored, InstanceKey]
 LinkKey = tuple[Stored, str, Stored, str, int]
 NameInNamespace = tuple[ServiceName, Stored]
 
@@ -44,11 +43,6 @@ def coordinate_key(node: str, segment: str) -> CoordinateKey:
 def kind_and_name(kind: str, service: str) -> KindAndName:
     """Return the key under which a service's instances of one kind are indexed; "" is the kind of plain services."""
     return kind, ServiceName(service)
-
-
-def namespaced_instance_key(namespace: Stored, node: str, service_id: str) -> NamespacedInstanceKey:
-    """Return the key of an instance among those of all namespaces."""
-    return namespace, instance_key(node, service_id)
 
 
 def placement_key(node: str, namespace: Stored) -> PlacementKey:

@@ -111,9 +111,6 @@ COORDINATES: Topic = ("coordinates",)
 NODE_CHECKS: Topic = ("node-checks",)
 """The checks that belong to no service, which all namespaces share."""
 GATEWAY_LINKS: Topic = ("gateway-services",)
-MANUAL_VIRTUAL_IPS: Topic = ("manual-virtual-ips",)
-PLAIN_PROXIES: Topic = ("plain-proxies",)
-"""The proxies of all namespaces whose services also accept plain connections at a cluster address."""
 PEER_VIRTUAL_IPS: Topic = ("peer-virtual-ips",)
 
 
@@ -184,6 +181,11 @@ def policies_inviting(key: str) -> Topic:
 def intentions_from(stored: Stored) -> Topic:
     """Return the topic of the intentions whose source is in a namespace, or for "*" is `*/*`."""
     return "intentions-from", stored
+
+
+def upstream_inputs(part: str, stored: Stored) -> Topic:
+    """Return the topic of a part of `server.state.upstream_inputs` in a namespace, or for "*" in any."""
+    return "upstream-inputs", part, stored
 
 
 # Access control. A reply depends on the rights of its token, besides its rows.

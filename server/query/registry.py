@@ -32,6 +32,8 @@ ACROSS_NAMESPACES = {
 
 They are repeated after a change there, but go on blocking unless their result has changed.
 """
+SHARED_LISTS = frozenset(("Internal.IntentionUpstreams", "Internal.IntentionUpstreamsDestination"))
+"""The reads whose replies share their rows. Even without namespaces, they block until their result has changed."""
 
 R = TypeVar("R", bound=Callable[..., Any])
 

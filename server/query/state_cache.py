@@ -37,6 +37,7 @@ from model.store.tables import IndexRead
 from model.store.topics import Topic
 from model.store.watches import ChangesDuringRead, Watch
 from model.structs.base import Meta, Query
+from model.structs.catalog_rpc import IndexedServiceList
 from rpc.caller import Finish
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.query.authorizer import find_home
@@ -55,7 +56,7 @@ from server.query.reads import (
     was_restored_recently,
     with_meta,
 )
-from server.query.registry import ACROSS_NAMESPACES, FOLLOW_UPS, READS
+from server.query.registry import ACROSS_NAMESPACES, FOLLOW_UPS, READS, SHARED_LISTS
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
@@ -65,6 +66,8 @@ SLICE = 0.001
 """Seconds spent waking readers before yielding to other tasks."""
 RETRY = 30.0
 """Seconds until a read that was too slow twice is retried on the event loop; the first time, caches may be cold."""
+_SHARED_ROWS_PER_ROW = 64
+"""How many references to shared rows take the memory of one row."""
 
 
 class ReplyState(enum.Enum):
@@ -171,7 +174,7 @@ class ReadWaiter:
     def __init__(self, query: "StateQuery", index: int, wake: Callable[[], None], store: Any) -> None:
         self.query = query
         self.index = index
-        self.digest = b""
+        self.digest: object = b""
         """That of the rows which its client has, if they are compared."""
         self.wake: Callable[[], None] | None = wake
         self.store = store
@@ -219,8 +222,10 @@ class StateQuery:
         """Whether the reply recently took too long for the event loop."""
         return self.retry_at > 0 and time.monotonic() < self.retry_at
 
-    def digest_of(self, result: Any) -> bytes:
-        """Return a hash of a result without its index, if other namespaces can raise that; otherwise nothing."""
+    def digest_of(self, result: Any) -> object:
+        """Return a hash of a result without its index, if unrelated changes can raise that; otherwise nothing."""
+        if self.method in SHARED_LISTS and isinstance(result, IndexedServiceList):
+            return msgspec.structs.replace(result, index=0)  # Faster to compare than to hash.
         if (
             self.method not in ACROSS_NAMESPACES
             or result is None
@@ -419,7 +424,7 @@ class StateCache:
         """
         store = self.context.fsm.store
 
-        def read_state() -> tuple[T, Meta | None, bytes, frozenset[Topic], list[tuple[int, tuple[str, ...], int]]]:
+        def read_state() -> tuple[T, Meta | None, object, frozenset[Topic], list[tuple[int, tuple[str, ...], int]]]:
             value, topics, looked_up = self._read_state(query)
             meta = Meta(index=value.index) if isinstance(value, Meta) else None
             numbered = [(indexes.number, names, found) for indexes, names, found in looked_up]
@@ -458,7 +463,8 @@ class StateCache:
         self.reads += 1
         self._unwatch(query)
         self.kept.drop(query.key)
-        if self.context.acl.never_expires(query.args.token) and self.kept.put(query.key, reply, size_of(reply.value)):
+        size = size_of(reply.value) // (_SHARED_ROWS_PER_ROW if query.method in SHARED_LISTS else 1)
+        if self.context.acl.never_expires(query.args.token) and self.kept.put(query.key, reply, size):
             self._watch(reply, state)
         elif query.waiters:
             self._watch(reply.without_value(), WATCH_ONLY)

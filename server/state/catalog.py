@@ -16,7 +16,6 @@ from model.store import topics
 from model.store.row_keys import (
     check_key,
     instance_key,
-    namespaced_instance_key,
     placement_key,
 )
 from model.store.tables import Indexes, Journal, PrefixedIndexes
@@ -32,12 +31,10 @@ from server.state.catalog_tables import (
     LOCAL,
     NODE_CHECKS,
     NODE_EXTINCTION,
-    PLAIN_PROXIES,
     SERVICE_EXTINCTION,
     CatalogTables,
     Instance,
     connect_name,
-    is_plain_proxy,
     kind_name,
     node_part,
     service_part,
@@ -287,11 +284,8 @@ class Catalog(CatalogTables):
         if not self.has_instances(service.kind, service.service):
             self._indexes.set(index, f"kind_service_names.{kind_name(service.kind)}")
         before = self._presence(service) | (self._presence(old.service) if old is not None else {})
-        if old is not None:
-            self._drop_plain_proxy(index, old)
         self._note_replacement(old, self._put_instance(node, service))
-        if is_plain_proxy(service):
-            self._mark_plain_proxies_changed(index)
+        self.hooks.on_instance_change(index, old.service if old is not None else None, service)
         self._notify_presence_change(index, before)
         if old is not None:
             self._release_references(index, node, old.service, service)
@@ -307,18 +301,7 @@ class Catalog(CatalogTables):
         self._tags.pop(ServiceName(service.service), None)
         if self.namespace:
             self._root._placements.put(placement_key(node, self.namespace))
-        if is_plain_proxy(service):
-            self._root._plain_proxies.put(row)
         return row
-
-    def _drop_plain_proxy(self, index: int, row: Instance) -> None:
-        if is_plain_proxy(row.service):
-            self._root._plain_proxies.delete(namespaced_instance_key(self.namespace, row.node, row.service.id))
-            self._mark_plain_proxies_changed(index)
-
-    def _mark_plain_proxies_changed(self, index: int) -> None:
-        self._root._plain_indexes.set(index, PLAIN_PROXIES)
-        self._journal.touch(topics.PLAIN_PROXIES)
 
     def _notify_server_change(self, index: int, service: NodeService) -> None:
         if service.service == SERVERS_SERVICE and not self.namespace:
@@ -380,7 +363,7 @@ class Catalog(CatalogTables):
         before = self._presence(row.service)
         self.instances.delete(key)
         self._note_replacement(row, None)
-        self._drop_plain_proxy(index, row)
+        self.hooks.on_instance_change(index, row.service, None)
         self._notify_presence_change(index, before)
         self._mark_services_changed(index, node)
         self._touch_service(index, node, row.service)

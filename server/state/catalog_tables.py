@@ -9,9 +9,6 @@ from collections.abc import Collection, Container, Iterable
 
 import msgspec
 
-from mesh.policies.selection import PERMISSIVE
-from mesh.services.central_defaults import TRANSPARENT
-from mesh.snapshot.endpoints import CLUSTER
 from model.budget import charge
 from model.kinds import CONNECT_PROXY, CRITICAL
 from model.names import NodeName, ServiceName
@@ -20,12 +17,10 @@ from model.store import topics
 from model.store.row_keys import (
     CheckKey,
     InstanceKey,
-    NamespacedInstanceKey,
     PlacementKey,
     check_key,
     instance_key,
     kind_and_name,
-    namespaced_instance_key,
 )
 from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
 from model.store.topics import Topic
@@ -39,7 +34,6 @@ SERVICE_EXTINCTION = f"{LOCAL}service_last_extinction"
 NODE_EXTINCTION = f"{LOCAL}node_last_extinction"
 ANY_CHANGE = f"{namespace_prefix(ANY_NAMESPACE)}catalog"
 """The index row of the last change in any namespace but `default`."""
-PLAIN_PROXIES = "plain-proxies"
 NODE_CHECKS = NodeName("")
 """Stands for all nodes among the indexes of what namespaces share."""
 
@@ -66,13 +60,6 @@ def connect_name(service: NodeService) -> str:
     if service.kind == CONNECT_PROXY:
         return service.proxy.destination_service_name
     return service.service if service.connect.native else ""
-
-
-def is_plain_proxy(service: NodeService) -> bool:
-    """Return whether an instance is the proxy of a service that also accepts plain connections at a cluster address."""
-    if service.kind != CONNECT_PROXY or CLUSTER not in (service.tagged_addresses or ()):
-        return False
-    return service.proxy.mode != TRANSPARENT or service.proxy.mutual_tls_mode == PERMISSIVE
 
 
 class CatalogTables:
@@ -103,11 +90,6 @@ class CatalogTables:
             self._placements: Table[PlacementKey, PlacementKey] = Table(journal, lambda row: row)
             """Which of these have instances on which nodes."""
             self._placements_by_node = self._placements.add_index(lambda row: (row[0],))
-            self._plain_proxies: Table[NamespacedInstanceKey, Instance] = Table(
-                journal, lambda row: namespaced_instance_key(row.service.namespace, row.node, row.service.id)
-            )
-            self._plain_indexes = Indexes(journal)
-            """When the plain proxies last changed; not in snapshots."""
         else:
             self.nodes, self._nodes_by_id = root.nodes, root._nodes_by_id
 
@@ -295,13 +277,6 @@ class CatalogTables:
             watch.track(topics.NODES, topics.NODE_CHECKS)
         return self.instances.rows(), self._catalog_index()
 
-    def plain_proxies(self, watch: Watch | None = None) -> tuple[list[Instance], int]:
-        """Return the instances of all namespaces for which `is_plain_proxy` holds."""
-        if watch is not None:
-            watch.track(topics.PLAIN_PROXIES)
-        root = self._root
-        return root._plain_proxies.rows(), max(root._plain_indexes.get(PLAIN_PROXIES), root.connect_floor)
-
     def node_services(self, node: str, watch: Watch | None = None) -> tuple[Node | None, list[NodeService], int]:
         """Return a node, found by name or ID, with its services."""
         row = self.find_node(node)
@@ -357,6 +332,10 @@ class CatalogTables:
         return results
 
     # Keys of the rows of lists, in no order, and valid until the next command
+
+    def known_names(self) -> set[ServiceName]:
+        """Return the names that have `service_keys` or `connect_keys`."""
+        return self._instances_by_name.keys.keys() | self._instances_by_connect_name.keys.keys()
 
     def service_keys(self, name: ServiceName) -> Collection[InstanceKey]:
         """Return the keys of `service_instances`."""

@@ -134,6 +134,8 @@ class ConfigEntries:
         """An entry and its hash."""
         self.on_change: list[Callable[[int, EntryKey], None]] = []
         """Called with the index and the key of an entry that was written or removed."""
+        self.on_replace: Callable[[int, EntryKey, Any], None] = lambda index, key, old: None
+        """Like `on_change`, with the earlier entry or None."""
         self.rows: Table[EntryKey, Any] = Table(journal, entry_key)
         self._by_kind = self.rows.add_index(lambda row: (kind_of(row),))
         self._by_namespace = self.rows.add_index(lambda row: (row.namespace,))
@@ -141,7 +143,9 @@ class ConfigEntries:
         self._by_destination = self.rows.add_index(
             _index_intentions(lambda row: (name_in_namespace(ServiceRef(row.name, row.namespace)),))
         )
-        self._by_source_namespace = self.rows.add_index(_source_namespaces)
+        self._by_source = self.rows.add_index(
+            _index_intentions(lambda row: {source_of(row, source) for source in row.sources or ()})
+        )
         self._by_chained_service = self.rows.add_index(_chained_services)
         self._by_served_namespace = self.rows.add_index(_served_namespaces)
         self._mesh_wide = self.rows.add_index(lambda row: (True,) if _is_mesh_wide(row) else ())
@@ -273,18 +277,22 @@ class ConfigEntries:
                 watch.track(topics.within(within, topics.intentions_to(name)))
         return [entry for destination in destinations for entry in self._by_destination.find(destination)]
 
-    def intentions_from(self, namespace: Stored, watch: Watch | None) -> tuple[list[ServiceIntentionsConfigEntry], int]:
-        """Return the entries with intentions from a namespace or from `*/*`, and the index to wait from."""
+    def intentions_from(self, sources: Iterable[ServiceRef]) -> list[ServiceIntentionsConfigEntry]:
+        """Return the entries that have one of some sources; a wildcard stands only for itself."""
+        keys = {key for source in sources for key in self._by_source.keys.get(source, ())}
+        charge(len(keys))
+        entries: list[Any] = list(map(self.rows.get, sorted(keys)))
+        return entries
+
+    def track_intentions_from(self, namespace: Stored, watch: Watch | None) -> int:
+        """Track the intentions from a namespace and from `*/*`, and return the index to wait from."""
         namespaces = dict.fromkeys((namespace, ANY_NAMESPACE))
         if watch is not None:
             watch.track(*map(topics.intentions_from, namespaces))
-        keys = {key for name in namespaces for key in self._by_source_namespace.keys.get(name, ())}
-        charge(len(keys))
-        entries: list[Any] = list(map(self.rows.get, sorted(keys)))
         if not self._has_source_index(namespace):
-            return entries, self.index
+            return self.index
         row = self._namespaces.rows.get(namespace)  # Intentions from it may be older than it.
-        return entries, max(self._indexes.get(INDEX, *map(_source_index, namespaces)), row.create_index if row else 0)
+        return max(self._indexes.get(INDEX, *map(_source_index, namespaces)), row.create_index if row else 0)
 
     def policies_in(self, namespace: Stored, watch: Watch | None) -> list[WorkloadPolicyConfigEntry]:
         """Return the workload policies of a namespace, and those for all. The index is `index_in(namespace)`."""
@@ -297,11 +305,11 @@ class ConfigEntries:
 
     def policies_inviting(
         self, keys: Collection[str], watch: Watch | None
-    ) -> tuple[list[WorkloadPolicyConfigEntry], int]:
+    ) -> tuple[Iterable[WorkloadPolicyConfigEntry], int]:
         """Return the workload policies that may open something to a caller (`caller_keys`), and their index."""
         if watch is not None:
             watch.track(*map(topics.policies_inviting, keys))
-        entries = [entry for key in keys for entry in self._by_invited_namespace.find(key)]
+        entries = (entry for key in keys for entry in self._by_invited_namespace.find(key))
         return entries, self._indexes.get(_INVITING_INDEX)
 
     def leading_to(self, service: ServiceRef) -> list[Any]:
@@ -425,6 +433,7 @@ class ConfigEntries:
         return len(keys)
 
     def _mark_changed(self, index: int, key: EntryKey, *versions: Any) -> None:
+        self.on_replace(index, key, versions[0])
         served = {namespace for entry in versions for namespace in _served_namespaces(entry)}
         for namespace in sorted({key.namespace, *(name for name in served if self._namespaces.is_writable(name))}):
             self._indexes.set(index, *_indexes_of(namespace))

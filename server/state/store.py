@@ -30,6 +30,7 @@ from server.state.routed_addresses import RoutedAddresses
 from server.state.row_sizes import size_by_namespace, size_of
 from server.state.small_tables import Autopilot, Coordinates, Metadata
 from server.state.terminating_addresses import TerminatingAddresses
+from server.state.upstream_inputs import UpstreamInputs
 from server.state.virtual_ips import VirtualIps
 
 
@@ -88,6 +89,7 @@ class Store:
             self.catalog, self.config_entries, self.virtual_ips, virtual_ips_enabled
         )
         self.gateways = gateways = Gateways(journal, indexes, self.catalog, self.config_entries)
+        self.upstream_inputs = UpstreamInputs(journal, self.catalog, self.config_entries)
         self.namespaces.put_policy = lambda index, row: acl.put_policies(index, ACLPolicyBatchSetRequest([row]))
         self.kv.history.on_truncate = record_history_start
         self.catalog.hooks.sessions = self.sessions

@@ -3,7 +3,7 @@
 import ipaddress
 import itertools
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -40,9 +40,9 @@ class VirtualIps:
         self._journal = journal
         self._indexes = indexes
         self.assigned: Table[VirtualIpKey, ServiceVirtualIP] = Table(journal, lambda row: _key_of(row.service))
-        self._with_manual_ips = self.assigned.add_index(
-            lambda row: {row.service.service_name.namespace, ANY_NAMESPACE} if row.manual_ips else ()
-        )
+        self._with_manual_ips = self.assigned.add_index(lambda row: (True,) if row.manual_ips else ())
+        self.on_manual_change: Callable[[int, Stored], None] = lambda index, namespace: None
+        """Called when a service of a namespace gets its first manual address, or loses its last."""
         self.free: Table[FreeIpKey, FreeVirtualIP] = Table(journal, lambda row: free_ip_key(row.is_counter, row.ip))
 
     def commands(self) -> list[Command]:
@@ -66,7 +66,8 @@ class VirtualIps:
 
     def _set_manual_ips(self, index: int, row: ServiceVirtualIP, new_ips: list[str]) -> None:
         self.assigned.put(msgspec.structs.replace(row, manual_ips=new_ips or None, modify_index=index))
-        self._journal.touch(*topics.touched_in(row.service.service_name.namespace, topics.MANUAL_VIRTUAL_IPS))
+        if bool(new_ips) != bool(row.manual_ips):
+            self.on_manual_change(index, row.service.service_name.namespace)
         self._mark_changed(index, _key_of(row.service))
 
     def records(self) -> list[Record]:
@@ -93,11 +94,9 @@ class VirtualIps:
         row = self.assigned.get(virtual_ip_key("", service, namespace))
         return list(row.manual_ips or ()) if row is not None else []
 
-    def services_with_manual_ips(self, watch: Watch | None, namespace: Stored) -> tuple[list[ServiceRef], int]:
-        """Return the services with manual addresses in a namespace or in all, and the index to wait from."""
-        if watch is not None:
-            watch.track(*topics.tracked_in(namespace, topics.MANUAL_VIRTUAL_IPS))
-        return [row.service.service_name for row in self._with_manual_ips.find(namespace)], self.index_in(namespace)
+    def services_with_manual_ips(self) -> list[ServiceRef]:
+        """Return the services with manual addresses."""
+        return [row.service.service_name for row in self._with_manual_ips.find(True)]
 
     def services_of_peers(self, watch: Watch | None) -> tuple[list[PeeredServiceName], int]:
         """Return the services of peers that have addresses, and the index at which addresses last changed."""
@@ -138,7 +137,7 @@ class VirtualIps:
         if row is not None:
             self.free.put(FreeVirtualIP(ip=row.ip))
             if row.manual_ips:
-                self._journal.touch(*topics.touched_in(namespace, topics.MANUAL_VIRTUAL_IPS))
+                self.on_manual_change(index, namespace)
             self._mark_changed(index, key)
 
     def _allocate(self, count: int) -> list[bytes]:

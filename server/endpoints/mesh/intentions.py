@@ -1,6 +1,6 @@
 """Intention: reads intentions, and writes them to service-intentions entries."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -81,15 +81,19 @@ def _audited_to(store: Store, destination: ServiceRef, watch: Watch | None) -> l
 
 def intentions_from(store: Store, source: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
     """Return the enforced intentions that apply to calls from a service, in order, and the index to wait from."""
-    entries, index = store.config_entries.intentions_from(source.namespace, watch)
+    index = store.config_entries.track_intentions_from(source.namespace, watch)
+    return intentions_with_sources(store, logic.covering_sides(source), watch), index
+
+
+def intentions_with_sources(store: Store, sides: Sequence[ServiceRef], watch: Watch | None) -> list[Intention]:
+    """Return the enforced intentions that have one of some sources, in order."""
+    entries, names = store.config_entries.intentions_from(sides), {side.name for side in sides}
     charge(sum(len(entry.sources or ()) for entry in entries) / 10)
-    names = source.name, logic.WILDCARD
     narrowed = (
-        msgspec.structs.replace(entry, sources=sources)
+        msgspec.structs.replace(entry, sources=[item for item in entry.sources or () if item.name in names])
         for entry in entries
-        if (sources := [item for item in entry.sources or () if item.name in names])
     )
-    return logic.for_source(_expand(store, narrowed, watch), source), index
+    return [item for item in _expand(store, narrowed, watch) if logic.source_side(item) in sides]
 
 
 def _scope_of(context: Context, args: IntentionQueryRequest | IntentionRequest, named: str) -> Scope:

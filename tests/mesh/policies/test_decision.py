@@ -133,7 +133,7 @@ def compare(seed):
             assert is_admitted == passes or (is_admitted and authorization.policies), seed
         elif call.has_token and (authorization.has_namespaces or not known.source.namespace):
             intention = find_intention(authorization.rules, known.source, peer=known.peer)
-            policies = tuple(simplify_policies(authorization.policies, known, authorization.port))
+            policies = tuple(simplify_policies(authorization.policies, known.evaluate, authorization.port))
             assert summarize(intention, authorization.default_allow, policies) in (passes, None), seed
         if passes and not call.passes_envoy(later_rules):
             assert may_revoke(authorization, is_http, later, is_http), seed
