@@ -5,6 +5,7 @@ While one sleeps, the catalog has *stand-ins* for its Pods, at the addresses of 
     caller's proxy ─> any controller ─> the leading controller ─> the new Pod's proxy
 
     plans      which Deployments may sleep, and their stand-ins
+    plan_index the plans of a cluster and their ports, kept up to date change by change
     planner    on every controller: follows those, and opens a port for each
     activator  holds a connection until a Pod answers its TLS handshake, and then relays it
     sleeper    the states of one Deployment

@@ -40,7 +40,8 @@ class Activator:
         self._locate = locate
         self._host = host
         self._servers: dict[int, asyncio.Server] = {}
-        self._timeouts: Mapping[int, float] = {}
+        self._timeouts: dict[int, float] = {}
+        self._unopened: set[int] = set()
         self._held = Counter[int]()
         self._holds, self._relays = Tasks(log), Tasks(log)
 
@@ -48,20 +49,31 @@ class Activator:
         """Return whether a port is open."""
         return port in self._servers
 
-    async def listen(self, timeouts: Mapping[int, float]) -> None:
-        """Listen at exactly these ports, each with the seconds for which a connection may wait."""
-        self._timeouts = timeouts
-        for port in self._servers.keys() - timeouts:
-            self._servers.pop(port).close()
-        for port in timeouts.keys() - self._servers.keys():
+    async def listen(self, changes: Mapping[int, float | None]) -> None:
+        """Open ports, each with the seconds for which a connection may wait, or with None close them.
+
+        Ports that could not be opened earlier are tried again.
+        """
+        for port, timeout in changes.items():
+            if timeout is None:
+                del self._timeouts[port]
+                self._unopened.discard(port)
+                if server := self._servers.pop(port, None):
+                    server.close()
+            else:
+                self._timeouts[port] = timeout
+                if port not in self._servers:
+                    self._unopened.add(port)
+        for port in list(self._unopened):
             try:
                 self._servers[port] = await asyncio.start_server(self._accept, self._host, port, backlog=MAX_HELD)
+                self._unopened.discard(port)
             except OSError as error:
                 log.warning("cannot listen for the calls to a sleeping Deployment: port=%d error=%s", port, error)
 
     async def close(self) -> None:
         """Close the waiting connections, whose callers then try another controller, and let the others finish."""
-        await self.listen({})
+        await self.listen(dict.fromkeys(self._timeouts))
         await self._holds.close()
         async with self._relays:
             with contextlib.suppress(TimeoutError):

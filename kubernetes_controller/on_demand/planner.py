@@ -1,26 +1,17 @@
 """Follows the Deployments that may sleep, and keeps this controller's activator listening for them."""
 
 import asyncio
-from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 
 from eventloop.fairness import checkpoint
 from eventloop.open_files import raise_file_limit
 from kubernetes_controller.client.informer import Index, Informer, Key
-from kubernetes_controller.client.objects import EndpointSlice, Metadata, Pod
+from kubernetes_controller.client.objects import EndpointSlice, Pod
 from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.on_demand.activator import Activator
-from kubernetes_controller.on_demand.plans import (
-    MAX_PLANS,
-    Deployment,
-    SleepError,
-    SleepPlan,
-    choose_port,
-    is_on_demand,
-    parse_plan,
-)
-from kubernetes_controller.pods.standalone import Selectors
+from kubernetes_controller.on_demand.plan_index import PlanIndex
+from kubernetes_controller.on_demand.plans import Deployment, SleepPlan, is_on_demand
 
 DEBOUNCE = 0.2
 HANDOVER = 8.0
@@ -43,10 +34,9 @@ class Planner:
         self.activator = Activator(self._locate)
         self.plans: dict[Key, SleepPlan] = {}
         """By Deployment."""
-        self.problems: list[tuple[Metadata, str]] = []
-        """The Services whose annotations have no effect, and why."""
-        self.changed = Signal[()]()
-        """Emitted when plans or controllers may have changed."""
+        self.index = PlanIndex()
+        self.changed = Signal[Collection[Key]]()
+        """Emits the Deployments whose plans or controllers may have changed."""
         self.synced = asyncio.Event()
         """Set once they are known."""
         self._is_enabled = asyncio.Event()
@@ -54,12 +44,13 @@ class Planner:
         self._service = context.home, service
         self._find_leader = find_leader
         self._by_port: dict[int, Key] = {}
+        self._has_new_controllers = False
         self._slices = Index[Key, EndpointSlice](lambda item: item.service if item.service == self._service else None)
         context.reconciler.keep("watching Deployments", self._watch_deployments)
         job = context.reconciler.add_singleton("planning Deployments on demand", self._update_plans, debounce=DEBOUNCE)
-        job.trigger_on(self._informers.services, when=lambda before, after: is_on_demand(before) or is_on_demand(after))
+        job.trigger_on(self._informers.services, when=self.index.service_changed)
         job.trigger_on(self._informers.slices, when=self._slice_changed)
-        job.trigger_on(self.deployments, when=self._deployment_changed)
+        job.trigger_on(self.deployments, when=self.index.deployment_changed)
 
     def list_controllers(self) -> list[Pod]:
         """Return the Pods of the leader, and of the other controllers that are ready."""
@@ -91,42 +82,29 @@ class Planner:
         await asyncio.sleep(HANDOVER if self.plans else 0)
         await self.activator.close()
 
-    def _deployment_changed(self, before: Deployment | None, after: Deployment | None) -> bool:
-        old, new = (item and (item.metadata.uid, item.spec.template.metadata.labels) for item in (before, after))
-        return old != new
-
     def _slice_changed(self, before: EndpointSlice | None, after: EndpointSlice | None) -> bool:
         self._slices.update(before, after)
-        return after is not None and after.service == self._service
+        self._has_new_controllers |= after is not None and after.service == self._service
+        return self._has_new_controllers
 
     async def _update_plans(self) -> None:
-        selectors, by_service, problems = Selectors(), dict[Key, SleepPlan](), list[tuple[Metadata, str]]()
-        for service in filter(is_on_demand, self._informers.services):
+        while self.index.outdated:
+            self.index.update(key := self.index.outdated.pop(), self.deployments.get(key))
             await checkpoint()
-            try:
-                by_service[service.metadata.key] = parse_plan(service)
-                selectors.update(None, service)
-            except SleepError as error:
-                problems.append((service.metadata, str(error)))
-        plans, by_port, unused, counts = dict[Key, SleepPlan](), dict[int, Key](), set(by_service), Counter[str]()
-        for item in sorted(self.deployments, key=lambda item: (item.metadata.creation_timestamp, item.metadata.uid)):
-            await checkpoint()
-            namespace = item.metadata.namespace
-            pod = Pod(Metadata(namespace=namespace, labels=item.spec.template.metadata.labels))
-            if keys := sorted((namespace, name) for name in selectors.selecting(pod)):
-                unused.difference_update(keys)
-                plan = max((by_service[key] for key in keys), key=lambda plan: plan.idle_after)
-                counts[namespace] += 1
-                if counts[namespace] > MAX_PLANS or len(plans) >= 5 * MAX_PLANS:
-                    problems.append((plan.service, "its namespace or the cluster has too many Deployments on demand"))
-                    continue
-                port = choose_port(item.metadata.uid, by_port)
-                plans[item.metadata.key], by_port[port] = plan._replace(port=port), item.metadata.key
-        problems += [(by_service[key].service, "it selects the Pods of no Deployment") for key in unused]
-        await self.activator.listen({plan.port: plan.wake_timeout for plan in plans.values()})
-        self.plans, self.problems, self._by_port = plans, problems, by_port
+        changes = self.index.take_changes()
+        old_ports = {self.plans[key].port for key in changes if key in self.plans}
+        plans = {key: plan for key, plan in changes.items() if plan is not None}
+        await self.activator.listen(
+            dict.fromkeys(old_ports) | {plan.port: plan.wake_timeout for plan in plans.values()}
+        )
+        for key in changes:
+            if key in self.plans:
+                del self._by_port[self.plans.pop(key).port]
+        self.plans |= plans
+        self._by_port |= {plan.port: key for key, plan in plans.items()}
         self.synced.set()
-        self.changed.emit()
+        self.changed.emit({*changes, *self.plans} if self._has_new_controllers else changes)
+        self._has_new_controllers = False
 
     async def _locate(self, port: int, host: str) -> tuple[str, int] | None:
         if self._wake is not None and port in self._by_port:

@@ -1,8 +1,7 @@
 """Which Deployments may sleep, and how the catalog shows them. Pure."""
 
 import math
-import zlib
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,10 +19,6 @@ IDLE_AFTER, WAKE_TIMEOUT = "lictor.io/idle-after", "lictor.io/wake-timeout"
 """Annotations of a Service."""
 SIZES = "lictor-on-demand"
 """The ConfigMap with the size that each sleeping Deployment had, by its UID."""
-PORTS = range(10_000, 20_000)
-"""The ports of stand-ins. One for each Deployment: a server name does not tell which of a service's is meant."""
-MAX_PLANS = 1000
-"""Maximum Deployments on demand in one namespace, and a fifth of those in the cluster."""
 
 
 class SleepError(Exception):
@@ -89,14 +84,6 @@ def _parse_seconds(annotations: Mapping[str, str], key: str) -> float:
     if seconds <= 0:
         raise SleepError(f"{key} must be positive")
     return seconds
-
-
-def choose_port(uid: str, taken: Container[int]) -> int:
-    """Return a Deployment's port. All controllers agree on it if they assign ports to the oldest first."""
-    position = zlib.crc32(uid.encode())
-    while (port := PORTS[position % len(PORTS)]) in taken:
-        position += 1
-    return port
 
 
 def predict_pod(deployment: Deployment, injection: Injection, namespace: Metadata) -> Pod:

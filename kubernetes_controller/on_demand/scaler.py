@@ -29,7 +29,7 @@ from kubernetes_controller.on_demand.plans import (
     predict_pod,
 )
 from kubernetes_controller.on_demand.sleeper import DeploymentFacts, Sleeper, SleepState
-from kubernetes_controller.pods.injection import INBOUND_PORT
+from kubernetes_controller.pods.injection import INBOUND_PORT, Injection
 from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.pods import PodSync
 from kubernetes_controller.services.registrations import Registrations
@@ -63,6 +63,17 @@ class _Tracked:
         """The names of its Pods that are ready for a Service."""
         self.held = 0
         self.changes = ChangeCounter()
+        self._prediction: tuple[object, Pod | str] | None = None
+
+    def predict_pod(self, deployment: Deployment, injection: Injection, namespace: Metadata) -> Pod | str:
+        """Return the Pod that the Deployment would create, or why it cannot sleep. It is kept until a cause changes."""
+        causes = deployment.spec.template, injection, namespace
+        if self._prediction is None or self._prediction[0] != causes:
+            try:
+                self._prediction = causes, predict_pod(deployment, injection, namespace)
+            except SleepError as error:
+                self._prediction = causes, str(error)
+        return self._prediction[1]
 
 
 class Scaler:
@@ -78,6 +89,7 @@ class Scaler:
         self._pods = Index[Key, Pod](
             lambda pod: None if pod.status.phase in ("Succeeded", "Failed") else _deployment_of(pod)
         )
+        self._by_uid = Index[str, Deployment](lambda item: item.metadata.uid)
         self._sizes: dict[str, int] = {}
         """The contents of the ConfigMap."""
         self._sizes_path = f"/api/v1/namespaces/{context.home}/configmaps/{SIZES}"
@@ -86,7 +98,7 @@ class Scaler:
         self._queue = reconciler.add("scaling the Deployment", self._step, after=[planner.synced.wait, self._prepare])
         self._queue.watch(context.informers.pods, self._pod_changed)
         self._queue.watch(planner.deployments, self._deployment_changed)
-        self._queue.watch(planner.changed, self._requeue_all)
+        self._queue.watch(planner.changed, self._queue.add_all)
         self._queue.watch(pod_sync.registering, self._adjust)
         reconciler.add_singleton(
             "finding idle Deployments", self._poll, after=[self._queue.idle.wait], resync=POLL_INTERVAL
@@ -113,15 +125,16 @@ class Scaler:
         data = (await self._api.get(self._sizes_path)).get("data") or {}
         self._sizes = {uid: int(text) if text.isdecimal() else 1 for uid, text in data.items()}
         await self._read_policies()
-        self._requeue_all()
+        recorded = (item.metadata.key for uid in self._sizes for item in self._by_uid.get(uid))
+        self._queue.add_all({*self._planner.plans, *recorded})
 
     async def _poll(self) -> None:
         running = {key: item for key, item in self._tracked.items() if self._pods.get(key)}
-        problems, policies, failure = list(self._planner.problems), self._address_policies, None
+        problems, policies, failure = self._planner.index.list_problems(), self._address_policies, None
         try:
             await self._read_policies()
             await self._activity.refresh({service for item in running.values() for service in item.workloads})
-            for uid in self._sizes.keys() - {item.metadata.uid for item in self._planner.deployments}:
+            for uid in [uid for uid in self._sizes if not self._by_uid.get(uid)]:
                 await self._record(uid, 0)
         except (ApiError, KubernetesError) as error:
             failure = error
@@ -149,11 +162,8 @@ class Scaler:
 
     # Changes
 
-    def _requeue_all(self) -> None:
-        recorded = (item.metadata.key for item in self._planner.deployments if item.metadata.uid in self._sizes)
-        self._queue.add_all({*self._planner.plans, *self._tracked, *recorded})
-
     def _deployment_changed(self, before: Deployment | None, after: Deployment | None) -> None:
+        self._by_uid.update(before, after)
         if after is not None and (after.metadata.key in self._tracked or after.metadata.uid in self._sizes):
             self._queue.add(after.metadata.key)
 
@@ -270,12 +280,9 @@ class Scaler:
 
     def _create_stand_ins(self, deployment: Deployment, tracked: _Tracked) -> tuple[list[Pod], str]:
         """Return the stand-ins that a Deployment would have, or why it can have none."""
-        try:
-            pod = predict_pod(
-                deployment, self._context.injection, self._context.get_namespace(deployment.metadata.namespace)
-            )
-        except SleepError as error:
-            return [], str(error)
+        namespace = self._context.get_namespace(deployment.metadata.namespace)
+        if isinstance(pod := tracked.predict_pod(deployment, self._context.injection, namespace), str):
+            return [], pod
         if not all(map(is_in_mesh, self._list_live(deployment.metadata.key))):
             return [], "some of its Pods have no proxy"
         if policy := self._find_address_policy(tracked):

@@ -12,7 +12,7 @@ from http_client.api.protocol import ApiResponse
 from http_client.response import Head
 from kubernetes_controller.annotation_names import PREFIX, STATUS
 from kubernetes_controller.client.api import WatchEvent
-from kubernetes_controller.on_demand import planner, plans, scaler, sleeper
+from kubernetes_controller.on_demand import plan_index, planner, scaler, sleeper
 from kubernetes_controller.on_demand.activator import Activator, CallRefused
 from kubernetes_controller.on_demand.activity import Activity
 from kubernetes_controller.on_demand.plans import IDLE_AFTER, WAKE_TIMEOUT
@@ -135,7 +135,7 @@ def world(monkeypatch):
     monkeypatch.setattr(planner, "HANDOVER", 0)
     monkeypatch.setattr(sleeper, "DRAIN_TIME", 0.01)
     monkeypatch.setattr(sleeper, "OVERLAP", 0.01)
-    monkeypatch.setattr(plans, "PORTS", free_ports(1))
+    monkeypatch.setattr(plan_index, "PORTS", free_ports(1))
     monkeypatch.setattr(planner, "Activator", lambda locate: Activator(locate, "127.0.0.1"))
     return World()
 
@@ -144,7 +144,7 @@ async def test_the_next_leader_wakes_it_to_its_former_size(world):
     async with world.leader():
         await world.fall_asleep()
         stand_in = world.servers.rows[STAND_IN]["Service"]
-        assert (stand_in["Port"], stand_in["Meta"]["app"]) == (plans.PORTS[0], "web")
+        assert (stand_in["Port"], stand_in["Meta"]["app"]) == (plan_index.PORTS[0], "web")
         assert stand_in["TaggedAddresses"]["virtual"]["Address"] == "10.96.0.5"
         assert world.mesh_services.name(KEY) == "web"
     async with world.leader():
@@ -208,6 +208,36 @@ async def test_an_event_says_why_it_stays_awake(world, change, reason):
     async with world.leader():
         await world.wait_for_event(reason)
     assert world.replicas == 2 and STAND_IN not in world.servers.rows
+
+
+async def test_the_pod_is_predicted_again_only_after_a_cause_has_changed(world, monkeypatch):
+    predictions, reads, predict_pod = [], [], scaler.predict_pod
+    monkeypatch.setattr(scaler, "predict_pod", lambda *causes: predictions.append(causes) or predict_pod(*causes))
+    world.servers.period = lambda: reads.append(1) or (0, 0)
+    async with world.leader():
+        await until_async(lambda: len(reads) > 5)
+        assert len(predictions) == 1
+        world.container.pop("readinessProbe")
+        world.scale(3)
+        await world.wait_for_event("no readinessProbe")
+        world.label("shop", {"team": "a"})
+        await until_async(lambda: len(predictions) == 3)
+
+
+async def test_a_new_controller_gets_a_stand_in_and_a_dropped_plan_loses_its_port(world):
+    async with world.leader():
+        await world.fall_asleep()
+        world.store(
+            world.informers.pods,
+            "lictor/other",
+            {"uid": "other", "labels": {"app": "controller"}},
+            spec={"nodeName": "n"},
+            status={"phase": "Running", "hostIP": "10.0.0.1", "podIP": "10.1.1.1"},
+        )
+        world.add_service("lictor/controllers", app="controller")
+        await until_async(lambda: len(world.planner.list_controllers()) == 2 and len(world.servers.rows) == 4)
+        world.annotate({})
+        await until_async(lambda: world.replicas == 2 and not world.planner.activator.is_listening(plan_index.PORTS[0]))
 
 
 async def test_deployments_are_not_watched_without_an_annotation(world):
