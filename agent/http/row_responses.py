@@ -3,7 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from agent.cluster.views.blocks import COPY_COST, EncodedRows
+from agent.http.descriptions import Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, meta_headers
 from model.budget import charge
 from model.go.json import encode_json
@@ -12,6 +15,12 @@ from model.structs.base import Meta
 
 ROW_COST = 10
 """What a row of a view is charged for being encoded after all; the endpoint has charged for those of a call."""
+BLOCKS = Param(
+    "blocks",
+    "Allows an object instead of the list: `Blocks` has the hashes of all blocks of rows, and `Rows` the rows of those "
+    "that have changed since `index`, by hash.",
+    "flag",
+)
 
 
 class BlockResponse(ApiResponse):
@@ -29,15 +38,32 @@ class BlockResponse(ApiResponse):
 
 
 def respond_with_rows(
-    request: ApiRequest, rows: list[Any] | None, reply: Meta, headers: Mapping[str, str] | None = None
+    request: ApiRequest,
+    rows: list[Any] | None,
+    reply: Meta,
+    headers: Mapping[str, str] | None = None,
+    since: int | None = None,
 ) -> ApiResponse:
-    """Return the response of a `ReadPlan` with rows; unless `headers` are given, with the usual ones of a read."""
+    """Return the response of a `ReadPlan` with rows; unless `headers` are given, with the usual ones of a read.
+
+    `since` is the index of a request with `BLOCKS`.
+    """
     headers = headers or meta_headers(reply, request)
     if isinstance(rows, EncodedRows):
         if not request.pretty and rows.has_namespaces == bool(NAMESPACES_IN_JSON.get()):
+            if since is not None:
+                return ApiResponse(_encode_changed_blocks(rows, since), 200, JSON, headers)
             return BlockResponse(rows, headers)
         charge(ROW_COST * len(rows))
     return ApiResponse(encode_json(rows or [], request.pretty), 200, JSON, headers)
+
+
+def _encode_changed_blocks(rows: EncodedRows, since: int) -> bytes:
+    digests = [block.digest() for block in rows.blocks]
+    changed = [block for block in rows.blocks if block.index > since]
+    charge(2 * COPY_COST * sum(block.size for block in changed))
+    blocks = {block.digest(): msgspec.Raw(b"[%b]" % block.json()) for block in changed}
+    return msgspec.json.encode({"Blocks": digests, "Rows": blocks})
 
 
 def with_body(response: ApiResponse) -> ApiResponse:

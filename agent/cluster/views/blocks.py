@@ -1,5 +1,6 @@
 """Lists of rows whose JSON is known in blocks, so that a response is joined, and compressed, from unchanged parts."""
 
+import hashlib
 import struct
 import zlib
 from collections.abc import Iterable
@@ -8,7 +9,7 @@ from typing import Any
 
 from model.budget import charge
 
-COPY_COST, DEFLATE_COST = 1 / 1000, 1 / 100
+COPY_COST, DIGEST_COST, DEFLATE_COST = 1 / 1000, 1 / 400, 1 / 100
 """What a byte is charged."""
 _GZIP_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 _STORED, _LAST_STORED = b"\0\1\0\xfe\xff", b"\1\1\0\xfe\xff"
@@ -18,14 +19,17 @@ _STORED, _LAST_STORED = b"\0\1\0\xfe\xff", b"\1\1\0\xfe\xff"
 class Block:
     """Some rows that follow each other, with the compact JSON of each."""
 
-    __slots__ = ("_deflated", "_json", "_pieces", "size", "values")
+    __slots__ = ("_deflated", "_digest", "_json", "_pieces", "index", "size", "values")
 
-    def __init__(self, values: list[Any], pieces: list[bytes]) -> None:
+    def __init__(self, values: list[Any], pieces: list[bytes], index: int) -> None:
         self.values = values
+        self.index = index
+        """That of the first reply that had this block."""
         self._pieces = pieces
         self.size = sum(map(len, pieces)) + len(pieces) - 1
         """The length of `json`."""
         self._json = self._deflated = b""
+        self._digest = ""
 
     def json(self) -> bytes:
         """Return the rows, separated by commas."""
@@ -33,6 +37,13 @@ class Block:
             charge(self.size * COPY_COST)
             self._json = b",".join(self._pieces)
         return self._json
+
+    def digest(self) -> str:
+        """Return a hash of `json`."""
+        if not self._digest:
+            charge(self.size * DIGEST_COST)
+            self._digest = hashlib.sha256(self.json()).hexdigest()[:32]
+        return self._digest
 
     def deflated(self) -> bytes:
         """Return `json` as blocks of deflate that refer to nothing before them, and end at a whole byte."""

@@ -72,11 +72,13 @@ class _Run:
         self.rows = rows
         self.blocks: tuple[Block, Block] | None = None
 
-    def make_blocks(self) -> tuple[Block, Block]:
+    def make_blocks(self, index: int) -> tuple[Block, Block]:
         """Return the block of all rows, and that of the passing ones."""
-        whole = Block(list(map(_value_of, self.rows)), list(map(_json_of, self.rows)))
+        whole = Block(list(map(_value_of, self.rows)), list(map(_json_of, self.rows)), index)
         rows = list(filter(_is_passing, self.rows))
-        passing = whole if len(rows) == len(self.rows) else Block(list(map(_value_of, rows)), list(map(_json_of, rows)))
+        passing = whole
+        if len(rows) < len(self.rows):
+            passing = Block(list(map(_value_of, rows)), list(map(_json_of, rows)), index)
         self.blocks = whole, passing
         return self.blocks
 
@@ -159,7 +161,7 @@ class ViewSelection:
         """Return the reply that the leader would."""
         method, rows = self._criteria.method, self._shown
         if rows is None:
-            pairs = [run.blocks or run.make_blocks() for run in self._runs]
+            pairs = [run.blocks or run.make_blocks(index) for run in self._runs]
             blocks, has_namespaces = [whole for whole, _ in pairs], self._has_namespaces
             if method == INSTANCES:
                 rows = Instances(blocks, [passing for _, passing in pairs], has_namespaces)

@@ -29,7 +29,7 @@ from agent.http.merged_reads import spans_datacenters
 from agent.http.middleware.route_metrics import MeasuredRoute
 from agent.http.reads import READ_PLANNERS, ReadPlan
 from agent.http.routing import ApiRequest, ApiResponse, Handler, HttpError
-from agent.http.row_responses import BlockResponse
+from agent.http.row_responses import BLOCKS, BlockResponse
 from agent.http.transport.fast_path import MAX_JOINED_SIZE, HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import header_lines, opening, plain_head
 from eventloop.cpu_time import account_for
@@ -239,6 +239,8 @@ class ResponseCache:
             return None
         request, ask = prepared.request, READ_PLANNERS.get(prepared.handler)
         if ask is None or request.wants_cached or spans_datacenters(request):
+            return None
+        if request.has(BLOCKS.name) and not self.agent.config.server:  # A view's response depends on the index.
             return None
         args = ask(request).args
         if bool(index) != bool(args.min_query_index) or (index and len(request.params["index"]) != 1):

@@ -9,7 +9,7 @@ from agent.http.descriptions import ASK, CACHED, MERGE, NEAR, NODE_META, PEER, R
 from agent.http.merged_reads import PARTIAL
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
-from agent.http.row_responses import respond_with_rows
+from agent.http.row_responses import BLOCKS, respond_with_rows
 from model.catalog_rows import is_passing
 from model.errors import PermissionDenied
 from model.go.booleans import FALSE, TRUE
@@ -42,6 +42,7 @@ SAMENESS_GROUP = (
     Param("sameness-group", "The instances of the first member of this sameness group that has a healthy one."),
     Param("sg", "Short for `sameness-group`."),
 )
+HEALTH = Operation("{service}", (*SERVICE, ONLY_PASSING, *SAMENESS_GROUP, BLOCKS), answer=list[CheckServiceNode])
 
 
 def source(request: ApiRequest) -> QuerySource:
@@ -235,12 +236,15 @@ def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -
     streaming = bool(args.min_query_index) or request.wants_cached
     streaming = streaming and not request.has("near") and not ingress
     streaming = streaming and request.agent.config.use_streaming_backend
+    since = args.min_query_index if request.has(BLOCKS.name) else None
     return ReadPlan(
-        "Health.ServiceNodes", args, lambda reply: _compose_instances(request, reply, streaming), cacheable=True
+        "Health.ServiceNodes", args, lambda reply: _compose_instances(request, reply, streaming, since), cacheable=True
     )
 
 
-def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, streaming: bool) -> ApiResponse:
+def _compose_instances(
+    request: ApiRequest, reply: IndexedCheckServiceNodes, streaming: bool, since: int | None
+) -> ApiResponse:
     if reply.refused and not streaming:
         raise PermissionDenied()
     only_passing = False
@@ -256,24 +260,16 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
     headers = meta_headers(reply, request, backend="streaming" if streaming else "")
     if streaming:
         headers["X-Consul-KnownLeader"] = "false"  # As in responses of Consul's streaming backend.
-    return respond_with_rows(request, instances, reply, headers)
+    return respond_with_rows(request, instances, reply, headers, since)
 
 
-@read_route(
-    "/v1/health/service/",
-    Operation("{service}", (*SERVICE, ONLY_PASSING, *SAMENESS_GROUP), answer=list[CheckServiceNode]),
-    prefix=True,
-)
+@read_route("/v1/health/service/", HEALTH, prefix=True)
 def health_service(request: ApiRequest) -> ReadPlan:
     """The instances of a service with their checks."""
     return _health_service(request, connect=False)
 
 
-@read_route(
-    "/v1/health/connect/",
-    Operation("{service}", (*SERVICE, ONLY_PASSING, *SAMENESS_GROUP), answer=list[CheckServiceNode]),
-    prefix=True,
-)
+@read_route("/v1/health/connect/", HEALTH, prefix=True)
 def health_connect(request: ApiRequest) -> ReadPlan:
     """The proxies of a service with their checks."""
     return _health_service(request, connect=True)
