@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.support.clusters import LictorCluster, eventually, request, running
-from benchmarks.support.measure import Figure, cpu_seconds
+from benchmarks.support.measure import Figure, precise_cpu_seconds
 from tests.system.balancer.host import Host, own_host
 
 ADDRESS = "240.0.0.1"
@@ -46,15 +46,16 @@ def measure(host: Host, servers: int, sizes: Sequence[int], failures: int, round
         check = {"TTL": "1h", "Status": "passing"}
         _put(far, "agent/service/register", {"Name": "web", "Ports": ports, "Check": check})
         with host.balancer(near) as balancer:
-            pids = [balancer.pid, *map(cluster.pid, range(servers + 2))]
+            pids = {"the balancer": balancer.pid, "its agent": cluster.pid(servers)}
             for previous, size in zip((1, *sizes), sizes, strict=False):
                 _grow(host, far, previous, size)
                 figures += _measure_connect(host, listener, size, rounds)
-                before = cpu_seconds(pids)
+                before = {name: precise_cpu_seconds(pid) for name, pid in pids.items()}
                 with host.inside():
                     delays = [_measure_failure(far, listener) for _ in range(failures)]
-                used = (cpu_seconds(pids) - before) * 1000 / (2 * failures)
-                figures.append(Figure(f"{size} instances: CPU time of a change", used, "ms"))
+                for name, pid in pids.items():
+                    used = (precise_cpu_seconds(pid) - before[name]) * 1000 / (2 * failures)
+                    figures.append(Figure(f"{size} instances: CPU time of a change, {name}", used, "ms"))
                 for name, delay in (("median", statistics.median(delays)), ("worst", max(delays))):
                     figures.append(Figure(f"{size} instances: a failure applies, {name}", delay, "ms", goal="100 ms"))
     return figures

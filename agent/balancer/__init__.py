@@ -2,6 +2,7 @@
 
     follower   follows the agent, and keeps the kernel's tables current
     plan       which services are balanced, refused or left alone
+    instances  a service's instances, and what has changed about them
     selection  which instances a port of a service leads to
     kernel     the pinned maps, and the links to cgroups
     programs   the eBPF programs

@@ -49,16 +49,15 @@ def file_system_of(path: Path) -> int:
     return int.from_bytes(statfs.raw[:4], "little")
 
 
-def create_hash(key_size: int, value_size: int, rows: Mapping[bytes, bytes]) -> int:
-    """Return a hash map with these rows, and no room for more."""
-    table = _call(_MAP_CREATE, "7I16s", _HASH, key_size, value_size, len(rows) or 1, 0, 0, 0, _NAME)
-    try:
-        keys, values = _buffer(b"".join(rows)), _buffer(b"".join(rows.values()))
-        _call(_MAP_UPDATE_BATCH, "4Q2I", 0, 0, keys, values, len(rows), table)
-    except OSError:
-        os.close(table)
-        raise
-    return table
+def create_hash(key_size: int, value_size: int, max_entries: int) -> int:
+    """Return an empty hash map."""
+    return _call(_MAP_CREATE, "7I16s", _HASH, key_size, value_size, max_entries, 0, 0, 0, _NAME)
+
+
+def put_rows(table: int, rows: Mapping[bytes, bytes]) -> None:
+    """Set values in a hash map. A program that reads it meanwhile may see a mix of two values."""
+    keys, values = _buffer(b"".join(rows)), _buffer(b"".join(rows.values()))
+    _call(_MAP_UPDATE_BATCH, "4Q2I", 0, 0, keys, values, len(rows), table)
 
 
 def create_hash_of_maps(key_size: int, max_entries: int, template: int) -> int:

@@ -12,9 +12,10 @@ from typing import Any
 
 import msgspec
 
+from agent.balancer.instances import InstanceList, MissingBlockError
 from agent.balancer.kernel import Kernel
 from agent.balancer.plan import Plan, Service
-from agent.balancer.selection import PORTS_KEY, Entry, Instance, Intentions
+from agent.balancer.selection import PORTS_KEY, Entry, Intentions
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError, ApiResponse, Params, blocking_params, join_path
@@ -51,6 +52,8 @@ class Follower:
         self._max_services = max_services
         self._plan = Plan(kernel.list_addresses())
         self._changed = asyncio.Event()
+        self._only: dict[str, Service] | None = None
+        """The services whose instances or proxies were read since the last update; None if anything else was."""
         self._group: asyncio.TaskGroup
         self._tasks: dict[str, list[asyncio.Task[None]]] = {}
         self._list_tasks: list[asyncio.Task[None]] = []
@@ -65,7 +68,8 @@ class Follower:
             self._follow(_PROBE, {"ns": ANY_NAMESPACE}, self._set_namespaces, self._plan.denials, NAMESPACES_INTERVAL)
             while await self._changed.wait():
                 self._changed.clear()
-                if changes := self._plan.take_changes():
+                only, self._only = self._only, {}
+                if changes := self._plan.take_changes(None if only is None else only.values()):
                     await asyncio.to_thread(self._kernel.update, changes)
 
     async def _keep_attached(self) -> None:
@@ -140,22 +144,36 @@ class Follower:
                 raise ApiError("the servers have not assigned a virtual address")
 
         def set_instances(body: bytes) -> None:
-            service.instances = msgspec.json.decode(body, type=list[Instance])
+            instances.read(body)
+            service.instances = instances
 
         def set_proxies(body: bytes) -> None:
-            service.has_proxies = bool(msgspec.json.decode(body, type=list[msgspec.Raw]))
+            proxies.read(body)
+            proxies.take_changes()
+            service.has_proxies = bool(proxies.rows)
 
+        instances, proxies = service.instances or InstanceList(), InstanceList()
         name, params, denials = service.entry.name, {"ns": service.entry.namespace}, service.denials
+        blocks = {**params, "blocks": True, "wait": WAIT}  # With a wait, even the first read opens the agent's view.
         return [
             self._follow(join_path("/v1/discovery-chain", name), params, set_address, denials, ADDRESS_INTERVAL),
-            self._follow(join_path("/v1/health/service", name), params, set_instances, denials),
-            self._follow(join_path("/v1/health/connect", name), params, set_proxies, denials),
+            self._follow(join_path("/v1/health/service", name), blocks, set_instances, denials, only=service),
+            self._follow(join_path("/v1/health/connect", name), blocks, set_proxies, denials, only=service),
         ]
 
     def _follow(
-        self, path: str, params: Params, accept: Callable[[bytes], Any], denials: dict[str, str], interval: float = 0.0
+        self,
+        path: str,
+        params: Params,
+        accept: Callable[[bytes], Any],
+        denials: dict[str, str],
+        interval: float = 0.0,
+        only: Service | None = None,
     ) -> asyncio.Task[None]:
-        """Start passing a path's complete responses to `accept`: as they change, or every `interval` seconds."""
+        """Start passing a path's complete responses to `accept`: as they change, or every `interval` seconds.
+
+        `only` is the service whose table alone depends on them.
+        """
 
         async def follow() -> None:
             index, failure, backoff = 0, "", Backoff(0.1, 2.0, UP_TO_HALF_LESS)
@@ -166,6 +184,9 @@ class Follower:
                         await self._require_no_acls()
                     accept(response.body)
                 except (ApiError, JsonError, msgspec.DecodeError) as error:
+                    if isinstance(error, MissingBlockError) and index:
+                        index = 0
+                        continue
                     if isinstance(error, ApiError) and error.status == _FORBIDDEN:
                         denials[path] = str(error)
                     if str(error) != failure:
@@ -175,6 +196,10 @@ class Follower:
                     denials.pop(path, None)
                     backoff.reset()
                     index, failure, pause = 0 if interval else response.next_index(index), "", interval
+                if only is None or self._only is None:
+                    self._only = None
+                else:
+                    self._only[only.entry.service] = only
                 self._changed.set()
                 await asyncio.sleep(pause or (0 if index else POLL_INTERVAL))
 

@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from agent.balancer import bpf
@@ -17,9 +18,11 @@ from agent.balancer.tables import KEY_SIZE, VALUE_SIZE, Table
 
 MAX_SERVICES = 4096
 _SERVICES, _SOCKETS = "lictor-services-1", "lictor-sockets-1"
-"""The names of the pinned maps. A release that changes a layout must change its number."""
+"""The names of the pinned maps. A release whose programs cannot read an earlier layout must change its number."""
 _LINK = re.compile(r"lictor-link-(?P<cgroup>\d+)-\d+")
 _SO_NETNS_COOKIE = 71
+_ROOM = 16
+"""Rows that a new map has room for, beyond a quarter more than its table."""
 
 
 class KernelError(Exception):
@@ -44,6 +47,25 @@ def check_support(directory: Path) -> None:
         raise KernelError(f"{directory} is not in a BPF file system: mount one with `mount -t bpf bpf DIRECTORY`")
 
 
+@dataclass
+class _TableMap:
+    """A map that holds a table, apart from the `stale` rows."""
+
+    descriptor: int
+    capacity: int
+    table: Table
+    stale: set[bytes]
+
+    def catch_up(self) -> None:
+        rows = self.table.rows
+        for key in self.stale:
+            if key not in rows:
+                with suppress(FileNotFoundError):  # It came and went.
+                    bpf.delete(self.descriptor, key)
+        bpf.put_rows(self.descriptor, {key: rows[key] for key in self.stale if key in rows})
+        self.stale = set()
+
+
 class Kernel:
     """The tables of services, by their virtual IPv4 addresses, and the links to cgroups. Methods raise OSError."""
 
@@ -61,6 +83,9 @@ class Kernel:
         self._services = stack.enter_context(_closing(_open_map(directory / _SERVICES, _create_services)))
         with _closing(_open_map(directory / _SOCKETS, _create_sockets)) as sockets:
             self._programs = _load_programs(self._services, sockets, stack)
+        self._maps: dict[str, list[_TableMap]] = {}
+        """Up to two for each address. Programs read the last, so changes go to the other, and then the two swap."""
+        stack.callback(self._close_maps)
         self._threads = stack.enter_context(ThreadPoolExecutor(32))
 
     def attach(self) -> list[Path]:
@@ -99,14 +124,32 @@ class Kernel:
 
     def update(self, tables: Mapping[str, Table | None]) -> None:
         """Replace tables, each atomically; None removes one. Threads let all share one wait for the kernel."""
-        list(self._threads.map(self._replace, map(socket.inet_aton, tables), tables.values()))
+        list(self._threads.map(self._replace, tables, tables.values()))
 
-    def _replace(self, address: bytes, table: Table | None) -> None:
+    def _replace(self, address: str, table: Table | None) -> None:
+        maps = self._maps.setdefault(address, [])
+        for item in list(maps):
+            if item.table is not table or not item.capacity // 4 - _ROOM <= len(item.table.rows) <= item.capacity:
+                maps.remove(item)
+                os.close(item.descriptor)  # The kernel keeps it for as long as programs read it.
         if table is None:
-            bpf.delete(self._services, address)
-        else:
-            with _closing(bpf.create_hash(KEY_SIZE, VALUE_SIZE, table)) as rows:
-                bpf.put_map(self._services, address, rows)
+            del self._maps[address]
+            bpf.delete(self._services, socket.inet_aton(address))
+            return
+        for item in maps:
+            item.stale |= table.changed
+        table.changed = set()
+        if len(maps) < 2:
+            capacity = len(table.rows) * 5 // 4 + _ROOM
+            maps.insert(0, _TableMap(bpf.create_hash(KEY_SIZE, VALUE_SIZE, capacity), capacity, table, set(table.rows)))
+        maps[0].catch_up()
+        bpf.put_map(self._services, socket.inet_aton(address), maps[0].descriptor)  # Waits for the other's readers.
+        maps.reverse()
+
+    def _close_maps(self) -> None:
+        for maps in self._maps.values():
+            for item in maps:
+                os.close(item.descriptor)
 
 
 def remove_state(directory: Path) -> bool:
@@ -179,7 +222,7 @@ def _open_map(path: Path, create: Callable[[], int]) -> int:
 
 
 def _create_services() -> int:
-    with _closing(bpf.create_hash(KEY_SIZE, VALUE_SIZE, {})) as template:
+    with _closing(bpf.create_hash(KEY_SIZE, VALUE_SIZE, 1)) as template:
         return bpf.create_hash_of_maps(4, 2 * MAX_SERVICES, template)  # With room for an earlier run's.
 
 

@@ -7,8 +7,9 @@ import logging
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from agent.balancer.selection import PORTS_KEY, Entry, Instance, find_restricting_policy, parse_ports, select_backends
-from agent.balancer.tables import Table, compose_table
+from agent.balancer.instances import InstanceList
+from agent.balancer.selection import Backends, Entry, find_restricting_policies
+from agent.balancer.tables import Table
 from mesh.policies.selection import Policies
 
 log = logging.getLogger("lictor.balancer")
@@ -20,10 +21,27 @@ class Service:
 
     entry: Entry
     address: str | None = None
-    instances: list[Instance] | None = None
+    instances: InstanceList | None = None
     has_proxies: bool | None = None
     denials: dict[str, str] = field(default_factory=dict)
     """Why ACLs keep a read about it from being complete, by path."""
+    _backends: Backends | None = None
+    _policies: Policies | None = None
+    """All policies, when `_backends` were last compared with them."""
+
+    def update_backends(self, instances: InstanceList, policies: Policies) -> Backends:
+        """Return the backends, with the changes since the last call. Raises ValueError if the ports are invalid."""
+        backends, self._backends = self._backends, None
+        added, removed = instances.take_changes()
+        if backends is None or backends.entry != self.entry or policies is not self._policies:
+            restricting = find_restricting_policies(policies, self.entry)
+            if backends is None or (backends.entry, backends.policies) != (self.entry, restricting):
+                backends = Backends(self.entry, restricting)
+                added, removed = list(instances.rows.values()), []
+        if added or removed:
+            backends.update(added, removed)
+        self._backends, self._policies = backends, policies
+        return backends
 
 
 class Plan:
@@ -36,11 +54,16 @@ class Plan:
         self.transparent_proxies: list[str] | None = None
         self.denials: dict[str, str] = {}
         self._sources: dict[str, object] = dict.fromkeys(addresses)
-        """What each table in the kernel was made from."""
+        """Each table in the kernel, or why it is empty; None for those of an earlier run."""
         self._messages: dict[str, str] = {}
 
-    def take_changes(self) -> dict[str, Table | None]:
-        """Return the tables to replace since the last call, by address; None for those to remove."""
+    def take_changes(self, only: Iterable[Service] | None = None) -> dict[str, Table | None]:
+        """Return the tables to replace since the last call, by address; None for those to remove.
+
+        With `only`, nothing has changed but what was read about the instances and proxies of these services.
+        """
+        if only is not None:
+            return {} if self.transparent_proxies or self.denials else self._renew_tables(only)
         services = list((self.services or {}).values())
         addresses = {service.address for service in services if service.address}
         changes: dict[str, Table | None] = {}
@@ -51,7 +74,7 @@ class Plan:
             self._messages = {"": self._messages[""]}
         elif self.denials:
             self._report("", f"refusing connections to all services: {min(self.denials.values())}")
-            changes = {address: {} for address in addresses | set(self._sources) if self._is_new(address, "denied")}
+            changes = {key: Table() for key in addresses | set(self._sources) if self._is_new(key, "denied")}
             self._messages = {"": self._messages[""]}
         else:
             self._messages.pop("", None)
@@ -62,37 +85,42 @@ class Plan:
                     del self._sources[address]
                     self._messages.pop(address, None)
                     log.info("no longer balancing: address=%s", address)
-            for service in services:
-                if service.address and (table := self._renew_table(service, service.address)) is not None:
-                    changes[service.address] = table
+            changes |= self._renew_tables(services)
+        return changes
+
+    def _renew_tables(self, services: Iterable[Service]) -> dict[str, Table | None]:
+        changes: dict[str, Table | None] = {}
+        for service in services:
+            if service.address and (table := self._renew_table(service, service.address)) is not None:
+                changes[service.address] = table
         return changes
 
     def _renew_table(self, service: Service, address: str) -> Table | None:
-        """Return a service's new table; None if the present one stays."""
-        reason = self._find_refusal(service)
-        facts = service.instances, service.has_proxies, self.with_intentions, self.policies, self.transparent_proxies
-        source = reason or (service.entry, service.instances, self.policies)
-        if (not reason and None in facts) or not self._is_new(address, source):
+        """Return a service's new or changed table; None if the kernel's stays."""
+        if reason := self._find_refusal(service):
+            return self._refuse(service, address, reason)
+        facts = service.has_proxies, self.with_intentions, self.transparent_proxies
+        if service.instances is None or self.policies is None or None in facts:
             return None
-        subject, instances = f"service={service.entry.service} address={address}", service.instances or []
-        if any(instance.is_in_mesh for instance in instances):
-            reason = "it is in the mesh"
-        elif policy := find_restricting_policy(self.policies or (), service.entry, instances):
-            reason = f"it has the workload policy {policy!r}, which only the mesh enforces"
         try:
-            ports = parse_ports((service.entry.meta or {})[PORTS_KEY])
+            backends = service.update_backends(service.instances, self.policies)
         except ValueError as error:
-            reason = str(error)
-        if reason:
-            self._report(address, f"refusing connections: {subject} reason={reason}")
-            return {}
-        selected = {port: select_backends(instances, name) for port, name in ports.items()}
-        counts = ",".join(f"{port}:{len(backends)}" for port, (backends, _) in selected.items())
-        message = f"balancing: {subject} instances_by_port={counts}"
-        if unusable := sorted({name for _, names in selected.values() for name in names}):
-            message += f"; left out {len(unusable)} without an IP address or the port, such as {unusable[0]!r}"
+            return self._refuse(service, address, str(error))
+        if backends.refusals:
+            backends.table.changed.clear()  # The kernel will get all rows anyway.
+            return self._refuse(service, address, max(backends.refusals))
+        counts = ",".join(f"{port}:{count}" for port, count in backends.counts.items())
+        message = f"balancing: service={service.entry.service} address={address} instances_by_port={counts}"
+        if unusable := backends.unusable:
+            message += f"; left out {len(unusable)} without an IP address or the port, such as {next(iter(unusable))!r}"
         self._report(address, message, logging.WARNING if unusable else logging.INFO)
-        return compose_table({port: backends for port, (backends, _) in selected.items()})
+        return backends.table if self._is_new(address, backends.table) or backends.table.changed else None
+
+    def _refuse(self, service: Service, address: str, reason: str) -> Table | None:
+        self._report(
+            address, f"refusing connections: service={service.entry.service} address={address} reason={reason}"
+        )
+        return Table() if self._is_new(address, reason) else None
 
     def _find_refusal(self, service: Service) -> str:
         if service.has_proxies:
@@ -102,7 +130,7 @@ class Plan:
         return min(service.denials.values(), default="")
 
     def _is_new(self, address: str, source: object) -> bool:
-        """Record what a table is made from, and return whether that has changed."""
+        """Record what the kernel gets for an address, and return whether that has changed."""
         previous, self._sources[address] = self._sources.get(address), source
         return previous != source
 

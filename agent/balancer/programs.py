@@ -5,7 +5,7 @@ import socket
 import struct
 
 from agent.balancer.assembler import R0, R1, R2, R3, R4, R6, R7, R8, R9, STACK, Place, Program
-from agent.balancer.tables import ENDPOINT, IPV4, IPV6, MAPPED, MAPPED_PREFIX, SLOT
+from agent.balancer.tables import ENDPOINT, IPV4, IPV6, MAPPED, MAPPED_PREFIX
 from model.names import VIRTUAL_IPV6_PREFIX
 
 SOCKET_STORAGE_SIZE = 2 * ENDPOINT.size
@@ -85,23 +85,31 @@ def _pick_endpoint(code: Program) -> None:
     code.copy(_KEY_NUMBER, (R6, _PORT))
     code.set(R1, "=", R7)
     _look_up(code, otherwise="refuse")
-    code.read(R8, (R0, 0))  # The first slot,
-    code.read(R9, (R0, 4))  # and their count.
+    code.set(R8, "=", R0)
+    _pick_choice(code, "has group")
+    code.read(R2, (R8, 16))  # The port.
+    code.jump_if(R2, "!=", 0, "has endpoint")
+    _pick_choice(code, "has endpoint")
+
+
+def _pick_choice(code: Program, label: str) -> None:
+    """Move R8 from a range to a choice of one of its slots, and end with a label."""
     code.call(_RANDOM)
-    code.set(R0, "%=", R9)
-    code.set(R0, "+=", R8)
+    code.read(R2, (R8, 4))  # The count of slots,
+    code.set(R0, "%=", R2)
+    code.read(R2, (R8, 0))  # the first one,
+    code.set(R0, "+=", R2)
     code.write(_KEY_NUMBER, R0)
-    code.set(R0, "=", SLOT)
-    code.write(_KEY, R0)
+    code.copy(_KEY, (R8, 8))  # and their list.
     code.set(R1, "=", R7)
     _look_up(code, otherwise="refuse")
     code.read(R9, (R0, 0))  # The threshold.
     code.set(R8, "=", R0)
     code.set(R8, "+=", 4)
     code.call(_RANDOM)
-    code.jump_if(R0, "<", R9, "picked")
+    code.jump_if(R0, "<", R9, label)
     code.set(R8, "+=", ENDPOINT.size)
-    code.label("picked")
+    code.label(label)
 
 
 def _compose_getpeername(is_ipv6: bool, sockets: int) -> bytes:

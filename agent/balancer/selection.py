@@ -6,11 +6,12 @@ The structs have only the fields of the HTTP API that are needed, since a respon
 import functools
 import ipaddress
 import re
+from collections import Counter
 from collections.abc import Sequence
 
 import msgspec
 
-from agent.balancer.tables import MAPPED_PREFIX, Backend
+from agent.balancer.tables import MAPPED_PREFIX, Backend, Table
 from mesh.policies.selection import Policies, Workload, may_select, selects
 from mesh.policies.summaries import restricts_calls
 from model.compat.consul_support import RESTRICTION, find_policy_losses
@@ -113,15 +114,55 @@ class Instance(_Json, frozen=True):
         return bool(self.service.kind or (self.service.connect and self.service.connect.native))
 
 
-def find_restricting_policy(policies: Policies, entry: Entry, instances: Sequence[Instance]) -> str:
-    """Return the name of a workload policy that restricts the calls to one of a service's instances; "" if none."""
-    namespace = stored(entry.namespace)
-    for policy in policies:
-        if may_select(policy, entry.name, namespace) and _is_specific(policy) and _needs_proxy(policy):
-            workloads = (Workload(entry.name, namespace, instance.service.meta or {}) for instance in instances)
-            if any(selects(policy, workload) for workload in workloads):
-                return policy.name
-    return ""
+class Backends:
+    """The table for a service's instances, with the `policies` that `find_restricting_policies` returns.
+
+    Raises ValueError if the entry's ports are invalid.
+    """
+
+    def __init__(self, entry: Entry, policies: Policies) -> None:
+        self.entry = entry
+        self.policies = policies
+        self.table = Table()
+        self._ports = parse_ports((entry.meta or {})[PORTS_KEY])
+        self.counts = dict.fromkeys(self._ports, 0)
+        """The number of backends at each dialed port."""
+        self.unusable = Counter[str]()
+        """NODE/ID of the healthy instances that lack a port or an IP address."""
+        self.refusals = Counter[str]()
+        """Why connections have to be refused, with the number of instances that are the reason."""
+
+    def update(self, added: Sequence[Instance], removed: Sequence[Instance]) -> None:
+        """Apply changes; a changed instance is in both lists."""
+        _recount(self.refusals, self._list_refusals(added), self._list_refusals(removed))
+        for dialed, name in self._ports.items():
+            (new, new_unusable), (old, old_unusable) = select_backends(added, name), select_backends(removed, name)
+            self.table.update(dialed, new, old)
+            self.counts[dialed] += len(new) - len(old)
+            _recount(self.unusable, new_unusable, old_unusable)
+
+    def _list_refusals(self, instances: Sequence[Instance]) -> list[str]:
+        refusals = ["it is in the mesh" for instance in instances if instance.is_in_mesh]
+        name, namespace = self.entry.name, stored(self.entry.namespace)
+        for policy in self.policies:
+            reason = f"it has the workload policy {policy.name!r}, which only the mesh enforces"
+            workloads = (Workload(name, namespace, instance.service.meta or {}) for instance in instances)
+            refusals += [reason for workload in workloads if selects(policy, workload)]
+        return refusals
+
+
+def _recount(counter: Counter[str], added: list[str], removed: list[str]) -> None:
+    counter.update(added)
+    for name in removed:
+        counter[name] -= 1
+        if not counter[name]:
+            del counter[name]
+
+
+def find_restricting_policies(policies: Policies, entry: Entry) -> Policies:
+    """Return the workload policies that restrict the calls to those of a service's instances that they select."""
+    candidates = (policy for policy in policies if may_select(policy, entry.name, stored(entry.namespace)))
+    return [policy for policy in candidates if _is_specific(policy) and _needs_proxy(policy)]
 
 
 def _is_specific(policy: WorkloadPolicyConfigEntry) -> bool:

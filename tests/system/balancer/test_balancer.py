@@ -16,9 +16,11 @@ from typing import Any
 
 import pytest
 
+from agent.balancer import bpf
 from agent.balancer.kernel import Kernel
-from agent.balancer.tables import MAPPED_PREFIX, Backend, compose_table
+from agent.balancer.tables import ENDPOINT, IPV4, MAPPED_PREFIX, VALUE_SIZE, Backend, Table
 from benchmarks.balancer import measure
+from tests.agent.balancer.shares import compose_table
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, denying, dev_agent
 from tests.support.waiting import until
@@ -123,6 +125,44 @@ def test_no_connection_fails_while_thousands_of_instances_are_replaced(host: Hos
             reached += caller.count(calls=500)
         updates.result()
     assert len(reached) > 2000 and set(reached) <= {f"{address}:8001" for address in many}
+
+
+def test_no_connection_fails_or_is_misled_while_a_table_changes(host: Host, caller: Caller, monkeypatch) -> None:
+    many = [backend(f"127.1.0.{number}", 8001 + number % 2, 1 + number % 3) for number in range(1, 201)]
+    names = [f"{socket.inet_ntoa(item.ipv4[-4:])}:{item.port}" for item in many]
+    table, written, put_rows = compose_table({80: many}), [], bpf.put_rows
+    monkeypatch.setattr(bpf, "put_rows", lambda target, rows: written.append(len(rows)) or put_rows(target, rows))
+
+    def change(added: list[Backend], removed: list[Backend]) -> None:
+        table.update(80, added, removed)
+        kernel.update({WEB: table})
+
+    with ExitStack() as stack, ThreadPoolExecutor(1) as thread:
+        kernel = Kernel(host.pins, [host.cgroup], stack)
+        kernel.attach()
+        change([], [])
+        updates, reached = thread.submit(lambda: [change([], [item]) for item in many[:20]]), Counter[str]()
+        while not updates.done():
+            reached += caller.count(calls=200)
+        updates.result()
+        assert set(reached) <= set(names) and max(written[2:]) <= 5
+        assert set(caller.count(calls=2000)) <= set(names[20:])
+        for removed, expected in ((many[22:], names[20:22]), (many[20:22], [REFUSED])):
+            change([], removed)
+            assert set(caller.count(calls=200)) == set(expected)
+        change(many, [])
+        assert len(set(caller.count(calls=1000)) & set(names)) > 150
+
+
+def test_a_table_that_release_0_7_left_pinned_is_still_read(host: Host, caller: Caller) -> None:
+    table, endpoint = Table(), ENDPOINT.pack(backend("127.0.0.1", 8001).ipv4, 8001)
+    table.rows[struct.pack("<I", IPV4) + b"\0\x50\0\0"] = struct.pack("<II", 3, 1).ljust(VALUE_SIZE, b"\0")
+    table.rows[struct.pack("<II", 0, 3)] = bytes(4) + endpoint + endpoint
+    with ExitStack() as stack:
+        kernel = Kernel(host.pins, [host.cgroup], stack)
+        kernel.attach()
+        kernel.update({WEB: table})
+    assert set(caller.count()) == {FIRST}
 
 
 def test_balancing_follows_health_and_survives_restarts(host: Host, caller: Caller, tmp_path: Path) -> None:

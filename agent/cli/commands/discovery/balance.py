@@ -35,6 +35,7 @@ def _run(flags: Flags, directory: Path) -> int:
 
     from agent.balancer.follower import Follower
     from agent.telemetry.logs import configure_logging
+    from eventloop.open_files import raise_file_limit
     from eventloop.tasks import run_until_signal
     from http_client.api.client import AsyncApiClient
 
@@ -42,6 +43,7 @@ def _run(flags: Flags, directory: Path) -> int:
         configure_logging(flags["log-level"], flags["log-json"])
     except ValueError as error:
         return fail(str(error))
+    raise_file_limit()  # Each service has two maps and two connections.
     config = read_api_config(flags.values)._replace(params={})
     api, has_token = AsyncApiClient(config), config.token not in ("", "anonymous")
     names = {name.lower().removeprefix("default/") for name in flags["service"]}
