@@ -37,6 +37,7 @@ class Agent:
         self.waiting: dict[str, asyncio.Future[Any]] = {}
 
     async def request(self, method: str, path: str, params: Any) -> ApiResponse:
+        await asyncio.sleep(0)
         body = self.bodies.get(path, [])
         if "index" in params:
             self.waiting[path] = asyncio.get_running_loop().create_future()
