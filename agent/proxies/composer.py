@@ -60,7 +60,7 @@ class Source(Protocol):
 class Follower:
     """A composition, and the dependencies that it follows with a token."""
 
-    __slots__ = ("changed", "compose", "debounce_timer", "missing", "sources", "token")
+    __slots__ = ("changed", "compose", "missing", "sources", "timer", "token")
 
     def __init__(self, compose: Callable[[], Awaitable[None]], token: Token = "") -> None:
         self.compose = compose
@@ -70,7 +70,7 @@ class Follower:
         """The dependencies with new results. It clears this itself."""
         self.missing = 0
         """While its composition is blocked, the number of outstanding replies."""
-        self.debounce_timer: asyncio.TimerHandle | None = None
+        self.timer: asyncio.TimerHandle | None = None
 
 
 class Followed(NamedTuple):
@@ -123,11 +123,15 @@ class Composer:
         if self.task is None or self.task.done():
             self.task = self._tasks.run("composing the snapshots of proxies", self._compose_all())
 
+    def compose_later(self, follower: Follower, delay: float) -> None:
+        """Schedule a composition in some seconds, unless a reply does that earlier."""
+        follower.timer = asyncio.get_running_loop().call_later(delay, self.compose_soon, follower)
+
     def _stop_waiting(self, follower: Follower) -> None:
         follower.missing = 0
-        if follower.debounce_timer is not None:
-            follower.debounce_timer.cancel()
-            follower.debounce_timer = None
+        if follower.timer is not None:
+            follower.timer.cancel()
+            follower.timer = None
 
     async def _compose_all(self) -> None:
         if self._synced is not None:
@@ -154,7 +158,7 @@ class Composer:
         self._pending.pop(follower, None)
         follower.missing = count
         if follower.changed:
-            follower.debounce_timer = asyncio.get_running_loop().call_later(DEBOUNCE, self.compose_soon, follower)
+            self.compose_later(follower, DEBOUNCE)
 
     def _on_change(self, dependency: Dependency[Any], token: Token) -> None:
         if (followed := self.followed.get((dependency, token))) is None:

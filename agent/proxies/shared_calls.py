@@ -16,15 +16,22 @@ class CallsSource:
     """One shared composition; implements `agent.proxies.composer.Source`.
 
     A change that leaves the summary as it is goes to `pass_on`, with the earlier calls: no proxy is composed for it.
+    The changes that follow within `interval()` seconds wait, and leave together.
     """
 
     error: Exception | None = None
     seconds_failing = 0.0
 
     def __init__(
-        self, composer: Composer, wanted: SharedCalls, token: Token, pass_on: Callable[[Calls, Calls], Awaitable[None]]
+        self,
+        composer: Composer,
+        wanted: SharedCalls,
+        token: Token,
+        pass_on: Callable[[Calls, Calls], Awaitable[None]],
+        interval: Callable[[], float],
     ) -> None:
         self._composer, self._wanted, self._pass_on = composer, wanted, pass_on
+        self._interval, self._resume_at = interval, 0.0
         self.answer: Calls | None = None
         self.version = 0
         self.on_change: list[Callable[[], None]] = []
@@ -46,6 +53,9 @@ class CallsSource:
     async def _compose(self) -> None:
         composer, follower = self._composer, self._follower
         if follower is None:
+            return
+        if (delay := self._resume_at - asyncio.get_running_loop().time()) > 0.002:
+            composer.compose_later(follower, delay)
             return
         changed, follower.changed = follower.changed, set()
         # With the answers that others have, it seldom takes a second round.
@@ -84,6 +94,7 @@ class CallsSource:
         previous, self.answer = self.answer, calls
         self.version += 1
         if previous is not None and previous.summary is calls.summary:
+            self._resume_at = asyncio.get_running_loop().time() + self._interval()
             await self._pass_on(previous, calls)
             return
         for callback in self.on_change:

@@ -26,7 +26,7 @@ from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
-from mesh.snapshot.compose import Composition, compose
+from mesh.snapshot.compose import Composition, OwnPart, compose
 from mesh.snapshot.dependencies import Dependency, Identity, IntentionUpstreams
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
 from mesh.snapshot.parts import Endpoint, Snapshot
@@ -47,6 +47,8 @@ SNAPSHOT_TTL = 180.0
 """Seconds for which a snapshot is kept fresh after its last user is gone."""
 DEREGISTERED_TTL = 10.0
 """The same for a proxy that is no longer registered; enough for it to reconnect."""
+UPDATE_RATE, MAX_UPDATE_INTERVAL = 1500, 1.0
+"""Proxies a second that get shared changes while those keep coming, and the most seconds that this delays one."""
 THREAD_THRESHOLD = 0.01
 """CPU seconds above which a proxy's next composition also runs in a thread."""
 
@@ -100,6 +102,7 @@ class ProxySnapshotHandle(ChangeCounter):
         self.needs_thread = False
         """Whether composing is slow enough to need a thread."""
         self.follower: Follower
+        self.own_part: OwnPart | None = None
         self.calls: Set[SharedCalls] = frozenset()
         """The shared parts that its last composition has asked for."""
         self.reader: str | None = None
@@ -114,7 +117,8 @@ class ProxySnapshotHandle(ChangeCounter):
 
     def withdraw(self) -> None:
         """Tell the users to stop serving until there is a new snapshot."""
-        self.snapshot, self.origin, self.is_refused, self.is_withdrawn = None, None, True, True
+        self.snapshot = self.origin = self.own_part = None
+        self.is_refused = self.is_withdrawn = True
         self.advance()
         for callback in self.on_change:
             callback()
@@ -365,6 +369,7 @@ class ProxySnapshots:
         answers = self._composer.read(follower, follower.sources)
         while True:
             composition = await _compose_or_offload(handle, registration, answers)
+            handle.own_part = composition.own
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
             self._follow_calls(handle, {item for item in composition.dependencies if isinstance(item, SharedCalls)})
@@ -430,8 +435,13 @@ class ProxySnapshots:
 
     def _open_source(self, dependency: Dependency[Any], token: Token) -> Source:
         if isinstance(dependency, SharedCalls):
-            return CallsSource(self._composer, dependency, token, partial(self._pass_on, dependency, token))
+            return CallsSource(
+                self._composer, dependency, token, partial(self._pass_on, dependency, token), self._update_interval
+            )
         return self._queries.start(dependency, token)
+
+    def _update_interval(self) -> float:
+        return min(MAX_UPDATE_INTERVAL, len(self._handles) / UPDATE_RATE)
 
     async def _pass_on(self, wanted: SharedCalls, token: Token, previous: Calls, calls: Calls) -> None:
         """Give new shared parts to the proxies that have the previous ones, and may still get them."""
@@ -468,7 +478,7 @@ async def _compose_or_offload(
     """Compose on the event loop if that is quick; otherwise start over in a thread."""
     if not handle.needs_thread and registration.service.kind not in GATEWAY_KINDS:
         try:
-            return run_within_budget(lambda: compose(registration, answers))
+            return run_within_budget(lambda: compose(registration, answers, handle.own_part))
         except BudgetExceeded:
             handle.needs_thread = True
     return await asyncio.to_thread(_compose_in_thread, handle, registration, answers)
@@ -479,7 +489,7 @@ def _compose_in_thread(
 ) -> Composition:
     """Compose in a thread; all data that it reads is immutable."""
     start = time.thread_time()
-    composition = compose(registration, answers)
+    composition = compose(registration, answers, handle.own_part)
     if composition.snapshot is not None:  # An incomplete composition does not predict how long a complete one takes.
         handle.needs_thread = time.thread_time() - start > THREAD_THRESHOLD
     if composition.snapshot is not None and composition.snapshot != handle.snapshot:

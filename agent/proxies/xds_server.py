@@ -13,7 +13,7 @@ import math
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from functools import partial
+from functools import cache, partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Protocol
 
@@ -293,7 +293,8 @@ class DeltaXdsStream:
 
     async def _open(self) -> None:
         try:
-            self._discovery_pb2 = await asyncio.to_thread(_import_protobuf)
+            is_loaded = _import_protobuf.cache_info().currsize
+            self._discovery_pb2 = _import_protobuf() if is_loaded else await asyncio.to_thread(_import_protobuf)
             self.history = importlib.import_module("mesh.envoy.retention.history").ChainHistory(self._delta)
             token = self._call.metadata.get(TOKEN_HEADER, "")
             try:
@@ -418,13 +419,20 @@ class DeltaXdsStream:
             self.history.restore(request.known)
         if is_first or (request.kind == LISTENER and is_rejection):
             self.refresh()
-        reason = self._delta.problems.get(discovery.type_url, "")
-        if reason and reason != self.problems.get(discovery.type_url):  # Envoy repeats the request.
-            log.warning(
-                "Envoy rejected its configuration: proxy=%s type=%s error=%s", self._label, discovery.type_url, reason
-            )
-        self.problems = self._delta.problems
-        self._xds_server.schedule(self)
+        if is_rejection or self.problems:
+            problems = self._delta.problems
+            if (reason := problems.get(request.kind)) and reason != self.problems.get(
+                request.kind
+            ):  # Envoy repeats it.
+                log.warning(
+                    "Envoy rejected its configuration: proxy=%s type=%s error=%s", self._label, request.kind, reason
+                )
+            self.problems = problems
+        if not self._delta.is_settled:
+            self._xds_server.schedule(self)
+        elif self._ack_timer is not None:
+            self._ack_timer.cancel()
+            self._ack_timer = None
 
     def _on_change(self) -> None:
         self._xds_server.schedule(self)
@@ -473,7 +481,7 @@ class DeltaXdsStream:
             self.snapshots = snapshots
             self._delta.set_target(resources, is_undecided)
             self._version = source.version
-            self.problems = self._delta.problems
+            self.problems = self.problems and self._delta.problems
         return True
 
     def prune_chains(self) -> None:
@@ -620,6 +628,7 @@ def strip_port(client: str) -> str:
     return client.rpartition(":")[0]
 
 
+@cache
 def _import_protobuf() -> ModuleType:
     """Import the modules that need protobuf; returns the one with the discovery messages. Raises ImportError."""
     importlib.import_module("mesh.envoy.shared_calls")

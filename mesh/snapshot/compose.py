@@ -13,14 +13,15 @@ from mesh.extensions.rules import ISTIO_METRICS
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, code_of_proxy, is_marked
 from mesh.snapshot.api_gateway import compose_api_gateway
 from mesh.snapshot.calls.finish import finish_calls
-from mesh.snapshot.calls.shared_parts import TransparentSnapshot
+from mesh.snapshot.calls.requests import require_calls
+from mesh.snapshot.calls.shared_parts import SharedCalls, TransparentSnapshot
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
-from mesh.snapshot.draft import Draft, Registration, Results
+from mesh.snapshot.draft import Draft, Registration, Results, find_results
 from mesh.snapshot.endpoints import workload_labels
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
 from mesh.snapshot.ingress import compose_ingress
-from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, WorkloadLabels
+from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, TrustBundle, WorkloadLabels
 from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.policies.chains import add_policy_filters
 from mesh.snapshot.policies.gateways import add_gateway_policies
@@ -38,6 +39,16 @@ _COMPOSERS: dict[str, Callable[[Draft, str], None]] = {
 """The functions that fill a draft for each kind of proxy, given the trust domain."""
 
 
+class OwnPart(NamedTuple):
+    """The composition of all but a proxy's shared parts, and the results that it has read."""
+
+    registration: Registration
+    snapshot: Snapshot | None
+    dependencies: frozenset[Dependency[Any]]
+    results: tuple[object, ...]
+    wanted_calls: SharedCalls | None
+
+
 class Composition(NamedTuple):
     """The snapshot, None while a result is missing, and its dependencies.
 
@@ -46,10 +57,32 @@ class Composition(NamedTuple):
 
     snapshot: Snapshot | None
     dependencies: frozenset[Dependency[Any]]
+    own: OwnPart | None = None
+    """That of a transparent proxy, which stays the same when it may call another service."""
 
 
-def compose(registration: Registration, results: Results) -> Composition:
-    """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`."""
+def compose(registration: Registration, results: Results, earlier: OwnPart | None = None) -> Composition:
+    """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`. `earlier` only saves time."""
+    own = earlier
+    if own is None or own.registration != registration or own.results != find_results(results, own.dependencies):
+        own = _compose_own(registration, results)
+    if own.wanted_calls is None:
+        return Composition(own.snapshot, own.dependencies)
+    draft = Draft(registration, results)
+    draft.missing = own.snapshot is None
+    calls = require_calls(draft, own.wanted_calls)
+    if own.snapshot is None or calls is None:
+        return Composition(None, own.dependencies.union(draft.dependencies), own)
+    roots, *peers = own.snapshot.trust
+    bundles = {**{bundle.peer: bundle for bundle in peers}, **calls.summary.peers}
+    fields = msgspec.structs.asdict(own.snapshot) | {
+        "trust": (roots, *(bundle for _, bundle in sorted(bundles.items()))),
+        "problems": tuple(dict.fromkeys((*own.snapshot.problems, *draft.problems, *calls.summary.problems))),
+    }
+    return Composition(TransparentSnapshot(**fields, calls=calls), own.dependencies.union(draft.dependencies), own)
+
+
+def _compose_own(registration: Registration, results: Results) -> OwnPart:
     draft = Draft(registration, results)
     service = registration.service
     name = service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
@@ -57,19 +90,23 @@ def compose(registration: Registration, results: Results) -> Composition:
     trust_domain = roots.trust_domain if roots is not None else ""
     _COMPOSERS[service.kind](draft, trust_domain)
     add_telemetry_listener(draft, trust_domain)
-    add_extensions(draft, trust_domain)
+    add_extensions(draft, trust_domain, draft)
     merge_further_services(draft, trust_domain)
     finish_calls(draft)
     add_gateway_policies(draft, trust_domain)
     add_policy_filters(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
+    snapshot = None if draft.missing or roots is None or leaf is None else _build_snapshot(draft, name, roots, leaf)
     dependencies = frozenset(draft.dependencies)
-    if draft.missing or roots is None or leaf is None:
-        return Composition(None, dependencies)
+    return OwnPart(registration, snapshot, dependencies, find_results(results, dependencies), draft.wanted_calls)
+
+
+def _build_snapshot(draft: Draft, name: str, roots: TrustBundle, leaf: Leaf) -> Snapshot:
+    service = draft.service
     logs = _access_log(draft, service.proxy.access_logs)
     listeners = [item for item in draft.listeners if item.chains or item.default is not None]
     listeners = list(map(_with_server_names, _with_dual_stack(listeners)))
-    snapshot = Snapshot(
+    return Snapshot(
         proxy_id=service.id,
         kind=service.kind,
         service=name,
@@ -93,9 +130,6 @@ def compose(registration: Registration, results: Results) -> Composition:
         further_services=tuple(item.service.destination for item in draft.further),
         further_ids=tuple(item.service.id for item in draft.further),
     )
-    if draft.calls is not None:
-        snapshot = TransparentSnapshot(**msgspec.structs.asdict(snapshot), calls=draft.calls)
-    return Composition(snapshot, dependencies)
 
 
 def _has_unprivileged_code(draft: Draft) -> bool:

@@ -6,6 +6,7 @@ Its parts are used only when nothing was missing.
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property, partial
+from itertools import repeat
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 import msgspec
@@ -17,7 +18,7 @@ from mesh.policies.selection import Workload, select, workload_of
 from mesh.requests import Normalization
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.snapshot.calls.callers import CallerFact, IsHome, IsSelected, OwnNamespace
-from mesh.snapshot.calls.shared_parts import Calls
+from mesh.snapshot.calls.shared_parts import SharedCalls
 from mesh.snapshot.dependencies import (
     Chain,
     Dependency,
@@ -60,6 +61,7 @@ from model.structs.workload_policy import PolicyAuthorization, PolicyRule, Workl
 T = TypeVar("T")
 ActivatorPorts = tuple[tuple[tuple[str, int], int], ...]
 """For a service that starts on demand: each of its addresses, and the loopback port through which it is called."""
+_MISSING = repeat(object())
 _DENY_ALL = PolicyAuthorization(action="deny", rules=[PolicyRule()])
 _UNKNOWN_RULES = Rules(policies=(WorkloadPolicyConfigEntry(name="unknown-intentions", authorization=_DENY_ALL),))
 
@@ -108,6 +110,11 @@ Results = Mapping[Dependency[Any], Any]
 """By dependency: what its `extract` returned for the reply, or `Unavailable`."""
 
 
+def find_results(results: Results, dependencies: Iterable[Dependency[Any]]) -> tuple[object, ...]:
+    """Return what tells whether a composition with some dependencies is still valid."""
+    return tuple(map(results.get, dependencies, _MISSING))
+
+
 def _add_problem(problems: list[str], text: str) -> None:
     if text not in problems:
         problems.append(text)
@@ -145,8 +152,8 @@ class Draft:
         """The CA roots of each peer whose services call or are called."""
         self.extensions: list[Extension] = []
         self.modules: dict[str, Module] = {}
-        self.calls: Calls | None = None
-        """The shared parts of a transparent proxy."""
+        self.wanted_calls: SharedCalls | None = None
+        """For a transparent proxy, the result of `describe_calls`."""
         self.udp_listeners: list[UdpListener] = []
         self.problems: list[str] = []
         self.inbound_suffix = ""

@@ -30,6 +30,7 @@ from mesh.extensions.rules import (
 )
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
+from mesh.snapshot.calls.requests import require_calls
 from mesh.snapshot.dependencies import PluginModule
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Extension
@@ -38,22 +39,22 @@ from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
 
 
-def add_extensions(draft: Draft, trust_domain: str) -> None:
-    """Add the extensions of a proxy. The services that they call must be among its clusters already."""
+def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
+    """Add the extensions of a proxy; `main` is its draft, or that of its Pod, and has all clusters already."""
     proxy = draft.service.proxy
     for extension in proxy.envoy_extensions or ():
-        _add_extension(draft, extension, None, trust_domain)
+        _add_extension(draft, extension, None, trust_domain, main)
     for policy in reversed(draft.policies):  # The most specific comes last, to change what the others have set.
         if draft.service.kind in KEY_HOLDING_KINDS and is_marked(policy.meta) and code_of_entry(policy):
             draft.add_problem(f"the workload-policy {policy.name} has code that was written without mesh:write")
             for extension in _without_code(policy.envoy_extensions or ()):
-                _add_extension(draft, extension, None, trust_domain)
+                _add_extension(draft, extension, None, trust_domain, main)
             continue
         for extension in policy.envoy_extensions or ():
-            _add_extension(draft, extension, None, trust_domain)
+            _add_extension(draft, extension, None, trust_domain, main)
     for upstream in draft.upstreams:
         for extension in _upstream_extensions(upstream):
-            _add_extension(draft, extension, upstream, trust_domain)
+            _add_extension(draft, extension, upstream, trust_domain, main)
 
 
 def _without_code(extensions: Iterable[EnvoyExtension]) -> Iterator[EnvoyExtension]:
@@ -90,7 +91,9 @@ def _upstream_extensions(upstream: Upstream) -> Iterator[EnvoyExtension]:
             continue  # Not from the central configuration, which is validated.
 
 
-def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream | None, trust_domain: str) -> None:
+def _add_extension(
+    draft: Draft, extension: EnvoyExtension, upstream: Upstream | None, trust_domain: str, main: Draft
+) -> None:
     kind = KINDS.get(extension.name)
     if kind is None:  # From a registration; entries have only valid ones.
         draft.add_problem(f"there is no extension {extension.name[:100]!r}")
@@ -114,19 +117,15 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     namespace = destination_of(upstream).namespace if upstream is not None else draft.namespace
     target_namespace = resolve(target.namespace, namespace) if draft.has_namespaces else ""
     target_service = target.name and naming.service_label(target.name, target_namespace)
-    cluster = next(
-        (item.name for item in draft.clusters.values() if target_service and item.service_label == target_service), ""
-    )
-    if target_service and not cluster and draft.calls is not None:
-        cluster = draft.calls.summary.clusters.get(target_service, "")
+    cluster = target_service and _find_cluster(main, target_service)
     if target_service and not cluster:
         draft.add_problem(f'extension {extension.name}: "{target_service}" is not among the upstreams of the proxy')
     settings = dict(extension.arguments or {})
     if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
         settings["LocalPorts"] = _local_ports(draft)
     if extension.name in (TRACING, TELEMETRY):
-        main = draft.registration.pod.main if draft.registration.pod is not None else draft.service
-        settings.setdefault("ServiceName", main.proxy.destination_service_name or main.service)
+        owner = draft.registration.pod.main if draft.registration.pod is not None else draft.service
+        settings.setdefault("ServiceName", owner.proxy.destination_service_name or owner.service)
     if extension.name == LINKERD_IDENTITY:
         settings = {"TrustDomain": trust_domain}
     arguments = json.dumps(settings, sort_keys=True)
@@ -137,6 +136,13 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: Upstream |
     draft.extensions.append(
         Extension(extension.name, arguments, extension.required, extension.envoy_version, label, cluster, context)
     )
+
+
+def _find_cluster(draft: Draft, service: str) -> str:
+    """Return the name of a proxy's first cluster for the service with a label, or ""."""
+    own = next((item.name for item in draft.clusters.values() if item.service_label == service), "")
+    calls = require_calls(draft, draft.wanted_calls) if draft.wanted_calls is not None and not own else None
+    return own if calls is None else calls.summary.clusters.get(service, "")
 
 
 def _add_module(draft: Draft, plugin: Plugin, arguments: str) -> None:

@@ -1,28 +1,15 @@
 """The snapshot of a service's own proxy: for the calls to the service, and for those that it makes."""
 
-from typing import Any
-
-from msgspec.structs import replace
-
 from mesh import telemetry_socket
 from mesh.policies.selection import PERMISSIVE
-from mesh.redirection import OUTBOUND_PORT
-from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS
-from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
-from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
-from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
-from mesh.snapshot.calls.shared_parts import CallerProfile, Hashed, SharedCalls
-from mesh.snapshot.dependencies import AllowedUpstreams, Dependency, IntentionDestinations, IntentionUpstreams
+from mesh.services.central_defaults import TRANSPARENT
+from mesh.snapshot.calls.requests import describe_calls
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.egress.scope import effective_egress, narrow_upstreams
 from mesh.snapshot.exposed_paths import add_exposed_paths
 from mesh.snapshot.inbound import add_public_listener
 from mesh.snapshot.pod.listener import add_pod_listener
 from mesh.snapshot.upstreams import Upstreams
 from model.structs.catalog import Upstream
-
-_CALLING_KEYS = ("envoy_dns_discovery_type", "local_idle_timeout_ms", "max_request_headers_kb", "xds_fetch_timeout_ms")
-"""The settings of a proxy that the parts for its calls depend on."""
 
 
 def compose_sidecar(draft: Draft, trust_domain: str) -> None:
@@ -41,7 +28,7 @@ def compose_sidecar(draft: Draft, trust_domain: str) -> None:
     for upstream in explicit:
         upstreams.add_listener(upstream)
     if mode == TRANSPARENT:
-        _require_calls(draft, trust_domain)
+        draft.wanted_calls = describe_calls(draft, trust_domain)
 
 
 def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:
@@ -60,63 +47,3 @@ def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:
         config={"protocol": "grpc"},
     )
     Upstreams(draft, trust_domain).add_listener(upstream)
-
-
-def _require_calls(draft: Draft, trust_domain: str) -> None:
-    """Give a draft the shared parts for the calls that are redirected to its proxy."""
-    name, namespace = draft.service.proxy.destination_service_name, draft.namespace
-    allowed = draft.require(IntentionUpstreams(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
-    outside = draft.require(IntentionDestinations(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
-    egress = effective_egress(draft.policies)
-    if draft.missing:  # With other fields, the parts would be composed in vain.
-        return
-    unbound = {
-        "local_bind_address": "",
-        "local_bind_port": 0,
-        "local_bind_socket_mode": "",
-        "local_bind_socket_path": "",
-    }
-    wanted = SharedCalls(
-        _describe_caller(draft, trust_domain),
-        Hashed([replace(item, **unbound) for item in draft.upstreams]),
-        Hashed(egress),
-        narrow_upstreams(allowed, tuple(egress.hosts or ()), namespace if egress.hosts else ""),
-        outside.services,
-        frozenset([(OwnNamespace(), namespace)]),
-    )
-    while (calls := draft.require(wanted)) is not None and calls.summary.questions:
-        answers = [(question, _answer(draft, question)) for question in calls.summary.questions]
-        if draft.missing:
-            return
-        wanted = replace(wanted, answers=wanted.answers.union(answers))
-    if calls is not None:
-        draft.calls = calls
-        draft.peers.update(calls.summary.peers)
-        draft.problems += (problem for problem in calls.summary.problems if problem not in draft.problems)
-
-
-def _answer(draft: Draft, question: Dependency[Any]) -> Any:
-    if isinstance(question, CallerFact):
-        return draft.ask(question)
-    draft.require(question)
-    return draft.results.get(question)
-
-
-def _describe_caller(draft: Draft, trust_domain: str) -> CallerProfile:
-    registration, service = draft.registration, draft.service
-    config = draft.settings.select(_CALLING_KEYS)
-    if routers := (service.proxy.config or {}).get(UPSTREAM_ROUTERS):
-        config[UPSTREAM_ROUTERS] = routers
-    if has_pod_address(service):
-        config[POD_ADDRESS] = {}
-    return CallerProfile(
-        draft.datacenter,
-        trust_domain,
-        registration.reads_http,
-        registration.consul_version,
-        registration.has_ipv6,
-        registration.recursors,
-        service.proxy.transparent_proxy.outbound_listener_port or OUTBOUND_PORT,
-        tuple(key for key in (KUBERNETES_NAMESPACE, metadata_key(DEFAULTS)) if key in (service.meta or ())),
-        Hashed(config),
-    )

@@ -155,8 +155,9 @@ class _GrpcProtocol(asyncio.Protocol):
             self._process(data)
             return
         self._unread.extend(data[at : at + READ_SLICE] for at in range(0, len(data), READ_SLICE))
-        if idle:
+        if len(self._unread) > 1:  # Not for each acknowledgement of thousands of clients: it takes two system calls.
             self._transport.pause_reading()
+        if idle:
             defer(self._process_next)  # Hundreds of clients may connect at once.
 
     def _process_next(self) -> None:

@@ -2,6 +2,8 @@
 
 import functools
 from collections.abc import Mapping, Sequence
+from itertools import chain
+from operator import attrgetter
 from typing import NamedTuple
 
 from mesh.envoy.resource import Resource
@@ -31,14 +33,15 @@ class Response(NamedTuple):
 
     def encode(self) -> Sequence[bytes]:
         """Return the parts of a `DeltaDiscoveryResponse`. Its resources are encoded already, and are not copied."""
-        parts = [_RESPONSE.encode(self)]
-        for resource in self.resources:
-            parts += _begin_resource(len(resource.encoded) + len(resource.tail)), resource.encoded
-            if resource.tail:
-                parts.append(resource.tail)
-        return parts
+        head = _RESPONSE.encode(self)
+        if len(self.resources) == 1:
+            (resource,) = self.resources
+            return head, _begin_resource(len(resource.encoded) + len(resource.tail)), resource.encoded, resource.tail
+        encoded = list(map(_ENCODED, self.resources))
+        return [head, *chain.from_iterable(zip(map(_begin_resource, map(len, encoded)), encoded, strict=True))]
 
 
+_ENCODED = attrgetter("encoded")
 _RESPONSE = Message(Response, kind=4, nonce=5, removed=6)
 
 

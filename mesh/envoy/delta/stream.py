@@ -100,6 +100,15 @@ class DeltaStream:
         return bool((self._awaits_routes and self._outdated_names(LISTENER)) or self._unused_clusters())
 
     @property
+    def is_settled(self) -> bool:
+        """Whether Envoy has acknowledged the whole target, so that there is nothing to send or to wait for."""
+        for state in self._subscriptions.values():
+            if state.outdated or state.pending or state.pending_nonce or state.obsolete or state.rejected:
+                return False
+        listeners, clusters = self._subscriptions[LISTENER], self._subscriptions[CLUSTER]
+        return listeners.was_sent and clusters.was_sent and not (self._is_resuming or self._is_idle)
+
+    @property
     def has_rejections(self) -> bool:
         """Whether Envoy rejects something: call `retry` every few seconds, whatever else happens."""
         return any(map(_REJECTED, self._subscriptions.values()))
@@ -216,7 +225,7 @@ class DeltaStream:
             self._is_resuming = self._lacks_endpoints(self._target)
         result = []
         for kind, state in self._subscriptions.items():
-            has_work = state.outdated or state.pending or state.obsolete or not state.was_sent
+            has_work = state.outdated or state.pending or state.obsolete or (state.is_wildcard and not state.was_sent)
             if has_work and state.is_active and (response := self._next_response(kind, state)) is not None:
                 result.append(response)
         if self._is_idle and not result and (unused := self._unused_clusters()):

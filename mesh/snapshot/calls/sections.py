@@ -4,19 +4,17 @@ A transparent proxy may call every service, and most changes concern one of them
 """
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from itertools import repeat
 from typing import Any, Generic, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
 import msgspec
 
 from mesh.snapshot.dependencies import Dependency
-from mesh.snapshot.draft import Draft
+from mesh.snapshot.draft import Draft, find_results
 from mesh.snapshot.parts import Cluster, Endpoint, RouteTable, TrustBundle
 
 T = TypeVar("T")
 Inputs = TypeVarTuple("Inputs")
-_MISSING = repeat(object())
 
 
 class Section(msgspec.Struct, Generic[T], frozen=True, eq=False, weakref=True):
@@ -54,7 +52,11 @@ def compose_section(
     Drafts with the same `key` must have the same registration.
     """
     for known in (earlier, _LATEST.get(key)):
-        if known is not None and known.inputs == inputs and known.results == _find_results(draft, known.dependencies):
+        if (
+            known is not None
+            and known.inputs == inputs
+            and known.results == find_results(draft.results, known.dependencies)
+        ):
             return known
     own = Draft(draft.registration, draft.results, is_shared=True)
     value = make(own, *inputs)
@@ -62,7 +64,7 @@ def compose_section(
     section = Section(
         inputs,
         dependencies,
-        _find_results(draft, dependencies),
+        find_results(draft.results, dependencies),
         own.missing,
         value,
         own.clusters,
@@ -74,7 +76,3 @@ def compose_section(
     if not own.missing:
         _LATEST[key] = section
     return section
-
-
-def _find_results(draft: Draft, dependencies: frozenset[Dependency[Any]]) -> tuple[object, ...]:
-    return tuple(map(draft.results.get, dependencies, _MISSING))

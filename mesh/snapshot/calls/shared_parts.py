@@ -87,9 +87,9 @@ class SharedCalls(Dependency[Calls], frozen=True):
     profile: CallerProfile
     upstreams: Hashed[list[Upstream]]
     egress: Hashed[PolicyEgress]
-    allowed: AllowedUpstreams
-    destinations: tuple[ServiceRef, ...]
-    answers: frozenset[tuple[Dependency[Any], Any]]
+    allowed: AllowedUpstreams = AllowedUpstreams()
+    destinations: tuple[ServiceRef, ...] = ()
+    answers: frozenset[tuple[Dependency[Any], Any]] = frozenset()
 
     def __str__(self) -> str:
         return f"the calls to {len(self.allowed.services)} services"

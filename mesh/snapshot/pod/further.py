@@ -11,8 +11,7 @@ def merge_further_services(draft: Draft, trust_domain: str) -> None:
     """Add their extensions and problems. The main service's extensions apply to all calls, theirs only to their own."""
     common = {(extension.name, extension.arguments) for extension in draft.extensions if not extension.upstream}
     for further in draft.further:
-        further.calls = draft.calls
-        add_extensions(further, trust_domain)
+        add_extensions(further, trust_domain, draft)
         for extension in further.extensions:
             if not extension.upstream and (extension.name, extension.arguments) not in common:
                 draft.extensions.append(msgspec.structs.replace(extension, parts=_list_parts(further)))

@@ -1,0 +1,75 @@
+"""How a transparent proxy asks for its `SharedCalls`."""
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from mesh.redirection import OUTBOUND_PORT
+from mesh.services.central_defaults import UPSTREAM_ROUTERS
+from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
+from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
+from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
+from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls
+from mesh.snapshot.dependencies import AllowedUpstreams, Dependency, IntentionDestinations, IntentionUpstreams
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.egress.scope import effective_egress, narrow_upstreams
+
+_CALLING_KEYS = ("envoy_dns_discovery_type", "local_idle_timeout_ms", "max_request_headers_kb", "xds_fetch_timeout_ms")
+"""The settings of a proxy that the parts for its calls depend on."""
+
+
+def describe_calls(draft: Draft, trust_domain: str) -> SharedCalls:
+    """Return the dependency of a proxy, still without the services that it may call."""
+    unbound = (
+        replace(item, local_bind_address="", local_bind_port=0, local_bind_socket_mode="", local_bind_socket_path="")
+        for item in draft.upstreams
+    )
+    return SharedCalls(
+        _describe_caller(draft, trust_domain),
+        Hashed(list(unbound)),
+        Hashed(effective_egress(draft.policies)),
+        answers=frozenset([(OwnNamespace(), draft.namespace)]),
+    )
+
+
+def require_calls(draft: Draft, wanted: SharedCalls) -> Calls | None:
+    """Return the shared parts for the result of `describe_calls`; None while anything is missing in the draft."""
+    name, namespace = draft.service.proxy.destination_service_name, draft.namespace
+    allowed = draft.require(IntentionUpstreams(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
+    outside = draft.require(IntentionDestinations(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
+    hosts = tuple(wanted.egress.value.hosts or ())
+    allowed = narrow_upstreams(allowed, hosts, namespace if hosts else "")
+    wanted = replace(wanted, allowed=allowed, destinations=outside.services)
+    while not draft.missing:  # With other fields, the parts would be composed in vain.
+        if (calls := draft.require(wanted)) is None or not calls.summary.questions:
+            return calls
+        answers = ((question, _answer(draft, question)) for question in calls.summary.questions)
+        wanted = replace(wanted, answers=wanted.answers.union(answers))
+    return None
+
+
+def _answer(draft: Draft, question: Dependency[Any]) -> Any:
+    if isinstance(question, CallerFact):
+        return draft.ask(question)
+    draft.require(question)
+    return draft.results.get(question)
+
+
+def _describe_caller(draft: Draft, trust_domain: str) -> CallerProfile:
+    registration, service = draft.registration, draft.service
+    config = draft.settings.select(_CALLING_KEYS)
+    if routers := (service.proxy.config or {}).get(UPSTREAM_ROUTERS):
+        config[UPSTREAM_ROUTERS] = routers
+    if has_pod_address(service):
+        config[POD_ADDRESS] = {}
+    return CallerProfile(
+        draft.datacenter,
+        trust_domain,
+        registration.reads_http,
+        registration.consul_version,
+        registration.has_ipv6,
+        registration.recursors,
+        service.proxy.transparent_proxy.outbound_listener_port or OUTBOUND_PORT,
+        tuple(key for key in (KUBERNETES_NAMESPACE, metadata_key(DEFAULTS)) if key in (service.meta or ())),
+        Hashed(config),
+    )
