@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 FALLBACK_BUDGET = 25 * BUDGET
 """The budget on the event loop where no process can be forked: a pause of up to half a second beats an error."""
-_MAX_ATTEMPTS = 100
+_MAX_ATTEMPTS = 500
 """Of a query that fills a cache: changes may empty that as fast."""
 
 

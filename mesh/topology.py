@@ -60,7 +60,7 @@ def summarize_decision(mesh: CallGraph, source: ServiceRef, destination: Service
         ]
         calls = [CallFacts(source, account) for account in mesh.accounts.get(source) or ("",)]
         outcomes = {
-            mesh.policies.decide(call, item, intention, mesh.default_allow).is_allowed
+            mesh.policies.decide(call, item, intention, mesh.default_allow)
             for call in calls
             for item in mesh.policies.find_distinct(instances)
         }

@@ -85,7 +85,7 @@ def run_within_budget(question: Callable[[], T], budget: float = BUDGET) -> T:
     """Return the result of `question()`, which must change nothing. Raises BudgetExceeded."""
     if _account.left != math.inf:
         return question()  # Nested in a larger query, whose budget it shares.
-    _account.left = _account.left_for_caches = budget
+    _account.left, _account.left_for_caches = budget, budget / 4
     try:
         return question()
     finally:

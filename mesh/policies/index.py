@@ -6,7 +6,7 @@ selector distinguishes share one result.
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -23,7 +23,6 @@ from mesh.policies.selection import (
     PERMISSIVE,
     Workload,
     allows_by_default,
-    default_action,
     select,
     selects,
     workload_of,
@@ -85,8 +84,6 @@ class _Group:
         first_default = next((entry for entry in self.common if entry.default_action), None)
         self.ranked = [entry for entry in self.common if entry is first_default or _is_fallback(entry)]
         """Those of `common` whose effect depends on their rank."""
-        self.has_authorizations = any(entry.authorization for entry in self.common)
-        self.is_permissive = any(map(admits_plain_callers, self.common))
 
     def _add(self, entry: Entry, bare: Workload) -> None:
         selector, ports = entry.selector, (entry.authorization and entry.authorization.ports) or ()
@@ -143,14 +140,6 @@ def named_identities(entry: Entry) -> set[tuple[str, str]]:
     return {(item.key, value) for item in conditions for value in (*(item.values or ()), *(item.not_values or ()))}
 
 
-class Verdict(NamedTuple):
-    """Whether calls to an instance are allowed, None for only some; and what the policies that select it have."""
-
-    is_allowed: bool | None
-    has_authorization: bool = False
-    is_permissive: bool = False
-
-
 class PolicyIndex:
     """Some policies, and their results so far."""
 
@@ -167,21 +156,24 @@ class PolicyIndex:
         self._groups: dict[tuple[str, str], _Group] = {}
         self._policies: dict[object, tuple[Policy, ...]] = {}
         self._results: dict[object, tuple[Policy, ...]] = {}
-        self._verdicts: dict[object, Verdict] = {}
+        self._verdicts: dict[object, bool | None] = {}
 
     def decide(
         self, call: CallFacts, instance: NodeService, intention: IntentionLike | None, default_allow: bool
-    ) -> Verdict:
-        """Decide about a caller's calls to any port of an instance, given the intention that matches, if any."""
+    ) -> bool | None:
+        """Return whether a caller's calls to all ports of an instance are allowed, or None if some are.
+
+        `intention` is the first that matches them, if any.
+        """
         if (workload := workload_of(instance)) is None:
-            return Verdict(default_allow)
+            return default_allow
         group = self._group(workload.namespace, workload.kubernetes_namespace)
         names = named_ports(instance) if group.has_ports else {}
         ports = port_numbers(instance) if group.has_ports else (0,)
         labels = tuple(map(workload.label, group.labels))
         key = (call[:3], id(group), id(intention), labels, group.has_names and workload.name, ports, *names.items())
         charge(2 + len(labels))
-        if (verdict := self._verdicts.get(key)) is None:
+        if key not in self._verdicts:
             specific = select(group.find_specific(workload), workload)
             charge(60 * (1 + len(specific)) * len(ports))
             ranked = select((*specific, *group.ranked), workload)
@@ -190,14 +182,8 @@ class PolicyIndex:
                 own = (item for entry in ranked for item in self._simplify(call, entry, port, names))
                 policies = tuple(dict.fromkeys((*self._simplify_common(call, group, port), *own)))
                 outcomes.add(summarize(intention, allows_by_default(ranked, default_allow), policies))
-            verdict = self._verdicts[key] = Verdict(
-                outcomes.pop() if len(outcomes) == 1 else None,
-                default_action(ranked) == "deny"
-                or group.has_authorizations
-                or any(entry.authorization for entry in specific),
-                group.is_permissive or any(map(admits_plain_callers, specific)),
-            )
-        return verdict
+            self._verdicts[key] = outcomes.pop() if len(outcomes) == 1 else None
+        return self._verdicts[key]
 
     def select(self, workload: Workload) -> list[Entry]:
         """Return the policies that select a workload, the most specific first."""

@@ -284,8 +284,8 @@ class Catalog(CatalogTables):
         if not self.has_instances(service.kind, service.service):
             self._indexes.set(index, f"kind_service_names.{kind_name(service.kind)}")
         before = self._presence(service) | (self._presence(old.service) if old is not None else {})
-        self._note_replacement(old, self._put_instance(node, service))
         self.hooks.on_instance_change(index, old.service if old is not None else None, service)
+        self._note_replacement(old, self._put_instance(node, service))
         self._notify_presence_change(index, before)
         if old is not None:
             self._release_references(index, node, old.service, service)
@@ -361,9 +361,9 @@ class Catalog(CatalogTables):
         for check in self._checks_by_instance.find(key):
             self.delete_check(index, node, check.check_id, namespace)
         before = self._presence(row.service)
+        self.hooks.on_instance_change(index, row.service, None)
         self.instances.delete(key)
         self._note_replacement(row, None)
-        self.hooks.on_instance_change(index, row.service, None)
         self._notify_presence_change(index, before)
         self._mark_services_changed(index, node)
         self._touch_service(index, node, row.service)

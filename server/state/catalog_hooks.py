@@ -18,7 +18,7 @@ class CatalogHooks:
         self.on_service_change: list[Callable[[int, ServiceRef], None]] = []
         """Called with the index when a plain service appears or vanishes, or enters the mesh or leaves it."""
         self.on_instance_change: Callable[[int, NodeService | None, NodeService | None], None] = lambda *_: None
-        """Called with the index, and the old and the new version of an instance, as soon as its table has changed."""
+        """Called with the index, and the old and the new version of an instance, just before its table changes."""
         self.on_server_change: list[Callable[[int], None]] = []
         """Called with the index when an instance of the servers' own service changes."""
         self.service_transforms: list[Callable[[int, NodeService], NodeService]] = []

@@ -35,6 +35,7 @@ DEFAULTS_KEY = metadata_key(DEFAULTS)
 _OWN_KEYS = (KUBERNETES_NAMESPACE, SYNTHETIC, WAKE_TIMEOUT, DEFAULTS_KEY)
 _PORTS = ""
 """Among the metadata keys that policies depend on, it stands for the ports."""
+_NO_PORTS = (0,), frozenset[tuple[str, int]]()
 
 
 class Profile(NamedTuple):
@@ -108,7 +109,8 @@ class UpstreamInputs:
             keys = {*tables.service_keys(name), *tables.connect_keys(name)}
             charge(3 * len(keys))
             found = (self._profile(row.service) for row in map(tables.instances.get, keys) if row is not None)
-            if counts := dict(Counter(item for item in found if item and ServiceName(item.name) == name)):
+            counts = dict(Counter(item for item in found if item and ServiceName(item.name) == name))
+            if counts:
                 self._profiles[namespace, name] = counts
         return counts
 
@@ -129,25 +131,18 @@ class UpstreamInputs:
 
     def _instance_changed(self, index: int, old: NodeService | None, new: NodeService | None) -> None:
         before, after = old and self._profile(old), new and self._profile(new)
-        if before != after:
-            changes = [
-                (item, (item.namespace, ServiceName(item.name)), step)
-                for item, step in ((after, 1), (before, -1))
-                if item
-            ]
-            for profile, key, step in changes:
+        for service, profile, step in (new, after, 1), (old, before, -1):
+            if profile is not None and before != after:
+                key = profile.namespace, ServiceName(profile.name)
+                if key not in self._profiles:
+                    self.profiles(*key)
                 self._journal.undo.append((self._profiles.pop, key, None))
-                if key in self._profiles:
-                    _count(self._profiles, key, profile, step)
-            for profile, key, step in changes:
-                if self.profiles(*key).get(profile, 0) == max(step, 0):  # The first has come, or the last has gone.
+                if _count(self._profiles, key, profile, step):
                     self._mark(index, SERVICES, profile.namespace)
                     if profile.accepts_plain:
                         self._mark(index, PLAIN_PROXIES)
-        if new is not None:
-            self._count_in_pod(index, new, 1)
-        if old is not None:
-            self._count_in_pod(index, old, -1)
+            if service is not None and service.kind:
+                self._count_in_pod(index, service, step)
 
     def _count_in_pod(self, index: int, proxy: NodeService, step: int) -> None:
         if proxy.kind != CONNECT_PROXY or not proxy.meta or not (uid := proxy.meta.get(POD_UID)):
@@ -158,7 +153,7 @@ class UpstreamInputs:
         for pair in before ^ self._pairs(uid):
             change = -1 if pair in before else 1
             self._journal.undo.append((_count, self.main_services, *pair, -change))
-            if _count(self.main_services, *pair, change) == max(change, 0):
+            if _count(self.main_services, *pair, change):
                 self._mark(index, SERVICES, pair[0].namespace)
 
     def _pairs(self, uid: str) -> set[tuple[ServiceRef, ServiceRef]]:
@@ -204,20 +199,17 @@ class UpstreamInputs:
             self._mark(index, PROTOCOLS)
 
 
-_NO_PORTS = (0,), frozenset[tuple[str, int]]()
-
-
 def _keys_of(entry: Any) -> Collection[str]:
     if not isinstance(entry, Policy):
         return ()
     return selected_keys(entry) | ({_PORTS} if depends_on_ports(entry) else set())
 
 
-def _count(groups: dict[Any, dict[Any, int]], key: Hashable, member: Hashable, step: int) -> int:
-    """Change the count of a group's member, and return it. Nothing empty is kept."""
+def _count(groups: dict[Any, dict[Any, int]], key: Hashable, member: Hashable, step: int) -> bool:
+    """Add 1 or -1 to the count of a group's member; return whether it has come or gone. Nothing empty is kept."""
     group = groups.setdefault(key, {})
     if count := group.pop(member, 0) + step:
         group[member] = count
     elif not group:
         del groups[key]
-    return count
+    return count == (step > 0)

@@ -115,7 +115,7 @@ class _AllPolicies:
         self._matches: dict[object, tuple[Identities, ...]] = {}
         self.by_identity = store.upstream_inputs.by_identity.keys
         self._by_literals: dict[tuple[str, str] | None, list[tuple[str, str]]] = {}
-        charge(len(self.by_identity))
+        charge(len(self.by_identity) + len(entries))
         for identity in self.by_identity:
             self._by_literals.setdefault(_literals(*identity), []).append(identity)
 
@@ -128,7 +128,9 @@ class _AllPolicies:
             entries = [item for item in entries if item.selector.all_namespaces] if is_mesh_wide else entries
             key = (self._default_allow, profile.ports, profile.named_ports, *map(id, entries))
             selected = self._selections.get(key) or self._earlier.get(key)
-            selected = _remember(self._selections, key, selected or _SelectedPolicies(entries, profile, key[0]))
+            selected = _remember(
+                self._selections, key, selected or _SelectedPolicies(entries, profile, self._default_allow)
+            )
             _remember(self._by_profile, (profile, is_mesh_wide), selected)
         return selected
 
@@ -235,7 +237,7 @@ class Callees:
         """Add the services that are still missing. Raises BudgetExceeded."""
         lookup = store.config_entries.lookup()
         while self._pending:
-            with filling_cache(10):
+            with filling_cache(25):
                 namespace, folded = key = self._pending[-1]
                 profiles = store.upstream_inputs.profiles(namespace, folded) if self._has_instances else {}
                 for name in sorted({*self._named.get(key, ()), *(item.name for item in profiles)}):
@@ -414,7 +416,7 @@ class CalleeCache:
         version, entries = store.upstream_inputs.versions[INTENTIONS], store.config_entries
         checked, old_rows, intentions = self._sources.get(source, (-1, [], _NO_INTENTIONS))
         if checked != version:
-            with filling_cache(0):
+            with filling_cache(10):
                 rows = entries.intentions_from((source,))
                 if rows and (rows := rows + entries.rows_of_kind(EntryKind.SAMENESS_GROUP, None)) != old_rows:
                     intentions = SourceIntentions(intentions_with_sources(store, (source,), None))

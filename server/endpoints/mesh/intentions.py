@@ -282,7 +282,7 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         for call in calls_from(store, source, watch)
         for instance in instances
     )
-    return IntentionQueryCheckResponse(allowed=all(verdict.is_allowed for verdict in verdicts))
+    return IntentionQueryCheckResponse(allowed=all(verdicts))
 
 
 @write("Intention.Apply")

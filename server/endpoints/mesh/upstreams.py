@@ -16,13 +16,14 @@ from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import IndexedServiceList, ServiceSpecificRequest
-from server.endpoints.mesh.callees import CalleeCache, Callees, SourceIntentions, pick, union
+from server.endpoints.mesh.callees import CalleeCache, Callees, pick, union
 from server.endpoints.mesh.topology import find_subject
 from server.query.authorizer import Authorizer
 from server.query.context import Context
 from server.query.registry import read
 from server.state.upstream_inputs import DESTINATIONS, PLAIN_PROXIES, PROTOCOLS, SERVICES
 
+_EVERYWHERE: Collection[Stored] = (ANY_NAMESPACE,)
 _MAX_TRACKED = 32
 """A caller that may call into more namespaces tracks all, with one topic."""
 
@@ -46,21 +47,22 @@ def _find_reach(context: Context, part: str, caller: ServiceRef, authz: Authoriz
     entries, inputs = store.config_entries, store.upstream_inputs
     cache = inputs.cache = inputs.cache or CalleeCache()
     callees = cache.callees(store, part, default_allow)
-    sources: list[SourceIntentions] = [cache.intentions(store, side) for side in covering_sides(caller)]
+    sources = [cache.intentions(store, side) for side in covering_sides(caller)]
     call = CallFacts(caller, authz.account)  # The certificates that this token gets have its account.
     keys = frozenset(caller_keys(call))
     inviting, changed = entries.policies_inviting(keys, watch)
-    namespaces = {caller.namespace, *callees.policies.inviting_namespaces(keys, inviting)}
+    namespaces: set[Stored] = {caller.namespace, *callees.policies.inviting_namespaces(keys, inviting)}
     namespaces.update(*(source.opened for source in sources))
     everywhere = next((item for source in sources if (item := source.by_destination.get(EVERY_SERVICE))), None)
     if ANY_NAMESPACE in namespaces or summarize(everywhere, default_allow):
         namespaces = {ANY_NAMESPACE}
     if watch is not None:
         watch.track(topics.MESH_WIDE_POLICIES, topics.entries_of_kind(EntryKind.SAMENESS_GROUP))
-    tracked = namespaces if len(namespaces) <= _MAX_TRACKED else (ANY_NAMESPACE,)
+    tracked = namespaces if len(namespaces) <= _MAX_TRACKED else _EVERYWHERE
     index = max(changed, entries.track_intentions_from(caller.namespace, watch), inputs.track(part, tracked, watch))
     scope = union(callees.in_namespace.get(namespace, 0) for namespace in namespaces)
-    return _Reach(callees, namespaces, scope, *callees.decide(call, sources), index)
+    allowed, named = callees.decide(call, sources)
+    return _Reach(callees, namespaces, scope, allowed, named, index)
 
 
 @read("Internal.IntentionUpstreams")
@@ -79,9 +81,9 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
     readable = _filter_readable(context, authz, callees, reachable | avoided)
     barred, forbidden, reads_protocols = _unreachable_addresses(reach, home, reachable, avoided & readable)
     if reads_protocols:
-        index = max(index, inputs.track(PROTOCOLS, (ANY_NAMESPACE,), watch))
+        index = max(index, inputs.track(PROTOCOLS, _EVERYWHERE, watch))
     if store.namespaces.enabled and ANY_NAMESPACE not in reach.namespaces:
-        index = max(index, inputs.track(PLAIN_PROXIES, (ANY_NAMESPACE,), watch))
+        index = max(index, inputs.track(PLAIN_PROXIES, _EVERYWHERE, watch))
     return IndexedServiceList(
         services=callees.list_services(reachable & readable),
         barred=barred or None,
@@ -145,26 +147,19 @@ def _unreachable_addresses(
 
     Where their Pods accept plain connections, a transparent proxy would otherwise forward calls around the mesh.
     """
-    callees, (namespace, _) = reach.callees, home
+    callees, scope = reach.callees, reach.scope
     if not avoided:
         return [], [], False
     charge(avoided.bit_count() / 2)
-    near, far, open_ones = (
-        [
-            item
-            for item in chain.from_iterable(pick(addresses, services))
-            if item.is_from_controller or item.place[0] == namespace  # Another team must neither block nor open one.
-        ]
-        for addresses, services in (
-            (callees.addresses, avoided & reach.scope),
-            (callees.addresses_from_outside, avoided & ~reach.scope),
-            (callees.addresses, reachable & callees.sharing_addresses),
-        )
+    rows = chain(pick(callees.addresses, avoided & scope), pick(callees.addresses_from_outside, avoided & ~scope))
+    shared = pick(callees.addresses, reachable & callees.sharing_addresses)
+    closed, opened = (  # Another team must neither block an address nor open it.
+        [item for item in chain.from_iterable(items) if item.is_from_controller or item.place[0] == home[0]]
+        for items in (rows, shared)
     )
-    near += far
-    allowed = {item.address for item in open_ones}
-    guarded = [item for item in near if item.has_authorization and (item.accepts_plain or item.place == home)]
-    barred = {item.address for item in near if item.accepts_plain}
+    allowed = {item.address for item in opened}
+    guarded = [item for item in closed if item.has_authorization and (item.accepts_plain or item.place == home)]
+    barred = {item.address for item in closed if item.accepts_plain}
     forbidden = {item.address for item in guarded if item.speaks_http}
     return sorted(barred - allowed), sorted(forbidden - allowed), bool(guarded)
 

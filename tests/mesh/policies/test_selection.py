@@ -124,9 +124,7 @@ def test_the_index_decides_as_the_selected_policies_do() -> None:
                 for port in port_numbers(instance)
             )
             outcomes = {call.decide(item, is_http=True).is_allowed for item in rules}
-            assert index.decide(call, instance, None, True).is_allowed == (
-                outcomes.pop() if len(outcomes) == 1 else None
-            ), seed
+            assert index.decide(call, instance, None, True) == (outcomes.pop() if len(outcomes) == 1 else None), seed
 
 
 def test_the_index_does_not_compare_every_policy_with_every_service() -> None:
@@ -141,9 +139,6 @@ def test_the_index_does_not_compare_every_policy_with_every_service() -> None:
 
     def count_allowed() -> int:
         index, call = PolicyIndex(entries), CallFacts(ServiceRef("cart"), "")
-        return sum(
-            bool(index.decide(call, NodeService(service=f"s{number}"), None, False).is_allowed)
-            for number in range(size)
-        )
+        return sum(bool(index.decide(call, NodeService(service=f"s{number}"), None, False)) for number in range(size))
 
     assert run_within_budget(count_allowed, 300 * size) == size
