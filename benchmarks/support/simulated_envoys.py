@@ -7,6 +7,7 @@ one, is parsed once for all of them.
 
 import asyncio
 import contextlib
+import ctypes
 import functools
 import importlib
 import random
@@ -26,9 +27,12 @@ from agent.proxies.xds_server import METHOD
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET
 
 importlib.import_module("mesh.envoy.translate")  # Loads the types that resources contain.
+# Reuse the memory of large messages (M_TRIM_THRESHOLD, M_MMAP_THRESHOLD): page faults would double their cost.
+ctypes.CDLL(None).mallopt(-1, 256 << 20)
+ctypes.CDLL(None).mallopt(-3, 32 << 20)
 
 STREAM_WINDOW, CONNECTION_WINDOW = 16 << 20, 24 << 20
-_DEFAULT_WINDOW, _MAX_FRAME = 65_535, 16_384
+_DEFAULT_WINDOW, _MAX_FRAME, _PREFIX = 65_535, 16_384, 5
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 _HEADER = struct.Struct("!IBI")
 """Of a frame: length and type, flags, stream."""
@@ -139,9 +143,11 @@ def open_call(token: str) -> bytes:
 class _Connection(asyncio.Protocol):
     """HTTP/2 with one gRPC call."""
 
-    def __init__(self, token: str, on_message: Callable[[memoryview], None]) -> None:
+    def __init__(self, token: str, on_message: Callable[[bytes], None]) -> None:
         self._token, self._on_message = token, on_message
-        self._partial_frame, self._received, self._unsent = b"", bytearray(), bytearray()
+        self._partial_frame, self._unsent = b"", bytearray()
+        self._parts: list[memoryview] = []
+        self._needed, self._has_prefix = _PREFIX, False
         self._initial_window = _DEFAULT_WINDOW
         self._send_windows, self._consumed = [_DEFAULT_WINDOW] * 2, [0, 0]  # Of the connection and the stream.
         self.closed = asyncio.Event()
@@ -175,14 +181,22 @@ class _Connection(asyncio.Protocol):
             self._on_frame(word & 255, flags, stream, view[start + _HEADER.size : end])
             start = end
         self._partial_frame = bytes(view[start:])
-        while len(self._received) >= (end := 5 + int.from_bytes(self._received[1:5])):
-            message, self._received = self._received, self._received[end:]
-            self._on_message(memoryview(message)[5:end])
         self._flush()
+
+    def _on_data(self, data: memoryview) -> None:
+        while len(data) >= self._needed:
+            whole, data = b"".join((*self._parts, data[: self._needed])), data[self._needed :]
+            self._parts, self._has_prefix = [], not self._has_prefix
+            self._needed = int.from_bytes(whole[1:]) if self._has_prefix else _PREFIX
+            if not self._has_prefix:
+                self._on_message(whole)
+        if data:
+            self._parts.append(data)
+            self._needed -= len(data)
 
     def _on_frame(self, kind: int, flags: int, stream: int, payload: memoryview) -> None:
         if kind == _DATA:
-            self._received += payload
+            self._on_data(payload)
             for number, window in enumerate((CONNECTION_WINDOW, STREAM_WINDOW)):
                 self._consumed[number] += len(payload)
                 if self._consumed[number] >= window // 2:
@@ -257,7 +271,7 @@ class SimulatedEnvoy:
         for request in requests:
             self._connection.send(*((self._node, _EXTENSIONS) if is_first or self._repeats_node else ()), request)
 
-    def _on_response(self, message: memoryview) -> None:
+    def _on_response(self, message: bytes) -> None:
         self.received_bytes += len(message)
         self.last_response, self._is_served = time.monotonic(), True
         response = _Response.FromString(message)
