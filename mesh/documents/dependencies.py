@@ -18,11 +18,11 @@ from mesh.documents.gateway_api import kinds as gateway_api
 from mesh.documents.generated_entries import GeneratedEntries, becomes_intentions
 from mesh.documents.istio import security, services
 from mesh.documents.linkerd import profiles
-from mesh.documents.names import APP_LABELS
 from mesh.documents.recorded_names import list_selections
 from mesh.documents.state import FILES, OWNER, DocumentId, State, StoredDocument, Submission, find_removed_documents
 from mesh.entries.references import find_references, refers_to_entry
 from mesh.intentions import WILDCARD
+from mesh.services.labels import APP_LABELS
 from model.kinds import ROUTING_KINDS, SERVICE_ENTRY_KINDS, EntryKind
 from model.names import EntryKey
 from model.structs.config_rpc import ConfigEntry

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from mesh.naming import service_label, split_label
-from mesh.services.labels import metadata_key
+from mesh.services.labels import APP_LABELS, metadata_key
 from model.namespaces import spelled
 from model.structs.workload_policy import LabelRequirement
 
@@ -105,7 +105,6 @@ GATEWAY_PREFIX = "gateway."
 """The start of the names of the gateways that Kubernetes' controller runs; their namespace follows."""
 GATEWAY_LABEL = "gateway.networking.k8s.io/gateway-name"
 GATEWAY_CLASS_LABEL = "gateway.networking.k8s.io/gateway-class-name"
-APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
 OUTSIDE_PORT = re.compile(r"([^./]+)\.([^.]+)\.[0-9]+(?:-udp)?")
 """The service for a port of a Kubernetes Service that gateways call outside the mesh; with its name and namespace."""
 ACCOUNT_PATTERN = re.compile(r"/ns/([^/*]+)/sa/([^/*]+|\*)")

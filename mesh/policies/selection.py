@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, metadata_key, shadow_key
+from mesh.services.labels import ACCOUNT, APP_LABELS, KUBERNETES_NAMESPACE, metadata_key, shadow_key
 from model.kinds import CONNECT_PROXY, ServiceKind
 from model.namespaces import Stored, spelled
 from model.structs.catalog import NodeService
@@ -17,7 +17,7 @@ PERMISSIVE = "permissive"
 """The mode of mutual TLS in which a service accepts plain connections, too."""
 EDGE_KINDS = (ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY)
 """The gateways that accept calls from outside the mesh."""
-_APP_KEYS = tuple(map(metadata_key, ("app.kubernetes.io/name", "app", "k8s-app")))
+_APP_KEYS = tuple(map(metadata_key, APP_LABELS))
 _IDENTITY_KEYS = (KUBERNETES_NAMESPACE, ACCOUNT)
 
 Policies = Sequence[WorkloadPolicyConfigEntry]

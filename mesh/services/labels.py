@@ -21,6 +21,8 @@ REQUIRES_IDENTITY = "lictor.io/requires-identity"
 """Written by the injection: a label of the Pods that ask Linkerd for mutual TLS at some ports."""
 CONTAINER_PORTS = "k8s-ports"
 """The named ports of a Pod's containers, such as `grpc=8080,admin=9990`."""
+APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
+"""The labels that name an application."""
 _KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 
 

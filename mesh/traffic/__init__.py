@@ -13,4 +13,5 @@ access        what intentions and policies decide about observed calls
 verdicts      the bodies of dry runs and suggestions
 dry_run       the observed calls that a change would deny
 suggestions   the intentions that observed calls need, and the unused ones
+sidecars      the Sidecar documents that narrow proxies to the observed calls
 """

@@ -38,3 +38,13 @@ class SuggestedIntentions(Wire, frozen=True):
 
     entry: dict[str, Any] | None = None
     calls: list[TrafficVerdict] | None = None
+
+
+class SuggestedSidecar(Wire, frozen=True):
+    """The `document` for the calls that a service has made in `seconds` of reports, or the `reason` why it has none."""
+
+    service: str = ""
+    namespace: Annotated[str, OMIT] = ""
+    document: dict[str, Any] | None = None
+    seconds: int = 0
+    reason: Annotated[str, OMIT] = ""

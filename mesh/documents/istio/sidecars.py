@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from mesh import naming
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.names import ISTIO_ROOT
+from mesh.documents.names import ISTIO_ROOT, catalog_service
 from mesh.entries.external_hosts import covers, is_host_name
 from mesh.policies.selection import ALLOW_ANY, ANY_POD, REGISTRY_ONLY
 from model.kinds import EntryKind
@@ -96,6 +96,10 @@ def _read_hosts(listener: Fields) -> Iterator[tuple[str, str, str]]:
 
 def _service_patterns(draft: Draft, owner: str, host: str, excludes: bool) -> Iterator[str]:
     """Yield the patterns, with lictor's namespaces and names, for the Services of a namespace that a host covers."""
+    if owner == "*" and not host.startswith("*") and (label := catalog_service(host)):
+        service, within = naming.split_label(label)
+        yield f"{spelled(within)}/{service}"
+        return
     name, namespace = "*", owner
     if not covers(host, f"*.{_SERVICES}"):
         name, _, rest = host.partition(".")

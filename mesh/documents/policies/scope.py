@@ -4,9 +4,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from mesh.documents.document import Document
-from mesh.documents.names import APP_LABELS
 from mesh.intentions import WILDCARD
 from mesh.naming import split_label
+from mesh.services.labels import APP_LABELS
 from model.namespaces import spelled
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.workload_policy import LabelRequirement, WorkloadPolicyConfigEntry, WorkloadSelector

@@ -3,9 +3,9 @@
 from typing import Any
 
 from eventloop.fairness import checkpoint
-from mesh.documents.names import APP_LABELS
 from mesh.documents.state import FILES, DocumentId, Outcome, Submission, SubmissionProblem
 from mesh.policies.selection import select, workload_of
+from mesh.services.labels import APP_LABELS
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.state.store import Store
 

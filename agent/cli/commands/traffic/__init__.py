@@ -1,1 +1,1 @@
-"""The commands about observed calls: `stat`, `intention suggest`, and the dry runs of intentions and policies."""
+"""The commands about observed calls: `stat`, the suggestions, and the dry runs of intentions and policies."""

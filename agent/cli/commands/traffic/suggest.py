@@ -1,10 +1,10 @@
-"""`intention suggest`: writes the intentions that observed calls need, as files to review."""
+"""`intention suggest` and `connect suggest-sidecars`: write what the observed calls need, as files to review."""
 
 import hashlib
 import json
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ from agent.cli.commands.traffic.queries import (
     fetch,
     format_calls,
     format_name,
+    format_seconds,
     print_notes,
     read_service,
     read_since,
@@ -23,8 +24,13 @@ from agent.cli.flags import Flags
 from agent.cli.output import print_json
 from agent.cli.output_files import write_files
 from agent.cli.terminal import printable
+from kubernetes_controller.manifests.yaml_text import document
 
 _PLAIN_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
+_UNSEEN = (
+    "These documents cover the calls of {}. A call to any other service will leave its proxy without mutual TLS and"
+    " routes, or be refused, so it usually fails. Add the services that are called less often."
+)
 
 
 def suggest(flags: Flags) -> int:
@@ -46,13 +52,7 @@ def suggest(flags: Flags) -> int:
         return format_hcl(item["Entry"], item["Calls"], observed.period)
 
     if flags["output-dir"]:
-        directory = Path(flags["output-dir"])
-        files = {directory / f"{name_file(item['Entry'])}.{extension}": format_file(item) for item in suggestions}
-        if not flags["force"] and (existing := next(filter(os.path.lexists, files), None)):
-            raise CommandError(f"Error: {existing} exists, so nothing was written; -force replaces it")
-        write_files({path: text.encode() for path, text in files.items()}, make_directories=True)
-        for path in files:
-            print(f"Written: {path}")
+        _write(flags, {f"{name_file(item['Entry'])}.{extension}": format_file(item) for item in suggestions})
     elif extension == "json":
         print_json([item["Entry"] for item in suggestions])
     elif suggestions:
@@ -61,6 +61,39 @@ def suggest(flags: Flags) -> int:
             notes.append("An HCL file holds one entry: -output-dir writes a file for each.")
     print_notes(notes)
     return 0
+
+
+def suggest_sidecars(flags: Flags) -> int:
+    """Print the suggested Sidecar documents, or write them to files."""
+    since = read_since(flags)
+    api, service = read_service(flags, create_client(flags))
+    observed = fetch(api, "suggested-sidecars", since, service=service)
+    files, notes = {}, []
+    for row in observed.rows:
+        name = format_name(row, "Service")
+        if row["Document"] is None:
+            notes.append(f"Left out: {name}. {printable(row['Reason'])}")
+            continue
+        comment = (
+            f"The calls of {name}, whose proxies have reported {format_seconds(row['Seconds'])} of {observed.period}."
+        )
+        files[f"{name_file({**row, 'Name': row['Service']})}.yaml"] = document(comment, row["Document"])
+    if flags["output-dir"]:
+        _write(flags, files)
+    else:
+        print("".join(files.values()), end="")
+    summary = _UNSEEN if files else "Nothing to suggest: no transparent proxy can be narrowed by the calls of {}."
+    print_notes([summary.format(observed.period), *notes, *observed.describe_gaps()])
+    return 0
+
+
+def _write(flags: Flags, texts: Mapping[str, str]) -> None:
+    files = {Path(flags["output-dir"], name): text.encode() for name, text in texts.items()}
+    if not flags["force"] and (existing := next(filter(os.path.lexists, files), None)):
+        raise CommandError(f"Error: {existing} exists, so nothing was written; -force replaces it")
+    write_files(files, make_directories=True)
+    for path in files:
+        print(f"Written: {path}")
 
 
 def name_file(entry: Row) -> str:

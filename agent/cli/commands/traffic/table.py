@@ -4,7 +4,30 @@ from agent.cli.command import FORMAT, MINUTE, SINCE, TENANT, Command, Flag
 
 GROUPS: dict[str, tuple[str, str]] = {}
 
+_FORCE = Flag("force", "Replace existing files in -output-dir.", "bool", False)
+
 COMMANDS: dict[str, Command] = {
+    "connect suggest-sidecars": Command(
+        ".suggest",
+        "suggest_sidecars",
+        "Suggests Sidecar documents that narrow transparent proxies",
+        (_FORCE, Flag("output-dir", "Write a file for each service into this directory.", names="file"), SINCE),
+        """
+Prints an Istio Sidecar for each service with transparent proxies, or for one service. It lists the services that those
+were seen to call, and all external hosts; Envoy then needs no memory for the others. Nothing is written to the cluster.
+
+Once a document is applied, a call to a service that it lacks leaves the proxy without mutual TLS and routes, or is
+refused. A service gets no document if one of its proxies does not report, or if no call from or to it was observed.
+
+    $ lictor connect suggest-sidecars web | lictor config write -
+    $ lictor connect suggest-sidecars -namespace='*' -output-dir=sidecars
+    $ kubectl apply -f sidecars
+""",
+        "[SERVICE]",
+        TENANT,
+        "Error suggesting Sidecars",
+        ("service",),
+    ),
     "intention dry-run": Command(
         ".dry_run",
         "deny_by_default",
@@ -26,7 +49,7 @@ there are none, 2 if there are some, and 1 for an error. To try another change, 
         "suggest",
         "Suggests the intentions that the observed calls need",
         (
-            Flag("force", "Replace existing files in -output-dir.", "bool", False),
+            _FORCE,
             Flag("format", "Format of the entries: hcl or json.", default="hcl", names="|hcl|json|"),
             Flag("output-dir", "Write a file for each destination into this directory.", names="file"),
             SINCE,

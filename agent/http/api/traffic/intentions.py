@@ -1,4 +1,4 @@
-"""/v1/traffic: what the observed calls mean for intentions and policies."""
+"""/v1/traffic: what the observed calls mean for intentions, policies and the scope of proxies."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
@@ -8,10 +8,10 @@ from agent.http.descriptions import DC, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from mesh.entries.plan import key_of
 from mesh.intentions import intentions_of
-from mesh.traffic import suggestions
+from mesh.traffic import sidecars, suggestions
 from mesh.traffic.access import KINDS, AccessRules, destination_of, group_instances
 from mesh.traffic.dry_run import apply_dry_run, find_denied
-from mesh.traffic.verdicts import SuggestedIntentions, TrafficDryRun, TrafficVerdict
+from mesh.traffic.verdicts import SuggestedIntentions, SuggestedSidecar, TrafficDryRun, TrafficVerdict
 from model.budget import charge
 from model.errors import RpcError
 from model.kinds import EntryKind, ServiceKind
@@ -51,6 +51,10 @@ class _Mesh(NamedTuple):
     def instances(self) -> list[NodeService]:
         return [row.service for row in self.catalog.nodes or () if row.service is not None]
 
+    @property
+    def is_filtered(self) -> bool:
+        return any(item.results_filtered_by_acls for item in (self.traffic, self.config, self.catalog))
+
     def create_rules(self) -> AccessRules:
         agent = self.request.agent
         charge(3 * len(self.config.entries or ()))
@@ -61,15 +65,14 @@ class _Mesh(NamedTuple):
         rows = list(rows)
         charge(_ROW_COST * len(rows))
         response = self.request.json(rows)
-        is_filtered = any(item.results_filtered_by_acls for item in (self.traffic, self.config, self.catalog))
-        response.headers |= period_headers(self.request, self.traffic, is_filtered)
+        response.headers |= period_headers(self.request, self.traffic, self.is_filtered)
         return response
 
 
-async def _load_mesh(request: ApiRequest, default_since: int) -> _Mesh:
+async def _load_mesh(request: ApiRequest, default_since: int, kinds: Iterable[str] = KINDS) -> _Mesh:
     traffic = await query_traffic(request, "Traffic.Pairs", by="pair", default_since=default_since)
     options: dict[str, Any] = {"datacenter": request.datacenter, "namespace": request.agent.namespaces.every}
-    config = await request.call("ConfigEntry.ListAll", ConfigEntryListAllRequest(kinds=list(KINDS), **options))
+    config = await request.call("ConfigEntry.ListAll", ConfigEntryListAllRequest(kinds=list(kinds), **options))
     return _Mesh(request, traffic, config, await request.call("Internal.ServiceDump", ServiceDumpRequest(**options)))
 
 
@@ -121,6 +124,25 @@ async def suggested_intentions(request: ApiRequest) -> Any:
         pairs = [pair for pair in mesh.pairs if pair.destination_peer or is_wanted(destination_of(pair))]
         instances, reporting = group_instances(mesh.instances), _find_reporting(mesh, services)
         return mesh.respond(suggestions.suggest(pairs, mesh.create_rules(), instances, reporting))
+
+    return respond
+
+
+@route(
+    "GET", "/v1/traffic/suggested-sidecars", Operation(query=_QUERY, answer=list[SuggestedSidecar], statuses=_STATUSES)
+)
+async def suggested_sidecars(request: ApiRequest) -> Any:
+    """For each service with transparent proxies, the Sidecar document that narrows them to the observed calls."""
+    _, authz = await request.scope(may_be_any=True)
+    authz.require_every("service", "read")
+    mesh = await _load_mesh(request, _DAY, sidecars.KINDS)
+    services = await query_traffic(request, "Traffic.Services", default_since=_DAY)
+
+    def respond() -> ApiResponse:
+        seconds = {ServiceRef(row.service, stored(row.namespace)): row.seconds for row in services.services or ()}
+        reporting = {} if mesh.is_filtered else {item: seconds[item] for item in _find_reporting(mesh, services)}
+        advisor = sidecars.SidecarAdvisor({key_of(item): item for item in mesh.config.entries or ()}, mesh.instances)
+        return mesh.respond(advisor.suggest(seconds, mesh.pairs, reporting))
 
     return respond
 

@@ -41,6 +41,7 @@ ELSEWHERE = {
     **{name: "tests/system/cli/mesh/test_troubleshoot.py" for name in COMMANDS if name.startswith("troubleshoot ")},
     "stat": "tests/agent/cli/commands/traffic/test_stat.py",
     **dict.fromkeys(("intention dry-run", "intention suggest"), "tests/agent/cli/commands/traffic/test_intentions.py"),
+    "connect suggest-sidecars": "tests/system/mesh/live/test_suggested_sidecars.py",
     "snapshot agent": "tests/system/agent/test_snapshot_agent.py",
     "tls ca create": "tests/system/http/test_https.py",
     "tls cert create": "tests/system/http/test_https.py",

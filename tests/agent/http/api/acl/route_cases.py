@@ -248,6 +248,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("GET", "/v1/internal/ui/check"): [Case("", REFUSED)],
     ("POST", "/v1/traffic/dry-run"): [Case("", REFUSED, {"Default": "deny"})],
     ("GET", "/v1/traffic/suggested-intentions"): [Case("", REFUSED)],
+    ("GET", "/v1/traffic/suggested-sidecars"): [Case("", REFUSED)],
     ("GET", "/v1/traffic/unused-intentions"): [Case("", REFUSED)],
     ("GET", "/v1/traffic/metrics"): [Case("", REFUSED)],
     ("GET", "/v1/traffic/pairs"): [Case("", MISSING)],
