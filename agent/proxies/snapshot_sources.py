@@ -40,7 +40,7 @@ class SnapshotSource(Protocol):
 class SingleProxySource:
     """The proxy of one service, or a gateway."""
 
-    __slots__ = ("_context", "_handle", "_is_granted", "_label", "_on_change", "_prepare")
+    __slots__ = ("_checked", "_context", "_handle", "_is_granted", "_label", "_on_change", "_prepare")
     networks: ClassVar[Mapping[str, Network]] = {}
     undecided: ClassVar[Collection[str]] = ()
 
@@ -58,6 +58,7 @@ class SingleProxySource:
         `is_granted` returns whether the token's access to a service has been checked already.
         """
         self._is_granted = is_granted
+        self._checked: object = None
         self._label = naming.service_label(proxy_id, key.namespace)
         self._context = snapshots.track(key)
         self._handle = self._context.__enter__()
@@ -85,8 +86,10 @@ class SingleProxySource:
         snapshot = self._handle.snapshot
         if snapshot is None:
             return {} if self._handle.is_withdrawn else None
-        if not self._is_granted(snapshot.service_ref):
+        access = authorizer, snapshot.namespace, snapshot.service
+        if access != self._checked and not self._is_granted(snapshot.service_ref):
             authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
+            self._checked = access
         return {self._label: snapshot}
 
 

@@ -26,6 +26,7 @@ from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter
 
 if TYPE_CHECKING:
+    from mesh.envoy.shared_calls import Combined
     from mesh.envoy.shared_envoy import ProxyResources
 
 log = logging.getLogger("lictor.agent.envoy")
@@ -59,6 +60,7 @@ class Translation(NamedTuple):
     own: "ProxyResources | None"
     problems: tuple[str, ...]
     single: _Single
+    combined: "Combined | None"
 
 
 _BUSY: dict[Outline, asyncio.Future[Translation]] = {}
@@ -166,20 +168,21 @@ class Translator:
         # A Pod's connections start in its own network namespace, which cannot reach the node proxy's loopback.
         admin = self._admin if holds_keys and source.network is None else None
         snapshot = self._select_parts(source, problems.append)
-        if previous is not None and (previous.source.taps, previous.source.network) != (source.taps, source.network):
+        if previous is not None and previous.source[1:] != source[1:]:
             previous = None
         single = self._translate_single(snapshot.own_part(), source.taps, admin, previous and previous.single)
-        resources = single.resources
+        resources, combined = single.resources, None
         problems += single.problems
         if isinstance(snapshot, TransparentSnapshot):
-            form = self._calls.Form.of(snapshot, self._envoy_version, admin, self._counts_traffic, self._hosted is None)
-            shared = self._calls.translate_calls(snapshot, form)
-            resources = self._calls.combine(resources, shared.resources)
-            problems += shared.list_problems()
+            earlier = previous.combined if previous is not None and previous.single is single else None
+            settings = self._envoy_version, admin, self._counts_traffic, self._hosted is None
+            combined = self._calls.add_calls(resources, snapshot, earlier, *settings)
+            resources = combined.resources
+            problems += combined.shared.problems
         hosted_part = (
             self._hosted.rename_resources(proxy_id, resources, source.network) if self._hosted is not None else None
         )
-        return Translation(source, resources, hosted_part, tuple(dict.fromkeys(problems)), single)
+        return Translation(source, resources, hosted_part, tuple(dict.fromkeys(problems)), single, combined)
 
     def _translate_single(
         self, snapshot: Snapshot, taps: tuple[TapFilter, ...], admin: Address | None, previous: _Single | None

@@ -12,6 +12,7 @@ import logging
 import math
 import time
 import uuid
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import cache, partial
 from types import ModuleType
@@ -25,6 +26,7 @@ from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from agent.proxies.xds_requests import DeltaRequest, Node, format_version, read_namespace
 from agent.services.namespace_tracker import NamespaceTracker
+from eventloop import fairness
 from eventloop.fairness import checkpoint, defer
 from eventloop.memory import weakly
 from eventloop.tasks import Tasks
@@ -104,6 +106,7 @@ class XdsServer:
         self.catalogued = catalogued
         self.tokens = tokens
         self.streams: set[DeltaXdsStream] = set()
+        self._due = deque[DeltaXdsStream]()
         self.taps = Taps(self._update_taps)
         self.remote_streams: set[DeltaXdsStream] = set()
         """Streams of proxies that run on other nodes, and can be configured by any server."""
@@ -152,7 +155,23 @@ class XdsServer:
         """Schedule a stream's `serve`, unless that is already pending."""
         if not stream.due:
             stream.due = True
-            defer(stream.serve)
+            if not self._due:
+                defer(self._serve_due)
+            self._due.append(stream)
+
+    def _serve_due(self) -> None:
+        end = time.perf_counter() + fairness.TIME_SLICE
+        try:
+            while self._due:
+                try:
+                    self._due[0].serve()
+                finally:
+                    self._due.popleft()
+                if time.perf_counter() >= end:
+                    break
+        finally:
+            if self._due:
+                defer(self._serve_due)
 
     async def recheck_tokens_forever(self) -> None:
         """End streams whose tokens lose their permissions, or are deleted; also prune the others' listeners."""
@@ -404,12 +423,12 @@ class DeltaXdsStream:
 
     def _handle_request(self, message: bytes) -> None:
         discovery = self._decode(message)
-        is_rejection = discovery.HasField("error_detail")
+        is_rejection, known = discovery.HasField("error_detail"), discovery.initial_resource_versions
         request = Request(
             discovery.type_url,
-            tuple(discovery.resource_names_subscribe),
-            tuple(discovery.resource_names_unsubscribe),
-            dict(discovery.initial_resource_versions),
+            tuple(discovery.resource_names_subscribe[:]),
+            tuple(discovery.resource_names_unsubscribe[:]),
+            {name: known[name] for name in known} if known else {},
             discovery.response_nonce,
             discovery.error_detail.message if is_rejection else None,
         )
@@ -473,8 +492,8 @@ class DeltaXdsStream:
             if resources is None:
                 return False
             is_undecided = partial(_is_undecided, frozenset(map(naming.owner_name, source.undecided)))
-            end = time.thread_time() + TIME_SLICE
-            resources = self.history.extend(resources, is_undecided, time.monotonic(), lambda: time.thread_time() > end)
+            now = time.monotonic()
+            resources = self.history.extend(resources, is_undecided, now, lambda: time.monotonic() > now + TIME_SLICE)
             if resources is None:
                 self._xds_server.schedule(self)
                 return False

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Set
 from itertools import count
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from mesh.envoy.retention.admissions import ListenerLayout
@@ -81,6 +81,9 @@ class Layers(Mapping[str, Resource]):
 
     def __getitem__(self, name: str) -> Resource:
         return self.own.get(name) or self.shared[name]
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return self.own.get(name) or self.shared.get(name, default)
 
     def __contains__(self, name: object) -> bool:
         return name in self.shared or name in self.own

@@ -1,6 +1,7 @@
 """Translates the parts that transparent proxies share, once for all Envoys that need them in the same form."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from itertools import chain
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -27,14 +28,6 @@ class Form(NamedTuple):
     answers_dns: bool
     """False for an Envoy with several proxies, which would all have the same ports for that."""
 
-    @classmethod
-    def of(
-        cls, snapshot: Snapshot, envoy_version: str, admin: Address | None, counts_traffic: bool, answers_dns: bool
-    ) -> "Form":
-        """Return the form for a proxy."""
-        extensions = tuple(filter(may_change_calls, snapshot.extensions))
-        return cls(extensions, snapshot.telemetry, envoy_version, admin, counts_traffic, answers_dns)
-
 
 class SharedTranslation(NamedTuple):
     """The resources for an outline, which `parts` has, with the endpoints that were translated last."""
@@ -42,21 +35,47 @@ class SharedTranslation(NamedTuple):
     parts: Snapshot
     resources: Resources
     problems: tuple[str, ...]
-    endpoint_problems: Mapping[str, tuple[str, ...]] = {}
-    """By cluster."""
+    by_cluster: Mapping[str, tuple[str, ...]]
+    """The problems with the endpoints of each cluster, and under "" all others."""
 
-    def list_problems(self) -> Iterator[str]:
-        """Yield what is left out, and why."""
-        yield from self.problems
-        for problems in self.endpoint_problems.values():
-            yield from problems
+
+class Combined(NamedTuple):
+    """All resources of a proxy, and the shared ones among them."""
+
+    resources: Resources
+    shared: SharedTranslation
+    form: Form
 
 
 _TRANSLATIONS = WeakKeyDictionary[Outline, dict[Form, SharedTranslation]]()
 
 
-def translate_calls(snapshot: TransparentSnapshot, form: Form) -> SharedTranslation:
-    """Return the resources for the shared parts of a snapshot."""
+def add_calls(
+    own: Resources,
+    snapshot: TransparentSnapshot,
+    earlier: Combined | None,
+    envoy_version: str,
+    admin: Address | None,
+    counts_traffic: bool,
+    answers_dns: bool,
+) -> Combined:
+    """Add the shared parts of a snapshot to its own resources, which hide those of the same name.
+
+    `earlier` is a result for the same arguments but other shared parts. Its objects stay where nothing has changed.
+    """
+    if earlier is None:
+        extensions = tuple(filter(may_change_calls, snapshot.extensions))
+        form, resources = Form(extensions, snapshot.telemetry, envoy_version, admin, counts_traffic, answers_dns), {}
+    else:
+        form, resources = earlier.form, dict(earlier.resources)
+    shared = _translate_calls(snapshot, form)
+    for kind, items in shared.resources.items():
+        if earlier is None or items is not earlier.shared.resources[kind]:
+            resources[kind] = Layers(own[kind], items) if type(items) is SharedResources else {**items, **own[kind]}
+    return Combined(resources, shared, form)
+
+
+def _translate_calls(snapshot: TransparentSnapshot, form: Form) -> SharedTranslation:
     outline, endpoints = snapshot.calls.outline, snapshot.calls.endpoints
     if (by_form := _TRANSLATIONS.get(outline)) is None:
         by_form = _TRANSLATIONS[outline] = {}
@@ -65,14 +84,6 @@ def translate_calls(snapshot: TransparentSnapshot, form: Form) -> SharedTranslat
     if translation.parts.endpoints is not endpoints:
         translation = by_form[form] = _update_endpoints(translation, outline, endpoints, form)
     return translation
-
-
-def combine(own: Resources, shared: Resources) -> Resources:
-    """Return all resources of a proxy. Its own hide shared ones of the same name."""
-    return {
-        kind: Layers(own[kind], items) if isinstance(items, SharedResources) else {**items, **own[kind]}
-        for kind, items in shared.items()
-    }
 
 
 def _translate_outline(kind: str, outline: Outline, form: Form) -> SharedTranslation:
@@ -96,7 +107,7 @@ def _translate_outline(kind: str, outline: Outline, form: Form) -> SharedTransla
         FILTER: list_pod_tables(parts),
         ROUTES: SharedResources(found[ROUTES]),
     }
-    return SharedTranslation(parts, resources, tuple(problems))
+    return SharedTranslation(parts, resources, tuple(problems), {"": tuple(problems)})
 
 
 def _update_endpoints(
@@ -107,7 +118,7 @@ def _update_endpoints(
     known, parts = earlier.parts.endpoints, replace(earlier.parts, endpoints=endpoints)
     changed = [name for name, items in endpoints.items() if known.get(name) is not items]
     clusters = (outline.clusters[name] for name in changed if name in earlier.resources[CLUSTER])
-    assignments, problems = SharedResources(earlier.resources[ENDPOINTS]), dict(earlier.endpoint_problems)
+    assignments, problems = SharedResources(earlier.resources[ENDPOINTS]), dict(earlier.by_cluster)
     for name in known.keys() - endpoints.keys():
         assignments.pop(name, None)
     has_pods = False
@@ -119,4 +130,5 @@ def _update_endpoints(
         assignments[cluster.name] = translate_endpoints(parts, cluster, found.append, form.envoy_version, form.admin)
         problems[cluster.name] = tuple(found)
     resources = {**earlier.resources, ENDPOINTS: assignments, **({FILTER: list_pod_tables(parts)} if has_pods else {})}
-    return SharedTranslation(parts, resources, earlier.problems, {name: x for name, x in problems.items() if x})
+    problems = {name: items for name, items in problems.items() if items}
+    return SharedTranslation(parts, resources, tuple(chain.from_iterable(problems.values())), problems)

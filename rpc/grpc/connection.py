@@ -12,7 +12,6 @@ from typing import NamedTuple
 from hpack import Decoder, HPACKError
 from hyperframe.frame import (
     ContinuationFrame,
-    DataFrame,
     Frame,
     GoAwayFrame,
     HeadersFrame,
@@ -24,7 +23,7 @@ from hyperframe.frame import (
 )
 
 from rpc.grpc import frames
-from rpc.grpc.frames import ConnectionBroken, ErrorCode
+from rpc.grpc.frames import ConnectionBroken, Data, ErrorCode
 from rpc.grpc.status import Code, encode_text
 
 MAX_CALLS = 100
@@ -229,7 +228,7 @@ class Connection:
             frames.encode_frame(frames.GOAWAY, 0, 0, frames.encode_number(self._last) + frames.encode_number(reason))
         )
 
-    def _on_frame(self, frame: Frame, events: list[CallEvent]) -> None:
+    def _on_frame(self, frame: Frame | Data, events: list[CallEvent]) -> None:
         kind, call = frame.type, frame.stream_id
         if not self._has_settings and kind != frames.SETTINGS:
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
@@ -238,7 +237,7 @@ class Connection:
         if call > self._last and kind in (frames.DATA, frames.RESET):
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
         match frame:
-            case DataFrame():
+            case Data():
                 self._on_data(frame, events)
             case HeadersFrame():
                 self._block = call, "END_STREAM" in frame.flags, bytearray(frame.data)
@@ -355,8 +354,8 @@ class Connection:
         self._calls[call].is_half_closed = True
         events.append(HalfClosed(call))
 
-    def _on_data(self, frame: DataFrame, events: list[CallEvent]) -> None:
-        call, size = frame.stream_id, frame.body_len
+    def _on_data(self, frame: Data, events: list[CallEvent]) -> None:
+        call, size = frame.stream_id, frame.size
         self._unacknowledged += size
         if self._unacknowledged > frames.WINDOW // 2:
             self._out.append(frames.encode_frame(frames.UPDATE, 0, 0, frames.encode_number(self._unacknowledged)))
@@ -367,7 +366,7 @@ class Connection:
         if state.is_half_closed:
             self._abort_call(call, ErrorCode.STREAM_CLOSED, events)
             return
-        last = "END_STREAM" in frame.flags
+        last = frame.is_last
         state.unacknowledged += size
         if state.unacknowledged > frames.WINDOW // 2 and not last:
             self._out.append(frames.encode_frame(frames.UPDATE, 0, call, frames.encode_number(state.unacknowledged)))

@@ -1,12 +1,14 @@
 """The HTTP/2 frames (RFC 9113) that a gRPC server needs. `hyperframe` parses them; they are encoded here."""
 
+import struct
 from collections.abc import Iterator
 from enum import IntEnum
 from functools import lru_cache
+from typing import NamedTuple
 
 from hpack.hpack import encode_integer
 from hyperframe.exceptions import HyperframeError, InvalidFrameError
-from hyperframe.frame import Frame
+from hyperframe.frame import DataFrame, Frame
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_FRAME_PAYLOAD = 16384
@@ -15,6 +17,8 @@ WINDOW = 65535
 """The initial window in bytes, unless the receiver sets another."""
 MAX_WINDOW = (1 << 31) - 1
 _HEADER_BYTES = 9
+_HEADER = struct.Struct("!IBI")
+"""Length and type, flags, stream."""
 
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, UPDATE, CONTINUATION = range(10)
 END_STREAM = ACK = 1
@@ -45,6 +49,16 @@ class ConnectionBroken(Exception):
         self.reason = reason
 
 
+class Data(NamedTuple):
+    """A DATA frame, of which there are too many to leave them all to `hyperframe`. `size` includes any padding."""
+
+    stream_id: int
+    data: bytes
+    size: int
+    is_last: bool
+    type: int = DATA
+
+
 class FrameReader:
     """Parses a client's frames from bytes as they arrive."""
 
@@ -54,7 +68,7 @@ class FrameReader:
         self._rest = b""
         self._greeted = False
 
-    def parse(self, data: bytes) -> Iterator[Frame]:
+    def parse(self, data: bytes) -> Iterator[Frame | Data]:
         """Iterate over the complete frames. Raises ConnectionBroken for invalid data."""
         data, self._rest, offset = self._rest + data, b"", 0
         if not self._greeted:
@@ -67,6 +81,12 @@ class FrameReader:
         view = memoryview(data)
         while len(data) - offset >= _HEADER_BYTES:
             body = offset + _HEADER_BYTES
+            word, flags, stream = _HEADER.unpack_from(data, offset)
+            is_plain_data = not word & 255 and flags <= END_STREAM and 0 < stream <= MAX_WINDOW
+            if is_plain_data and (length := word >> 8) <= min(MAX_FRAME_PAYLOAD, len(data) - body):
+                offset = body + length
+                yield Data(stream, data[body:offset], length, bool(flags))
+                continue
             try:
                 frame, length = Frame.parse_frame_header(view[offset:body])
                 if length > MAX_FRAME_PAYLOAD:
@@ -78,7 +98,11 @@ class FrameReader:
                 raise ConnectionBroken(ErrorCode.FRAME_SIZE_ERROR) from None
             except HyperframeError:
                 raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR) from None
-            yield frame
+            yield (
+                frame
+                if not isinstance(frame, DataFrame)
+                else Data(frame.stream_id, frame.data, length, "END_STREAM" in frame.flags)
+            )
             offset = body + length
         self._rest = data[offset:]
 

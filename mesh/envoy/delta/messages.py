@@ -1,13 +1,13 @@
 """The requests of an Envoy, and the responses to it."""
 
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import NamedTuple
 
-from mesh.envoy.resource import Resource
-from model.codec.protobuf import Message, begin_field
+from mesh.envoy.resource import LISTENER, SECRET, Resource
+from model.codec.protobuf import begin_field
 
 
 class Request(NamedTuple):
@@ -33,18 +33,37 @@ class Response(NamedTuple):
 
     def encode(self) -> Sequence[bytes]:
         """Return the parts of a `DeltaDiscoveryResponse`. Its resources are encoded already, and are not copied."""
-        head = _RESPONSE.encode(self)
+        head = _encode_field(4, self.kind) + begin_field(5, self.nonce.encode(), 0)
+        if self.removed:
+            head += b"".join([begin_field(6, name.encode(), 0) for name in self.removed])
         if len(self.resources) == 1:
             (resource,) = self.resources
             return head, _begin_resource(len(resource.encoded) + len(resource.tail)), resource.encoded, resource.tail
-        encoded = list(map(_ENCODED, self.resources))
-        return [head, *chain.from_iterable(zip(map(_begin_resource, map(len, encoded)), encoded, strict=True))]
+        encoded = tuple(map(_ENCODED, self.resources))
+        if len(encoded) < _BLOCK or self.kind in (SECRET, LISTENER):
+            return head, *_list_fields(encoded)
+        return head, *(_join_block(encoded[start : start + _BLOCK]) for start in range(0, len(encoded), _BLOCK))
 
 
 _ENCODED = attrgetter("encoded")
-_RESPONSE = Message(Response, kind=4, nonce=5, removed=6)
+_BLOCK = 32
+
+
+@functools.lru_cache(16)
+def _encode_field(number: int, text: str) -> bytes:
+    return begin_field(number, text.encode(), 0)
 
 
 @functools.lru_cache(4096)
 def _begin_resource(size: int) -> bytes:
     return begin_field(2, b"", size)
+
+
+def _list_fields(encoded: tuple[bytes, ...]) -> Iterator[bytes]:
+    return chain.from_iterable(zip(map(_begin_resource, map(len, encoded)), encoded, strict=True))
+
+
+@functools.lru_cache(512)
+def _join_block(encoded: tuple[bytes, ...]) -> bytes:
+    """Envoys that start at the same time get mostly the same blocks of resources."""
+    return b"".join(_list_fields(encoded))

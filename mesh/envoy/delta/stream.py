@@ -135,11 +135,13 @@ class DeltaStream:
         Names for which `undecided` returns true are not known yet: Envoy keeps its resources with those names.
         """
         self._is_undecided, self._target, has_changed = undecided, target, False
+        clusters = self._subscriptions[CLUSTER]
         for kind, state in self._subscriptions.items():  # Clusters are first.
-            if kind == ENDPOINTS:
-                state.set_resources(with_resources(target[kind], self._outdated_endpoints(target[kind])))
-            elif state.resources is not target[kind]:
-                has_changed |= state.set_resources(target[kind])
+            resources = target[kind]
+            if kind == ENDPOINTS and (clusters.obsolete or clusters.outdated):
+                resources = with_resources(resources, self._outdated_endpoints(resources))
+            if state.resources is not resources:
+                has_changed |= state.set_resources(resources) and kind != ENDPOINTS
         if not self.has_rejections:
             return
         for state in self._subscriptions.values():
@@ -151,7 +153,7 @@ class DeltaStream:
     def _outdated_endpoints(self, wanted: Mapping[str, Resource]) -> dict[str, Resource]:
         """Return the earlier endpoints of the clusters that Envoy has in another form than the target."""
         clusters, earlier = self._subscriptions[CLUSTER], self._subscriptions[ENDPOINTS].resources
-        names = (*clusters.obsolete, *clusters.outdated)
+        names = (*clusters.obsolete, *clusters.outdated) if earlier else ()
         return {
             name: earlier[name]
             for name in names

@@ -4,12 +4,15 @@ It holds only how Envoy differs from the target. So an Envoy that is up to date 
 change costs what has changed.
 """
 
+from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Set
+from itertools import repeat
 
 from mesh.envoy.resource import NO_RESOURCES, Resource, changed_names, flatten
 
 NO_NAMES: frozenset[str] = frozenset()
 """Shared by all: an empty set takes more memory than the rest of most subscriptions."""
+_NONES = repeat(None)
 _MANY = 32
 """The number of names from which it pays to flatten layers first, and to shrink the dictionaries afterwards."""
 _MAX_EARLIER = 7
@@ -59,45 +62,55 @@ class Subscription:
 
     def activate(self, requested: Collection[str], known: Mapping[str, str]) -> None:
         """Begin with the names that Envoy requests first, and the versions that it has."""
-        resources, self.is_active = flatten(self.resources), True
+        self.is_active = True
+        self.pending = NO_NAMES if self.is_wildcard else frozenset(requested) or NO_NAMES
+        self._compare_all(self.pending, known)
+
+    def _compare_all(self, requested: Set[str], known: Mapping[str, str]) -> None:
+        resources = flatten(self.resources)
         if not self.is_wildcard:
-            self.pending = frozenset(requested) or NO_NAMES
-            self.unrequested = dict.fromkeys(resources.keys() - self.pending)
-            self._missing = dict.fromkeys(self.pending.difference(resources))
-        self.obsolete = {name: version for name, version in known.items() if name not in resources}
-        self.outdated = {
-            name: version
-            for name, resource in resources.items()
-            if (version := known.get(name)) != resource.version and name not in self.unrequested
-        }
+            self.unrequested = dict.fromkeys(resources.keys() - requested)
+            self._missing = dict.fromkeys(requested - resources.keys())
+        self.obsolete = {name: known[name] for name in known.keys() - resources.keys()}
+        if known or self.unrequested:
+            different = (name for name, item in resources.items() if known.get(name) != item.version)
+            self.outdated = {name: known.get(name) for name in different if name not in self.unrequested}
+        else:
+            self.outdated = dict.fromkeys(resources)
 
     def set_resources(self, resources: Mapping[str, Resource]) -> bool:
-        """Replace the target; returns whether it has changed."""
+        """Replace the target; returns whether that may change what Envoy gets."""
         previous, self.resources = self.resources, resources
+        if not self.is_active:
+            return False
+        if previous is NO_RESOURCES:
+            self._compare_all(self._missing.keys(), self.obsolete)
+            return bool(resources)
         names = changed_names(previous, resources)
-        if not names or not self.is_active:
-            return bool(names)
         if len(names) >= _MANY:
             previous, resources = flatten(previous), flatten(resources)
         for name in names:
-            if (old := previous.get(name)) is None:
-                version, is_requested = self.obsolete.pop(name, None), self.is_wildcard or name in self._missing
-                self._missing.pop(name, None)
-            elif name in self.unrequested:
-                version, is_requested = self.unrequested.pop(name), False
-            else:
-                version, is_requested = self.outdated.pop(name, old.version), True
-            if (new := resources.get(name)) is None:
-                if version is not None:
-                    self.obsolete[name] = version
-                if is_requested and not self.is_wildcard:
-                    self._missing[name] = None
-            elif not is_requested:
-                self.unrequested[name] = None
-            elif version != new.version:
-                self.outdated[name] = version
+            self._replace(name, previous.get(name), resources.get(name))
         self._shrink(len(names))
-        return True
+        return bool(names)
+
+    def _replace(self, name: str, old: Resource | None, new: Resource | None) -> None:
+        if old is None:
+            version, is_requested = self.obsolete.pop(name, None), self.is_wildcard or name in self._missing
+            self._missing.pop(name, None)
+        elif name in self.unrequested:
+            version, is_requested = self.unrequested.pop(name), False
+        else:
+            version, is_requested = self.outdated.pop(name, old.version), True
+        if new is None:
+            if version is not None:
+                self.obsolete[name] = version
+            if is_requested and not self.is_wildcard:
+                self._missing[name] = None
+        elif not is_requested:
+            self.unrequested[name] = None
+        elif version != new.version:
+            self.outdated[name] = version
 
     def _shrink(self, changes: int) -> None:
         """A dictionary keeps the room of what was removed from it, and iterating over that takes time."""
@@ -162,8 +175,7 @@ class Subscription:
         self.was_sent, self.pending_nonce, self._sent_names = True, nonce, names
         if self.pending:
             self.pending = self.pending.difference(names, removed) or NO_NAMES
-        for name in names:
-            self.outdated.pop(name, None)
+        deque(map(self.outdated.pop, names, _NONES), 0)
         for name in removed:
             self.forget(name)
         self._shrink(len(names) + len(removed))
