@@ -238,7 +238,7 @@ class SimulatedEnvoy:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it has listeners and all that they need, and its present agent has responded to its subscriptions."""
+        """Whether it has listeners and all that they need, and a response from its present agent."""
         return self._is_served and LISTENER in self._needs and not self._missing
 
     async def run(self, ports: Sequence[int], number: int) -> None:
@@ -259,7 +259,6 @@ class SimulatedEnvoy:
 
     def _resume(self) -> None:
         self._cluster_acks.clear()
-        self._missing = {item for item in self._subscriptions if item[0] != FILTER or item in self._missing}
         for kind, resources in self.resources.items():
             names = [name for of, name in self._subscriptions if of == kind]
             if names or kind == CLUSTER or (kind == LISTENER and self._wants_listeners):
