@@ -130,7 +130,7 @@ class UpstreamInputs:
         return tuple.__new__(Profile, (name, service.namespace, kind, labels, *ports, *rest))
 
     def _instance_changed(self, index: int, old: NodeService | None, new: NodeService | None) -> None:
-        before, after = old and self._profile(old), new and self._profile(new)
+        before, after = self._profile(old) if old else None, self._profile(new) if new else None
         for service, profile, step in (new, after, 1), (old, before, -1):
             if profile is not None and before != after:
                 key = profile.namespace, ServiceName(profile.name)

@@ -23,7 +23,7 @@ from server.query.context import Context
 from server.query.registry import read
 from server.state.upstream_inputs import DESTINATIONS, PLAIN_PROXIES, PROTOCOLS, SERVICES
 
-_EVERYWHERE: Collection[Stored] = (ANY_NAMESPACE,)
+_EVERYWHERE: tuple[Stored] = (ANY_NAMESPACE,)
 _MAX_TRACKED = 32
 """A caller that may call into more namespaces tracks all, with one topic."""
 

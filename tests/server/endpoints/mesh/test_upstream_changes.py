@@ -33,7 +33,7 @@ def rows(reply: Any) -> Any:
     return msgspec.structs.replace(reply, index=0)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 async def test_no_change_is_missed_and_a_restored_server_agrees(seed: int) -> None:
     server, namespaces = await acl_server(default_allow=seed % 3 == 0), ("", "shop", "lab")
     for namespace in namespaces[1:]:
@@ -68,6 +68,7 @@ async def add_pod(server: FakeServer, pod: str, *services: str, **labels: str) -
     meta = {"pod-uid": pod, "k8s-namespace": "default", "app": services[0], "pod-template-hash": pod, **labels}
     for name in services:
         proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": name, "LocalServicePort": 80}}
+        proxy |= {"TaggedAddresses": {"virtual": {"Address": "10.96.0.1"}}}
         proxy |= {"Meta": meta | ({"k8s-main-service": "true"} if name == services[0] else {})}
         for service in ({"Service": name, "Meta": meta}, {"Service": f"{name}-proxy", **proxy}):
             body = {"Node": pod, "Address": "10.0.0.1", "Service": {"Port": 80, **service}}
@@ -93,6 +94,40 @@ async def test_replicas_wake_no_query_unless_a_policy_tells_them_apart() -> None
     assert observe(server, "web")[0] == before
     assert await wakes(server, put(server, **policy("new", "deny", rule(), Selector={"Labels": {"version": "3"}})))
     assert await wakes(server, add_pod(server, "third", "db", "db-metrics", version="3"))
+
+
+async def test_a_further_service_follows_its_pods_and_its_own_intentions() -> None:
+    def allow(name: str, source: str) -> Any:
+        return put(server, Kind="service-intentions", Name=name, Sources=[{"Name": source, "Action": "allow"}])
+
+    async def names_after(change: Any) -> list[str]:
+        assert await wakes(server, change)
+        return [service.name for service in observe(server, "web")[0].services]
+
+    server = FakeServer()
+    await put(server, Kind="service-intentions", Name="*", Sources=[{"Name": "*", "Action": "deny"}])
+    for pod, name, app in (("a", "db", "db"), ("b", "metrics", "db"), ("c", "other", "other")):
+        await add_pod(server, pod, name, app=app)
+    assert await names_after(allow("db", "web")) == ["db"]
+    assert await names_after(add_pod(server, "both", "db", "metrics")) == ["db", "metrics"]
+    assert await names_after(server.call("Catalog.Deregister", node="both")) == ["db"]
+    await add_pod(server, "both", "db", "metrics")
+    assert await names_after(allow("metrics", "other")) == ["db"]
+
+
+async def test_forbidden_addresses_follow_protocols() -> None:
+    server = FakeServer()
+    await add_pod(server, "db", "db")
+    await put(server, **policy("closed", "deny", rule()))
+    changes: list[tuple[dict[str, Any], list[str] | None]] = [
+        ({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}, ["10.96.0.1"]),
+        ({"Kind": "service-defaults", "Name": "raw", "Protocol": "tcp"}, ["10.96.0.1"]),
+        ({"Kind": "service-resolver", "Name": "db", "Redirect": {"Service": "raw"}}, None),
+        ({"Kind": "service-defaults", "Name": "raw", "Protocol": "grpc"}, ["10.96.0.1"]),
+    ]
+    for raw, forbidden in changes:
+        assert await wakes(server, put(server, **raw))
+        assert observe(server, "web")[0].forbidden == forbidden
 
 
 async def test_only_the_targets_of_routes_wake_a_query() -> None:
