@@ -544,12 +544,20 @@ class DeltaXdsStream:
 
     def _await_final_ack(self) -> None:
         if self._ack_timer is None:  # Otherwise more was sent in the meantime.
-            self._ack_timer = asyncio.get_running_loop().call_later(FINAL_ACK_TIMEOUT, self._give_up_on_ack)
+            self._ack_timer = asyncio.get_running_loop().call_later(FINAL_ACK_TIMEOUT, self._on_final_timeout)
 
-    def _give_up_on_ack(self) -> None:
+    def _on_final_timeout(self) -> None:
+        defer(partial(self._give_up_on_ack, self._ack_timer))  # After what has arrived, if this agent is busy.
+
+    def _give_up_on_ack(self, timer: asyncio.TimerHandle | None) -> None:
+        if timer is not self._ack_timer or self not in self._xds_server.streams:
+            return
         self._ack_timer = None
-        self._delta.handle_idle()
-        self._xds_server.schedule(self)
+        if self._call.is_receiving:
+            self._await_final_ack()
+        else:
+            self._delta.handle_idle()
+            self._xds_server.schedule(self)
 
     def _retry(self) -> None:
         self._retry_timer = None

@@ -1,11 +1,14 @@
 """Leaf certificates for the services of this agent: created here, signed by the servers, renewed in time."""
 
 import asyncio
+import contextlib
 import copy
 import heapq
 import logging
+import random
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -31,6 +34,8 @@ ROOTS_IDLE_TIMEOUT = 3600.0
 """Seconds for which the roots are followed after the last request for a certificate."""
 RETRY_INTERVAL = 5.0
 """Seconds until the next attempt while a certificate that could not be renewed is still valid."""
+MAX_STARTING, RATE_LIMIT_PAUSES = 8, (0.25, 0.25, 0.5, 1.0)
+"""The proxies that ask for their first certificate at a time, and the seconds between their attempts."""
 
 MAX_GAUGES = 1000
 """Maximum certificates whose expiry is exported as a metric; those that expire first are chosen."""
@@ -69,6 +74,7 @@ class LeafCertificates:
         self._clock = ServerClock(clock)
         self._certificates: dict[_Key, tuple[IssuedCert, str]] = {}
         self._locks: dict[_Key, asyncio.Lock] = {}
+        self._turns = asyncio.Semaphore(MAX_STARTING)
         self._retry_times: dict[_Key, float] = {}
         """When to retry the renewal of a certificate that is still valid, by the event loop's clock."""
         self._failures: dict[_Key, str] = {}
@@ -186,10 +192,22 @@ class LeafCertificates:
         assert isinstance(args, LeafRequest)
         wait = args.max_query_time / SECOND if args.min_query_index else 0.0
         account = await self._find_account(args.token)
+        service, namespace, names = args.service, stored(args.namespace), tuple(args.dns_names or ())
+        if _Key(service, namespace, names, account) not in self._certificates:
+            await self._get_in_turn(partial(self.get, service, args.token, names, namespace, account))
         certificate = await self.wait_for_change(
-            args.service, args.min_query_index, wait, args.token, args.dns_names or (), stored(args.namespace), account
+            service, args.min_query_index, wait, args.token, names, namespace, account
         )
         return LeafResponse(index=certificate.modify_index, certificate=certificate)
+
+    async def _get_in_turn(self, get: Callable[[], Awaitable[IssuedCert]]) -> None:
+        """Get a first certificate. Of many proxies that start at once, only a few try the servers' rate limit."""
+        async with self._turns:
+            for pause in RATE_LIMIT_PAUSES:
+                with contextlib.suppress(TooManySignatures):
+                    await get()
+                    return
+                await asyncio.sleep(pause * random.uniform(0.5, 1.5))
 
     async def _issue(self, key: _Key, roots: IndexedCARoots, token: str) -> IssuedCert:
         if not roots.trust_domain:

@@ -75,7 +75,11 @@ def escape_format(text: str) -> str:
 
 def encode_resource(name: str, message: Message, suffix: str = "") -> Resource:
     """Encode a resource for the wire. Equal messages have equal versions, which end with `suffix`."""
-    body = pack(message)
+    return encode_packed(name, pack(message), suffix)
+
+
+def encode_packed(name: str, body: Message, suffix: str = "") -> Resource:
+    """Like `encode_resource`, for a packed message."""
     version = hashlib.blake2b(body.value, digest_size=8).hexdigest() + suffix
     resource = discovery_pb2.Resource(name=name, version=version, resource=body)
     return Resource(name, version, resource.SerializeToString(deterministic=True))

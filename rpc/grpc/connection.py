@@ -217,6 +217,10 @@ class Connection:
         state = self._calls.get(call)
         return state.unsent if state is not None else 0
 
+    def has_partial_message(self, call: int) -> bool:
+        """Return whether only the beginning of a message has arrived."""
+        return call in self._calls and bool(self._calls[call].buffer)
+
     def shut_down(self) -> None:
         """Announce that no more calls are accepted on this connection."""
         if not self.closed:

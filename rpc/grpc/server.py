@@ -75,6 +75,11 @@ class Call:
         """The bytes for which the client has no room yet."""
         return self._connection.http.unsent(self._number)
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether the client has begun a message that the handler has not got yet."""
+        return self._connection.has_unread or self._connection.http.has_partial_message(self._number)
+
     async def drain(self) -> None:
         """Wait while too much is queued, then for a loop iteration with time left: one change wakes thousands."""
         while self.unsent > HIGH_WATER:
@@ -159,6 +164,11 @@ class _GrpcProtocol(asyncio.Protocol):
             self._transport.pause_reading()
         if idle:
             defer(self._process_next)  # Hundreds of clients may connect at once.
+
+    @property
+    def has_unread(self) -> bool:
+        """Whether received data waits for its turn."""
+        return bool(self._unread)
 
     def _process_next(self) -> None:
         if self._transport.is_closing() or self._paused_calls:

@@ -14,7 +14,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf.message import DecodeError
 
 from mesh.envoy.chain_matcher import NO_CHAIN
-from mesh.envoy.messages import Message, encode_resource
+from mesh.envoy.messages import Message, encode_field, encode_packed, pack
 from mesh.envoy.resource import Resource
 from mesh.envoy.retention.admissions import Admission, ListenerLayout
 from mesh.requests import Part
@@ -26,6 +26,7 @@ MAX_VERSIONS, MAX_DECOMPRESSED = 2 << 20, 16 << 20
 MAX_STATE, MAX_CHAINS = 4 << 20, 4096
 """Maximum bytes and chains of one state that is read, which happens without a pause."""
 _SEPARATOR = "."
+_FILTER_CHAINS = listener_pb2.Listener.FILTER_CHAINS_FIELD_NUMBER
 
 
 class RetiredChain(Part, frozen=True):
@@ -112,8 +113,18 @@ def _encode(name: str, state: ListenerState, has_body: bool | None) -> Resource:
         # The rules for requests come with the routes. Before those, the new chain would admit what the old one has.
         follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
         suffix = _SEPARATOR + ("" if has_body is None else _describe(state, has_body))
-        known[name, has_body] = encode_resource(name, _assemble(state), suffix)._replace(comes_last=follows_routes)
+        known[name, has_body] = encode_packed(name, _pack(state), suffix)._replace(comes_last=follows_routes)
     return known[name, has_body]
+
+
+def _pack(state: ListenerState) -> Message:
+    """Return the packed listener; usually without parsing it, as it may have megabytes."""
+    if state.epochs or state.successor:
+        return pack(_assemble(state))
+    packed = discovery_pb2.Resource.FromString(state.body).resource
+    if state.retired:  # A parser joins the two lists.
+        packed.value += b"".join(encode_field(_FILTER_CHAINS, chain.encoded) for chain in state.retired)
+    return packed
 
 
 def _assemble(state: ListenerState) -> Message:

@@ -321,7 +321,7 @@ async def test_a_busy_envoy_is_not_mistaken_for_a_waiting_one(monkeypatch: pytes
     monkeypatch.setattr(module, "FINAL_ACK_TIMEOUT", 0.01)
     nobody: Any = None
     asked: list[Any] = []
-    call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={}, call_when_read=asked.append)
+    call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={}, call_when_read=asked.append, is_receiving=True)
     stream: Any = XdsServer(nobody, nobody, nobody, nobody).open_stream(call)
     settled = asyncio.Event()
     stream._delta = SimpleNamespace(is_waiting=True, has_rejections=False, responses=list, handle_idle=settled.set)
@@ -333,6 +333,9 @@ async def test_a_busy_envoy_is_not_mistaken_for_a_waiting_one(monkeypatch: pytes
         await asyncio.sleep(0.05)
         assert not settled.is_set()
         asked[0]()  # Now it has read what it was sent.
+        await asyncio.sleep(0.05)
+        assert not settled.is_set(), "a long request is on its way"
+        call.is_receiving = False
         await settled.wait()
     stream._source = None
     stream.on_close()
