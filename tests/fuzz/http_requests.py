@@ -15,6 +15,7 @@ SEEDS = [
     b"POST /v1/txn HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: keep-alive\r\nContent-Length: 2\r\n\r\n[]",
     b"GET / HTTP/1.1\r\nHost: a\r\nConnection: keep-alive\r\nConnection: upgrade\r\nUpgrade: h2c\r\n\r\n",
     b"GET /?a#b HTTP/1.1\r\nHost: a\r\nProxy-Connection: keep-alive\r\nContent-Length: 00\r\nX: close\r\n\r\n",
+    b"PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nConnection: Close\r\nContent-Length: 1\r\n\r\na",
     b"PUT /a HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 1\r\nContent-Length: 1\r\n\r\na",
 ]
 
@@ -54,7 +55,7 @@ def check(data: bytes) -> bool:
     # Go accepts bytes beyond ASCII in a target, and llhttp does not.
     escaped = b"".join(b"%c" % byte if byte < 128 else b"%%%02X" % byte for byte in line)
     reference = Reference(escaped + b"\r\n" + rest + body)
-    assert (reference.complete, reference.body, reference.keeps_alive) == (1, body, True)
+    assert (reference.complete, reference.body, reference.keeps_alive) == (1, body, not request.is_last)
     assert request.method.encode() == reference.parser.get_method()
     assert request.target.encode() == reference.target
     assert [(name.lower(), value) for name, value in request.headers.items()] == reference.headers

@@ -212,7 +212,7 @@ class HttpConnection(asyncio.Protocol):
         """In HANDED_OVER: aiohttp's protocol."""
 
         self.is_closing = False
-        """Whether the server is stopping, so that the current response is the last."""
+        """Whether the current response is the last: the client has asked for that, or the server is stopping."""
         self._is_half_closed = False
         self._is_reading = True
         """False while too many pipelined requests are buffered."""
@@ -365,6 +365,7 @@ class HttpConnection(asyncio.Protocol):
             self._request, self._body = None, bytes(self._buffer[request.end : end])
             del self._buffer[:end]
             self._is_cancellable = request.method == "GET"
+            self.is_closing |= request.is_last
             self.work = self._loop.create_task(self._answer(request))
         elif self.state is not BODY:
             self._enter(BODY)
@@ -537,6 +538,8 @@ class HttpConnection(asyncio.Protocol):
             )
             outgoing = await self._connections.respond(incoming)
             response, headers = outgoing.answer, outgoing.headers
+            if self.is_closing:
+                headers["Connection"] = "close"
             if response.stream is not None:
                 await self._stream(response, headers)
                 return

@@ -23,18 +23,20 @@ _NON_ASCII = re.compile(rb"[\x80-\xff]")
 _ABSOLUTE = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://([^/?]*)(.*)", re.DOTALL)
 _NOT_PLAIN = ("Transfer-Encoding", "Expect", "Upgrade", "Content-Encoding")
 """Headers that a plain request does not have."""
-_CONNECTION = ("Connection", "Proxy-Connection")
-"""Headers that it has only with the value `keep-alive`."""
 
 
 class Plain(msgspec.Struct, frozen=True, gc=False):
-    """The head of a plain request: where it ends in the buffer, and the length of the body."""
+    """The head of a plain request: where it ends in the buffer, and the length of the body.
+
+    `is_last`: it has `Connection: close`.
+    """
 
     method: str
     target: str
-    headers: CIMultiDictProxy[str]
     end: int
+    headers: CIMultiDictProxy[str]
     length: int
+    is_last: bool
 
 
 def plain_head(buffer: bytes | bytearray, max_head: int = MAX_HEAD) -> Plain | None:
@@ -46,12 +48,12 @@ def plain_head(buffer: bytes | bytearray, max_head: int = MAX_HEAD) -> Plain | N
     parsed = _parse_lines(lines)
     if parsed is None:
         return None
-    return Plain(method.decode(), escape_target(target).decode(), parsed[0], match.end(), parsed[1])
+    return Plain(method.decode(), escape_target(target).decode(), match.end(), *parsed)
 
 
 @lru_cache(256)
-def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int] | None:
-    """Return the headers and the length of the body, or None if the request is not plain.
+def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int, bool] | None:
+    """Return the last three fields of `Plain`, or None if the request is not plain.
 
     Clients repeat these lines in every request of a kind.
     """
@@ -62,10 +64,11 @@ def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int] | None:
     for name in _NOT_PLAIN:
         if name in headers:
             return None
-    for name in _CONNECTION:
-        for value in headers.getall(name, ()):
-            if value.lower() != "keep-alive":
-                return None
+    options = {value.lower() for value in headers.getall("Connection", ())}
+    if len(options) > 1 or not options <= {"keep-alive", "close"}:
+        return None
+    if any(value.lower() != "keep-alive" for value in headers.getall("Proxy-Connection", ())):
+        return None
     length = 0
     if "Content-Length" in headers:
         text = headers["Content-Length"]
@@ -74,7 +77,7 @@ def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int] | None:
         length = int(text)
     if length > MAX_BODY or len(headers.getall("Host", ())) != 1:
         return None
-    return CIMultiDictProxy(headers), length
+    return CIMultiDictProxy(headers), length, "close" in options
 
 
 def escape_target(target: bytes) -> bytes:

@@ -222,7 +222,7 @@ class ResponseCache:
         if not index and head.startswith(b"GET /v1/") and not self.heads.should_cache(key):
             return None
         plain = plain_head(head)
-        if plain is None or plain.method != "GET" or plain.length or plain.end != len(head):
+        if plain is None or plain.method != "GET" or plain.length or plain.is_last or plain.end != len(head):
             return None
         incoming = Incoming("GET", plain.target, plain.headers, "", _no_body)
         try:

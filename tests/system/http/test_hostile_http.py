@@ -190,7 +190,7 @@ def test_unusual_requests_get_the_right_status(connect: Callable[[], Raw], words
     assert connect().send(words).answer().status == status
 
 
-@pytest.mark.parametrize("more", [b"", b"Connection: close\r\n"])
+@pytest.mark.parametrize("more", [b"", b"Connection: TE, close\r\n"])
 def test_a_target_may_contain_raw_non_ascii_characters(agent: Agent, connect: Callable[[], Raw], more: bytes) -> None:
     assert agent.request("PUT", "/v1/kv/gr%C3%B6%C3%9Fe%C3%BC1", b"x") == (200, b"true")
     read = "GET /v1/kv/größeü1?raw HTTP/1.1\r\n".encode() + HOST + more + b"\r\n"
@@ -404,10 +404,11 @@ def test_http_1_0_is_answered_and_the_connection_closed(connect: Callable[[], Ra
 
 
 def test_connection_close_is_honoured_and_nothing_behind_it_is_answered(connect: Callable[[], Raw]) -> None:
-    raw = connect().send(LEADER[:-2] + b"Connection: close\r\n\r\n")
-    answer = raw.answer()
-    assert answer.status == 200 and answer.headers.get("connection", "close") == "close"
-    assert raw.ends()
+    for _ in range(3):  # A head that is seen again would be answered from the cache.
+        raw = connect().send(b"GET /v1/catalog/nodes HTTP/1.1\r\n" + HOST + b"Connection: close\r\n\r\n")
+        answer = raw.answer()
+        assert answer.status == 200 and answer.headers["connection"] == "close"
+        assert raw.ends()
 
 
 @pytest.mark.parametrize("before", [b"", LEADER, b"PUT /v1/kv/c HTTP/1.1\r\n" + HOST + CHUNKED])
@@ -425,7 +426,7 @@ def test_data_after_the_last_request_does_not_change_its_response(
 @pytest.mark.parametrize(
     ("words", "status"),
     [
-        (LEADER[:-2] + b"Connection: close\r\n\r\n", 200),
+        (LEADER[:-2] + b"Connection: TE, close\r\n\r\n", 200),
         (b"GET /none HTTP/1.0\r\n\r\n", 404),
         (b"HEAD /v1/status/leader HTTP/1.1\r\n" + HOST + b"Connection: close\r\n\r\n", 405),
         (b"no HTTP\r\n\r\n", 400),

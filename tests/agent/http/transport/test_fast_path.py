@@ -51,7 +51,7 @@ def test_a_plain_head_is_read_with_its_headers_in_any_case() -> None:
         PLAIN.replace(b"Host: x", b"Host: x\r\nConnection: keep-alive\r\nConnection: close"),
         PLAIN.replace(b"Host: x", b"Host: x\r\nProxy-Connection: close"),
         PLAIN.replace(b"Host: x", b"Host: x\r\nExpect: 100-continue"),
-        PLAIN.replace(b"Host: x", b"Host: x\r\nConnection: close"),
+        PLAIN.replace(b"Host: x", b"Host: x\r\nConnection: TE, close"),
         PLAIN.replace(b"Host: x", b"Host: x\r\nConnection: keep-alive, Upgrade"),
         PLAIN.replace(b"Host: x", b"Host: x\r\nContent-Length: 1\r\nContent-Length: 1"),
         PLAIN.replace(b"Host: x", b"Host: x\r\nContent-Length: +1"),
@@ -167,6 +167,19 @@ async def test_a_non_plain_request_hands_its_connection_to_aiohttp() -> None:
         assert await answer(reader) == b"aiohttp /c hi"
         assert await answer(reader) == b"aiohttp /v1/kv/a?raw "
         assert application.by_aiohttp == 2 and not connections.open
+
+
+@pytest.mark.parametrize("target", [b"/b", b"/stream"])
+async def test_a_request_that_closes_its_connection_is_plain_and_the_last(target: bytes) -> None:
+    async with serving() as (application, _, connect):
+        reader, writer = await connect()
+        last = b"PUT %s HTTP/1.1\r\nHost: x\r\nConnection: Close\r\nContent-Length: 2\r\n\r\nhi" % target
+        writer.write(PLAIN + last + PLAIN)
+        assert await answer(reader) == b"GET /v1/kv/a?raw "
+        rest = await reader.read()
+        assert rest.count(b"HTTP/1.1 ") == 1 and b"\r\nConnection: close\r\n" in rest
+        assert rest.endswith(b"PUT /b hi" if target == b"/b" else b"second\r\n0\r\n\r\n")
+        assert application.by_aiohttp == 0
 
 
 async def test_a_head_or_body_in_pieces_is_answered() -> None:
