@@ -100,7 +100,7 @@ class Wire(msgspec.Struct, frozen=True):
     """Base of all structs on the wire: immutable, with the zero value as the default of every field.
 
     A subclass with its own wire form (one raw string, say) sets `WIRE_FORM`, two functions to and from the builtin
-    form; one whose JSON is not a plain object of its fields defines `json_encode` and `json_decode`.
+    form.
     """
 
     WIRE_FORM: ClassVar[tuple[Callable[[Any], Any], Callable[[Any], Any]] | None] = None
@@ -174,7 +174,7 @@ _from_wire: dict[Any, Callable[[Any], Any]] = {}
 
 
 def to_wire(value: Wire) -> Any:
-    """Return the builtin form (dicts, lists, str, bytes, numbers) that msgpack encodes."""
+    """Return the builtin form (dicts, lists, str, bytes, numbers) that msgpack encodes; its parts may be shared."""
     cls = type(value)
     convert = _to_wire.get(cls) or _compile_to_wire(cls)
     return convert(value)
@@ -237,11 +237,14 @@ def compile_fields_to_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     for field in sorted(fields_of(cls), key=lambda f: f.name.encode()):
         value = f"o.{field.attribute}"
         expression = _wire_expression(field.kind, value, field.optional, names)
+        is_struct = isinstance(field.kind, type) and issubclass(field.kind, Wire) and not field.optional
+        is_set = f"{value} != {names.add(field.kind())}" if is_struct else value
         if field.wire_omit:
-            if isinstance(field.kind, type) and issubclass(field.kind, Wire) and not field.optional:
-                value += f" != {names.add(field.kind())}"
-            expression = f"{expression} if {value} else None"
-            omissions.append(f"if not ({value}): del d[{field.name!r}]")
+            expression = f"{expression} if {is_set} else None"
+            omissions.append(f"if not ({is_set}): del d[{field.name!r}]")
+        elif is_struct and field.kind.WIRE_FORM is None:
+            # Most rows have no proxy, definition and so on, which are most of their fields.
+            expression = f"{expression} if {is_set} else {names.add(to_wire(field.kind()))}"
         items.append(f"{field.name!r}: {expression}")
     return define_function("o", [f"d = {{{', '.join(items)}}}", *omissions, "return d"], names)
 
@@ -328,7 +331,7 @@ def compile_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], Any
         return _scalar_reader(kind, optional, where)
     if origin is list:
         element, may_be_none = unwrap(typing.get_args(kind)[0], [])
-        return _list_reader(compile_reader(element, may_be_none, where), optional, where)
+        return _list_reader(element, compile_reader(element, may_be_none, where), optional, where)
     if origin is dict:
         key, element = typing.get_args(kind)
         element, may_be_none = unwrap(element, [])
@@ -408,10 +411,10 @@ def _time_reader(optional: bool, where: str) -> Callable[[Any], Any]:
     return read
 
 
-def _list_reader(element: Callable[[Any], Any], optional: bool, where: str) -> Callable[[Any], Any]:
+def _list_reader(kind: Any, element: Callable[[Any], Any], optional: bool, where: str) -> Callable[[Any], Any]:
     def read(value: Any) -> Any:
         if value.__class__ is list:
-            return [element(item) for item in value]
+            return [item if item.__class__ is kind is str else element(item) for item in value]
         if value is None:
             return None if optional else []
         raise WireError(f"{where}: expected a list, got {type(value).__name__}")
@@ -457,28 +460,33 @@ def is_nested_deeper(value: Any, limit: int) -> bool:
 
 
 class _Packers(threading.local):
-    """The packers of a thread, by whether floats have single precision: creating one costs more than most calls."""
+    """The packers of a thread, by their settings: creating one costs more than most calls."""
 
     def __init__(self) -> None:
-        self.idle: dict[bool, Any] = {}
+        self.idle: dict[tuple[bool, str | None], Any] = {}
 
 
 _packers = _Packers()
 _MAX_REUSED_BUFFER = 64 << 10
 
 
-def pack_builtins(value: Any, single_floats: bool = False) -> bytes:
-    """Encode builtins in Consul's dialect of msgpack (no str8, no bin); floats of double precision, or of single."""
+def pack_builtins(value: Any, single_floats: bool = False, errors: str | None = None) -> bytes:
+    """Encode builtins in Consul's dialect of msgpack (no str8, no bin); floats of double precision, or of single.
+
+    `errors` is only for the second attempt, for text that is not UTF-8: with a handler, all text is copied once more.
+    """
     idle = _packers.idle
-    packer = idle.pop(single_floats, None)
+    packer = idle.pop((single_floats, errors), None)
     if packer is None:
-        packer = msgpack.Packer(use_bin_type=False, unicode_errors="surrogateescape", use_single_float=single_floats)
+        packer = msgpack.Packer(use_bin_type=False, unicode_errors=errors, use_single_float=single_floats)
     try:
         packed: bytes = packer.pack(value)
     except (ValueError, OverflowError, TypeError) as error:
+        if isinstance(error, UnicodeEncodeError) and errors is None:
+            return pack_builtins(value, single_floats, "surrogateescape")
         raise WireError(f"cannot encode: {error}") from None
     if len(packed) <= _MAX_REUSED_BUFFER:
-        idle[single_floats] = packer
+        idle[single_floats, errors] = packer
     return packed
 
 

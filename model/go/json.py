@@ -57,10 +57,10 @@ def to_json(value: Any) -> Any:
     if isinstance(value, Wire):
         cls = type(value)
         return (_to_json.get(cls) or _compile_to_json(cls))(value)
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         if isinstance(value, GoTime):
             return value.rfc3339()
-        return [to_json(item) for item in value]
+        return [item if item.__class__ is str else to_json(item) for item in value]
     if isinstance(value, dict):
         return {key: to_json(item) for key, item in value.items()}
     return value
@@ -97,15 +97,6 @@ def _replace_surrogates(value: Any) -> Any:
 
 
 def _compile_to_json(cls: Any) -> Callable[[Any], Any]:
-    custom_encoder = getattr(cls, "json_encode", None)
-    if custom_encoder is not None:
-        converter: Callable[[Any], Any] = _to_json.setdefault(cls, custom_encoder)
-        return converter
-    converter = _to_json[cls] = compile_fields_to_json(cls)
-    return converter
-
-
-def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
     """Compile the function from an instance to its JSON object, with fields in their order of declaration."""
     names = Globals()
     leading: list[str] = []
@@ -130,7 +121,8 @@ def compile_fields_to_json(cls: type[Wire]) -> Callable[[Any], Any]:
             statements.append(f"{item} = {expression}")
         else:
             leading.append(f"{field.name!r}: {expression}")
-    return define_function("o", [f"d = {{{', '.join(leading)}}}", *statements, "return d"], names)
+    converter = _to_json[cls] = define_function("o", [f"d = {{{', '.join(leading)}}}", *statements, "return d"], names)
+    return converter
 
 
 _SHOWN_WITH_PARTITION = {"IngressService": (), "SourceIntention": ("peer", "sameness_group")}
@@ -308,9 +300,9 @@ class _StructFields:
         self.simple = {
             field.name: field
             for field in visible
-            if field.kind in (str, bool) and not field.namespace_marker and not field.is_partition
+            if field.kind in (str, bool, int) and not field.namespace_marker and not field.is_partition
         }
-        """The fields that take a value of their type as it is."""
+        """The fields that take a value of their type as it is, unless it is a negative or huge number."""
         self.by_fold = {field.name.lower(): field for field in visible}
         self.has_partition = cls.__name__ in _WITH_PARTITION or any(
             field.namespace_marker or field.is_partition for field in visible
@@ -350,15 +342,6 @@ def from_json(
     cls: type[W], value: Any, *, unknown: Literal["error", "ignore"] = "error", style: Style = "go", path: str = ""
 ) -> W:
     """Convert parsed JSON to a struct; see `decode_json`. `path` is the path of the value, for errors."""
-    custom_decoder = getattr(cls, "json_decode", None)
-    if custom_decoder is not None:
-        result: W = custom_decoder(value, unknown=unknown, style=style, path=path)
-        return result
-    return fields_from_json(cls, value, unknown=unknown, style=style, path=path)
-
-
-def fields_from_json(cls: type[W], value: Any, *, unknown: Literal["error", "ignore"], style: Style, path: str) -> W:
-    """Do the same as `from_json`, but without the class's own `json_decode`, for use inside one."""
     if value is None:
         return cls()
     if value.__class__ is not dict:
@@ -368,7 +351,8 @@ def fields_from_json(cls: type[W], value: Any, *, unknown: Literal["error", "ign
         reader = _readers[cls] = _StructFields(cls)
     values: dict[str, Any] = {}
     for key, item in value.items():
-        if (simple := reader.simple.get(key)) is not None and item.__class__ is simple.kind:
+        simple, kind = reader.simple.get(key), item.__class__
+        if simple is not None and kind is simple.kind and (kind is not int or 0 <= item < _SIGNED_LIMIT):
             values[simple.attribute] = item
             continue
         field = reader.find(key, style)
@@ -410,6 +394,7 @@ def _check_range(field: Field, value: float, path: str, owner: str) -> None:
 
 
 _GO_TYPES = {str: "string", int: "int", bool: "bool", float: "float64", bytes: "[]uint8"}
+_ONLY_TEXT = frozenset((str,))
 
 
 def _value_from_json(
@@ -469,6 +454,8 @@ def _container_from_json(
             type_name = _GO_TYPES.get(element) or getattr(element, "__name__", "any")
             raise _mismatch_error(value, _owner_name(owner, style), path, f"[]{type_name}")
         charge(len(value))
+        if element is str and _ONLY_TEXT.issuperset(map(type, value)):
+            return value.copy()
         return [
             (None if optional else _zero_value(element))
             if item is None
@@ -480,6 +467,8 @@ def _container_from_json(
             type_name = _GO_TYPES.get(element) or getattr(element, "__name__", "interface {}")
             raise _mismatch_error(value, _owner_name(owner, style), path, f"map[string]{type_name}")
         charge(len(value))
+        if element is str and _ONLY_TEXT.issuperset(map(type, value.values())):
+            return value.copy()
         return {
             key: (None if optional else _zero_value(element))
             if item is None
