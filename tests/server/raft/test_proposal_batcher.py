@@ -38,19 +38,35 @@ async def busy(monkeypatch: pytest.MonkeyPatch) -> Engine:
     return engine
 
 
-async def test_a_few_proposals_never_wait() -> None:
+async def test_a_single_writer_never_waits_even_after_a_busy_time(busy: Engine) -> None:
+    busy.batcher.finish(ROUND)
+    busy.batcher.finish([100, 101])
+    await busy.propose(102)
+    await until_async(lambda: 102 in busy.tickets)
+    busy.batcher.finish([102])
+    for ticket in range(103, 103 + BUSY):
+        busy.batcher.propose(link.Propose(ticket, 0, b""))
+        assert busy.tickets[-1] == ticket
+        await asyncio.sleep(0)
+        busy.batcher.finish([ticket])
+
+
+async def test_overlapping_proposals_are_held_until_an_iteration_brings_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proposal_batcher, "MAX_DELAY", 600)
     engine = Engine()
-    for ticket in range(1, BUSY + 1):
+    for ticket in range(1, 7):
         await engine.propose(ticket)
-        assert engine.tickets[-1] == ticket
+    engine.batcher.finish([1, 2])
+    assert engine.tickets == [1, 2]
+    await engine.propose()
+    assert engine.tickets == [1, 2, 3, 4, 5, 6]
 
 
 async def test_held_proposals_follow_once_most_of_the_round_is_done(busy: Engine) -> None:
     busy.batcher.finish(ROUND[:1])
     assert busy.tickets == []
     busy.batcher.finish(ROUND[1:-1])
-    await busy.propose(102)
-    assert busy.tickets == [100, 101, 102]
+    assert busy.tickets == [100, 101]
 
 
 async def test_a_round_that_hangs_holds_nothing_for_long() -> None:
