@@ -44,7 +44,7 @@ def sync_file(descriptor: int) -> None:
 
 def sync_file_data(descriptor: int) -> None:
     """Like `sync_file`, but may skip metadata that reading does not need, such as times. Raises OSError."""
-    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+    if "F_FULLFSYNC" not in vars(fcntl) and hasattr(os, "fdatasync"):  # A `hasattr` that fails is slow.
         os.fdatasync(descriptor)
     else:
         sync_file(descriptor)

@@ -154,7 +154,6 @@ class Engine:
             (snapshot.configuration, snapshot.configuration_index),
             self._disk,
         )
-        self.core.commit = max(self.core.commit, snapshot.index)
         # Any commit index that a leader reports from now on is at least this recent, even if it was queued during a
         # pause.
         self.core.now = self.core.leader_commit.reported_at = clock()
@@ -620,7 +619,6 @@ class Engine:
                 self._fail_request(ticket, LeadershipLost())
 
     def _on_applied(self, index: int) -> None:
-        self.core.applied = max(self.core.applied, index)
         while self._in_flight and self._in_flight[0][0] <= index:
             self._bytes_in_flight -= self._in_flight.popleft()[1]
 

@@ -5,7 +5,7 @@ order:
 
 1. a `snapshot` comes first: it replaces the state machine's state, and the log on disk restarts after it;
 2. send `messages` at once (the leader replicates while its own disk is still writing);
-3. apply `committed` in order; complete `reads` once that index is applied;
+3. apply the log up to `commit`, unless `has_pending_snapshot`; complete `reads` once that index is applied;
 4. write `hard_state` and `entries` to disk; then call `report_persisted(ready)` and send `messages_after`.
 
 While the disk is busy, `ready(disk_busy=True)` returns whatever need not wait for it. So a slow disk delays neither
@@ -90,8 +90,7 @@ class Raft:
         self.log = log
         self.term = hard_state.term
         self.vote = hard_state.vote
-        self.commit = max(min(hard_state.commit, log.last_index), log.base_index)
-        self.applied = applied
+        self.commit = max(min(hard_state.commit, log.last_index), log.base_index, applied)
         self.role = Role.FOLLOWER
         self.leader_id = ""
         self.configuration = configuration
@@ -120,7 +119,6 @@ class Raft:
         self._snapshot: SnapshotMeta | None = None
         self.leader_commit = LeaderCommit()
         self._uncommitted = 0
-        self._next_committed = max(applied, log.base_index) + 1
         self._campaign_by_transfer = False
         self._has_unsent_entries = False
         self._previous_configuration = self._configuration_before(configuration_index, base)
@@ -325,7 +323,7 @@ class Raft:
 
     def has_ready(self, disk_busy: bool = False) -> bool:
         """Return False if `ready` would be empty; cheaper than calling it."""
-        if self._has_unsent_entries or self._messages or self._read_states or self._next_committed <= self.commit:
+        if self._has_unsent_entries or self._messages or self._read_states:
             return True
         return not disk_busy and (
             bool(self._messages_after)
@@ -348,9 +346,6 @@ class Raft:
             self._collect_writes(ready)
         elif (self.term, self.vote) == self._durable_vote:
             ready.messages, self._messages = self._messages, []
-        if self._next_committed <= self.commit and self._snapshot is None:
-            ready.committed = self.log.slice(self._next_committed, self.commit)
-            self._next_committed = self.commit + 1
         ready.reads, self._read_states = self._read_states, []
         return ready
 
@@ -654,7 +649,6 @@ class Raft:
             return
         self.log.reset(snapshot.index, snapshot.term)
         self.commit = snapshot.index
-        self._next_committed = snapshot.index + 1
         self._previous_configuration = (snapshot.configuration, snapshot.configuration_index)
         self._use_configuration(snapshot.configuration, snapshot.configuration_index)
         self._snapshot = snapshot

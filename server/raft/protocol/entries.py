@@ -35,7 +35,7 @@ def _term_of(entry: Entry) -> int:
 class EntryLog:
     """Entries `first_index`..`last_index`; of `base_index`, the one before, only the term is known."""
 
-    __slots__ = ("_entries", "base_index", "base_term", "durable", "size", "submitted")
+    __slots__ = ("_entries", "base_index", "base_term", "durable", "last_index", "size", "submitted")
 
     def __init__(self, base_index: int = 0, base_term: int = 0, entries: Sequence[Entry] = ()) -> None:
         self.base_index = base_index
@@ -45,17 +45,14 @@ class EntryLog:
             if entry.index != base_index + 1 + offset:
                 raise InvariantBroken(f"log entry {entry.index} where {base_index + 1 + offset} belongs")
         self.size = total_size(self._entries)
+        self.last_index = base_index + len(self._entries)
+        """The index of the newest entry; `base_index` when there is none."""
         self.durable = self.submitted = self.last_index
 
     @property
     def first_index(self) -> int:
         """The index of the oldest entry that is still here (or would be the next)."""
         return self.base_index + 1
-
-    @property
-    def last_index(self) -> int:
-        """The index of the newest entry; `base_index` when there is none."""
-        return self.base_index + len(self._entries)
 
     @property
     def last_term(self) -> int:
@@ -85,11 +82,13 @@ class EntryLog:
     def append(self, entry: Entry) -> None:
         """Add the next entry."""
         self._entries.append(entry)
+        self.last_index += 1
         self.size += len(entry.data) + _ENTRY_OVERHEAD
 
     def extend(self, entries: Sequence[Entry]) -> None:
         """Add the next entries, which must follow the last one."""
         self._entries.extend(entries)
+        self.last_index += len(entries)
         self.size += total_size(entries)
 
     def truncate_from(self, index: int) -> None:
@@ -99,6 +98,7 @@ class EntryLog:
             raise InvariantBroken(f"truncating at {index}, before the log's beginning {self.first_index}")
         self.size -= total_size(self._entries[keep:])
         del self._entries[keep:]
+        self.last_index = self.base_index + len(self._entries)
         self.submitted = min(self.submitted, index - 1)
         self.durable = min(self.durable, index - 1)
 
@@ -167,4 +167,4 @@ class EntryLog:
         self._entries.clear()
         self.size = 0
         self.base_index, self.base_term = index, term
-        self.submitted = self.durable = index
+        self.last_index = self.submitted = self.durable = index

@@ -45,7 +45,6 @@ class Ready(msgspec.Struct):
     entries: list[Entry] = msgspec.field(default_factory=list)
     messages: list[CoreMessage] = msgspec.field(default_factory=list)
     messages_after: list[CoreMessage] = msgspec.field(default_factory=list)
-    committed: list[Entry] = msgspec.field(default_factory=list)
     snapshot: SnapshotMeta | None = None
     reads: list[tuple[object, int]] = msgspec.field(default_factory=list)
 
@@ -60,7 +59,6 @@ class Ready(msgspec.Struct):
             or self.entries
             or self.messages
             or self.messages_after
-            or self.committed
             or self.snapshot
             or self.reads
         )

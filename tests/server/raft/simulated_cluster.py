@@ -164,7 +164,7 @@ class Server:
         self.core = self.core_class(
             self.name, loaded.log, loaded.hard_state, *members, applied, roll, settings, base, self.disk_name
         )
-        self.core.commit = max(self.core.commit, applied)
+        self.applied = applied
         if self.first is not None and not loaded.log.last_index and not loaded.hard_state.term:
             self.core.bootstrap(self.first)
         self.up = True
@@ -216,13 +216,13 @@ class Server:
             self._do_at_once(self.core.ready(disk_busy=True))
             return
         ready = self.core.ready()
-        if not ready:
+        if not ready and self.applied >= self.core.commit:
             return
         if ready.snapshot is not None:
             arrived = self.arrived
             assert arrived is not None and arrived.meta.index == ready.snapshot.index
             self.state = dict(arrived.state)
-            self.core.applied = arrived.meta.index
+            self.applied = arrived.meta.index
         self._do_at_once(ready)
         takes = self.cluster.dice.choice(self.cluster.faults.flush)
         if self.cluster.now < self.slow_until:
@@ -250,8 +250,9 @@ class Server:
     def _do_at_once(self, ready: Ready) -> None:
         """Do the work that need not wait for the disk."""
         self._send(ready.messages)
-        for entry in ready.committed:
-            self._apply(entry)
+        if not self.core.has_pending_snapshot:
+            for entry in self.core.log.slice(self.applied + 1, self.core.commit):
+                self._apply(entry)
         for context, index in ready.reads:
             assert isinstance(context, Operation)
             self.reads.append((index, context))
@@ -273,7 +274,7 @@ class Server:
         result: object = None
         if entry.kind == m.COMMAND:
             result = apply(self.state, entry.index, entry.data)
-        self.core.applied = entry.index
+        self.applied = entry.index
         if pending is not None and pending[0] == entry.term:
             operation = pending[1]
             operation.ended, operation.index, operation.answer = self.cluster.now, entry.index, result
@@ -281,26 +282,26 @@ class Server:
     def _answer_reads(self) -> None:
         waiting = []
         for index, operation in self.reads:
-            if self.core.applied < index:
+            if self.applied < index:
                 waiting.append((index, operation))
                 continue
-            operation.ended, operation.index = self.cluster.now, self.core.applied
+            operation.ended, operation.index = self.cluster.now, self.applied
             operation.answer = self.state.get(operation.key)
         self.reads = waiting
 
     def take_snapshot(self) -> None:
         """What `RaftNode.snapshot` does."""
         core = self.core
-        term = core.log.term(core.applied)
-        if term is None or not core.applied or core.configuration_index > core.applied:
+        term = core.log.term(self.applied)
+        if term is None or not self.applied or core.configuration_index > self.applied:
             return
-        if self.snapshot is not None and self.snapshot.meta.index >= core.applied:
+        if self.snapshot is not None and self.snapshot.meta.index >= self.applied:
             return
         if self.flushing is not None and self.flushing[1].snapshot is not None:
             return  # The driver's loop is installing another one.
-        meta = SnapshotMeta(core.applied, term, core.configuration, core.configuration_index)
+        meta = SnapshotMeta(self.applied, term, core.configuration, core.configuration_index)
         self.snapshot = Snapshot(meta, dict(self.state))
-        keep = core.applied - self.cluster.dice.choice((0, 2, 10))
+        keep = self.applied - self.cluster.dice.choice((0, 2, 10))
         if keep > core.log.base_index:
             self.wal.compact(core.log.compact(keep))
 

@@ -56,7 +56,7 @@ def test_a_healed_cluster_makes_progress(seed: int) -> None:
     assert leader is not None
     members = [cluster.servers[name] for name in leader.core.configuration.members()]
     assert {server.core.term for server in members if server.up} == {leader.core.term}
-    assert all(server.core.applied > before for server in members if server.up)
+    assert all(server.applied > before for server in members if server.up)
 
 
 @pytest.mark.timeout(900)

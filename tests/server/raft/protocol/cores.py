@@ -22,8 +22,6 @@ def work(node: Raft) -> list[CoreMessage]:
         node.report_persisted(ready)
         sent += ready.messages + ready.messages_after
         node.reads_done = [*getattr(node, "reads_done", []), *ready.reads]  # type: ignore[attr-defined]
-        for entry in ready.committed:
-            node.applied = entry.index
     return sent
 
 

@@ -72,7 +72,7 @@ def test_a_leader_hands_over_only_when_it_knows_the_outcome_of_its_proposals() -
     settle(nodes, sent, lost="cde")
     assert nodes["a"].is_leader and nodes["b"].log.last_index == index > nodes["a"].commit
     settle(nodes, [message for message in sent if message.to == "c"], lost="de")
-    assert nodes["b"].is_leader and nodes["a"].applied >= index
+    assert nodes["b"].is_leader and nodes["a"].commit >= index
 
 
 def request(node: Raft, term: int, transfer: bool = False) -> m.RequestVote:
