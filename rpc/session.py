@@ -247,7 +247,7 @@ class Session:
 
     def _flush_soon(self) -> None:
         """Send the output at the end of this loop iteration: one packet for the frames of many calls."""
-        if not self._flushing:
+        if self._yamux.out and not self._flushing:
             self._flushing = True
             asyncio.get_running_loop().call_soon(self._flush)
 

@@ -40,7 +40,9 @@ class RuleEvaluator:
             return self.decide_prefix(name, needed)
         if access == "write" and resource in _CASE_INSENSITIVE and self._evades_by_case(resource, name):
             return False
-        level = self.level(resource, name)
+        level = grants.exact.get(name)
+        if level is None:
+            level = self._longest_prefix_level(resource, name)
         return None if level is None else level >= needed
 
     def _evades_by_case(self, resource: Resource, name: str) -> bool:
@@ -57,14 +59,6 @@ class RuleEvaluator:
             if folded[:length] in unwritable.prefix:
                 return True
         return False
-
-    def level(self, resource: Resource, name: str) -> Level | None:
-        """Return the level for a name: that of its exact rule, or else that of the longest matching prefix."""
-        grants = self._rules.named[resource]
-        exact = grants.exact.get(name)
-        if exact is not None:
-            return exact
-        return self._longest_prefix_level(resource, name)
 
     def has_exact_rule(self, resource: Resource, name: str) -> bool:
         """Return whether there is a rule for exactly this name."""

@@ -3,7 +3,6 @@
 import struct
 import zlib
 from collections.abc import Iterable
-from itertools import chain
 from typing import Any
 
 from model.budget import charge
@@ -46,21 +45,20 @@ class Block:
 class EncodedRows(list[Any]):
     """The rows of some blocks, whose JSON was made while namespaces were enabled or not. It must not change."""
 
-    __slots__ = ("blocks", "has_namespaces")
+    __slots__ = ("blocks", "has_namespaces", "json_size")
 
     def __init__(self, blocks: Iterable[Block], has_namespaces: bool) -> None:
         self.blocks = [block for block in blocks if block.values]
         self.has_namespaces = has_namespaces
+        size = 1
         for block in self.blocks:
             self += block.values
+            size += block.size + 1
+        self.json_size = max(2, size)
+        """The length of the list's JSON."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (list(self),)
-
-    @property
-    def json_size(self) -> int:
-        """The length of the list's JSON."""
-        return max(2, sum([block.size + 1 for block in self.blocks]) + 1)
 
     def json_parts(self) -> list[bytes]:
         """Return the JSON of the list, in parts."""
@@ -94,4 +92,6 @@ class Instances(EncodedRows):
 
 
 def _between(separator: bytes, parts: list[bytes]) -> list[bytes]:
-    return [*chain.from_iterable([(separator, part) for part in parts])][1:]
+    joined = [separator] * (2 * len(parts) - 1)
+    joined[::2] = parts
+    return joined

@@ -122,6 +122,8 @@ TOO_SLOW = refusal(408, "408 Request Timeout: the head of the request did not co
 def accepts_gzip(headers: Mapping[str, str]) -> bool:
     """Return whether a request's Accept-Encoding, which may be on several lines, allows gzip."""
     values = [value for name, value in headers.items() if name.lower() == "accept-encoding"]
+    if values in ([], ["gzip"], ["identity"]):  # What nearly all clients send.
+        return values == ["gzip"]
     for part in ",".join(values).lower().split(","):
         name, *parameters = (piece.strip() for piece in part.split(";"))
         if name in ("gzip", "x-gzip", "*"):
