@@ -8,7 +8,8 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from mesh.envoy.bootstrap.config import Address
-from mesh.envoy.extensions.apply import may_change_calls
+from mesh.envoy.extensions import istio_metrics
+from mesh.envoy.extensions.apply import select_for_calls
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ROUTES, SECRET, Layers, Resources, SharedResources
 from mesh.envoy.tls import SYSTEM_ROOTS
 from mesh.envoy.translate import list_pod_tables, translate_endpoints, translate_snapshot
@@ -25,8 +26,8 @@ class Form(NamedTuple):
     envoy_version: str
     admin: Address | None
     counts_traffic: bool
-    answers_dns: bool
-    """False for an Envoy with several proxies, which would all have the same ports for that."""
+    is_single: bool
+    """False for an Envoy with several proxies. Those cannot all have the ports for DNS, and count separately."""
 
 
 class SharedTranslation(NamedTuple):
@@ -57,21 +58,28 @@ def add_calls(
     envoy_version: str,
     admin: Address | None,
     counts_traffic: bool,
-    answers_dns: bool,
+    is_single: bool,
 ) -> Combined:
     """Add the shared parts of a snapshot to its own resources, which hide those of the same name.
 
     `earlier` is a result for the same arguments but other shared parts. Its objects stay where nothing has changed.
     """
-    if earlier is None:
-        extensions = tuple(filter(may_change_calls, snapshot.extensions))
-        form, resources = Form(extensions, snapshot.telemetry, envoy_version, admin, counts_traffic, answers_dns), {}
-    else:
+    telemetry, own_filters = snapshot.telemetry, own[FILTER]
+    if is_single and telemetry.workload is not None:
+        workload = istio_metrics.workload_filter(telemetry.workload)
+        own_filters = {**own_filters, workload.name: workload}
+    if earlier is not None:
         form, resources = earlier.form, dict(earlier.resources)
+    else:
+        if is_single and telemetry.workload is not None:
+            telemetry = replace(telemetry, workload=istio_metrics.hide_workload(telemetry.workload))
+        form = Form(select_for_calls(snapshot.extensions), telemetry, envoy_version, admin, counts_traffic, is_single)
+        resources = {}
     shared = _translate_calls(snapshot, form)
     for kind, items in shared.resources.items():
         if earlier is None or items is not earlier.shared.resources[kind]:
-            resources[kind] = Layers(own[kind], items) if type(items) is SharedResources else {**items, **own[kind]}
+            mine = own_filters if kind == FILTER else own[kind]
+            resources[kind] = Layers(mine, items) if type(items) is SharedResources else {**items, **mine}
     return Combined(resources, shared, form)
 
 
@@ -94,7 +102,7 @@ def _translate_outline(kind: str, outline: Outline, form: Form) -> SharedTransla
         listeners=outline.listeners,
         routes=tuple(outline.routes.values()),
         clusters=tuple(outline.clusters.values()),
-        name_servers=outline.name_servers if form.answers_dns else (),
+        name_servers=outline.name_servers if form.is_single else (),
         extensions=form.extensions,
         telemetry=form.telemetry,
     )

@@ -2,6 +2,7 @@
 
 import functools
 import logging
+import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -54,7 +55,7 @@ from mesh.envoy.resource import (
     Resources,
     with_resources,
 )
-from mesh.envoy.retention.admissions import Admission, describe_admissions
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions
 from mesh.envoy.retention.chains import prepare_chains
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.traffic import add_counting
@@ -270,8 +271,18 @@ def _translate_extended_endpoints(
 
 
 def _translate_listener(listener: Listener, *details: Any) -> Resource:
-    """Translate a listener, see `_encode_listener`. That of a transparent proxy may have megabytes."""
-    return (_encode_large_listener if len(listener.chains) > 50 else _encode_small_listener)(listener, *details)
+    """Translate a listener, see `_encode_listener`. A large one is cached only while something has its layout."""
+    if len(listener.chains) <= _MANY_CHAINS or listener.custom:
+        return _encode_small_listener(listener, *details)
+    key = listener, *details
+    if (known := _LARGE_LISTENERS.get(key)) is not None and (layout := known[0]()) is not None:
+        return known[1]._replace(layout=layout)
+    charge(500 * len(listener.chains))
+    resource = _encode_listener(listener, *details)
+    assert resource.layout is not None
+    reference = weakref.ref(resource.layout, lambda _: _LARGE_LISTENERS.pop(key, None))
+    _LARGE_LISTENERS[key] = reference, resource._replace(layout=None)
+    return resource
 
 
 def _encode_listener(
@@ -297,7 +308,8 @@ def _encode_listener(
 
 
 _encode_small_listener = functools.lru_cache(CACHE_SIZE)(_encode_listener)
-_encode_large_listener = functools.lru_cache(8)(_encode_listener)
+_LARGE_LISTENERS: dict[object, tuple[weakref.ref[ListenerLayout], Resource]] = {}
+_MANY_CHAINS = 20
 
 
 def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry, release: Release) -> Resource:

@@ -48,7 +48,9 @@ from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
-from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, LINKERD_IDENTITY, TRACING, version_matches
+from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, LINKERD_IDENTITY, TELEMETRY, TRACING, version_matches
+from mesh.extensions.telemetry import ZIPKIN
+from mesh.extensions.telemetry import Telemetry as TelemetryArguments
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
 from mesh.snapshot.parts import (
     Cluster,
@@ -99,20 +101,41 @@ def select_for_parts(extensions: Sequence[Extension]) -> tuple[tuple[Extension, 
 
 
 @functools.lru_cache(4096)
-def may_change_calls(extension: Extension) -> bool:
-    """Return whether an extension may change the parts for a proxy's own calls."""
-    kind = KINDS[extension.name]
-    if extension.parts or kind in (own.Cors, own.Fault, own.RateLimit, own.LinkerdIdentity):
-        return False
+def select_for_calls(extensions: tuple[Extension, ...]) -> tuple[Extension, ...]:
+    """Return those that may change the parts for a proxy's own calls, with its service's name only if that shows."""
+    selected = tuple(filter(_may_change_calls, extensions))
+    if any(map(_has_tracer_with_name, selected)):
+        return selected
+    return tuple(_without_name(item) if item.name in (TELEMETRY, TRACING) else item for item in selected)
+
+
+def _decode(extension: Extension) -> Arguments | None:
     try:
-        arguments = decode_ignoring_unknown(kind, json.loads(extension.arguments))
+        return decode_ignoring_unknown(KINDS[extension.name], json.loads(extension.arguments))
     except WeakError:
-        return True
-    if isinstance(arguments, ExtAuthz | AccessLogging):
-        return arguments.direction != "inbound"
-    if isinstance(arguments, Lua | Wasm):
-        return (arguments.listener if isinstance(arguments, Lua) else arguments.listener_type) != "inbound"
-    return True
+        return None
+
+
+def _may_change_calls(extension: Extension) -> bool:
+    match _decode(extension):
+        case own.Cors() | own.Fault() | own.RateLimit() | own.LinkerdIdentity():
+            return False
+        case ExtAuthz(direction=side) | AccessLogging(direction=side) | Lua(listener=side) | Wasm(listener_type=side):
+            return side != "inbound" and not extension.parts
+    return not extension.parts or extension.name in COMBINED
+
+
+def _has_tracer_with_name(extension: Extension) -> bool:
+    arguments = _decode(extension)
+    if isinstance(arguments, TelemetryArguments):
+        providers = (item for rule in arguments.tracing or () for item in (rule.provider, rule.default_provider))
+        return any(item is not None and item.type != ZIPKIN for item in providers)
+    return isinstance(arguments, own.Tracing) and bool(arguments.open_telemetry)
+
+
+def _without_name(extension: Extension) -> Extension:
+    settings = {key: value for key, value in json.loads(extension.arguments).items() if key != "ServiceName"}
+    return msgspec.structs.replace(extension, arguments=json.dumps(settings, sort_keys=True))
 
 
 def apply_extensions(message: Message, part: Part, extensions: Sequence[Extension]) -> None:

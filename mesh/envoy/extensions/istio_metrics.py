@@ -19,7 +19,18 @@ from envoy.extensions.formatter.cel.v3 import cel_pb2
 
 from mesh import naming
 from mesh.envoy.extensions.filters import change_chain_proxies, insert_filter, speaks_http
-from mesh.envoy.messages import Message, encode_field, escape_format, named_config, stats_scope
+from mesh.envoy.messages import (
+    ADS,
+    Message,
+    encode_field,
+    encode_resource,
+    escape_format,
+    extension_config,
+    named_config,
+    pack,
+    stats_scope,
+)
+from mesh.envoy.resource import Resource
 from mesh.envoy.versions import Release
 from mesh.extensions import istio_metrics as names
 from mesh.extensions.istio_metrics import IstioMetrics
@@ -46,6 +57,8 @@ _TCP_VALUES = {
 }
 """What each series counts; "" for 1."""
 _IDENTITIES = "lictor.identities"
+_WORKLOAD_FILTER = "lictor.workload"
+_WORKLOAD_SOURCE = {"config_source": ADS, "type_urls": [pack(set_filter_state_pb2.Config()).type_url]}
 _CALLER = {
     "principal": "(?:.*,)?([^,]*)",
     "workload_namespace": ".*/ns/([^/,]*)/[^,]*",
@@ -67,6 +80,21 @@ def _workload_labels(workload: WorkloadLabels) -> dict[str, str]:
 
 
 _WORKLOAD_LABELS = tuple(_workload_labels(WorkloadLabels()))
+
+
+def hide_workload(workload: WorkloadLabels) -> WorkloadLabels:
+    """Return labels without a name, for parts that many workloads share. These need the `workload_filter`."""
+    return WorkloadLabels(host=workload.host and "*")
+
+
+@functools.lru_cache(4096)
+def workload_filter(workload: WorkloadLabels) -> Resource:
+    """Return the separate configuration of the filter that gives each connection the proxy's own labels."""
+    config = set_filter_state_pb2.Config()
+    for name, text in _own_labels("source", workload).items():
+        source = {"text_format_source": {"inline_string": text}}
+        config.on_new_connection.add(object_key=name, factory_key="envoy.string", format_string=source)
+    return encode_resource(_WORKLOAD_FILTER, extension_config(_WORKLOAD_FILTER, config))
 
 
 def locate_cluster(cluster: Cluster, own: WorkloadLabels) -> str:
@@ -119,6 +147,8 @@ def add_metrics(listener: Message, direction: str, workload: WorkloadLabels, ext
     for chain in change_chain_proxies(listener, add_log):
         if direction == "inbound" and chain.HasField("transport_socket"):
             insert_filter(chain.filters, _caller_filter(), lambda _: 0)
+        elif not workload.name:
+            insert_filter(chain.filters, {"name": _WORKLOAD_FILTER, "config_discovery": _WORKLOAD_SOURCE}, lambda _: 0)
 
 
 @functools.cache
@@ -160,6 +190,8 @@ def _log(
 
 
 def _own_labels(side: str, workload: WorkloadLabels) -> dict[str, str]:
+    if not workload.name:
+        return {f"{side}_{name}": f"%FILTER_STATE({side}_{name}:PLAIN)%" for name in _WORKLOAD_LABELS}
     return {f"{side}_{name}": escape_format(value) or _UNKNOWN for name, value in _workload_labels(workload).items()}
 
 

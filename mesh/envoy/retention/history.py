@@ -169,6 +169,7 @@ class ChainHistory:
             ):
                 listener.accepted = listener.state
         if self._plain is not None and self._plain[0] == target[LISTENER]:
+            self._plain = target[LISTENER], self._plain[1]  # The same objects compare at once.
             return {**target, LISTENER: self._plain[1]}
         self._plain = None
         layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
