@@ -9,7 +9,7 @@ import pytest
 
 from agent.proxies import snapshots as module
 from agent.proxies.translator import Translator
-from mesh.envoy.resource import ENDPOINTS, ORDER, changed_names, flatten
+from mesh.envoy.resource import ENDPOINTS, FILTER, LISTENER, ORDER, changed_names, flatten
 from mesh.snapshot.calls import transparent
 from model.scoped_ids import ScopedID
 from server.acl.resolver import Resolver
@@ -168,3 +168,18 @@ async def test_nothing_is_followed_after_the_last_proxy(agent, monkeypatch) -> N
     monkeypatch.setattr(module, "SNAPSHOT_TTL", 0)
     agent.stack.close()
     await until_async(lambda: not agent.snapshots._composer.followed and not agent.snapshots._composer._answers)
+
+
+@pytest.mark.parametrize(("tracer", "is_shared"), [("zipkin", True), ("opentelemetry", False)])
+async def test_workloads_share_their_listener_unless_spans_name_their_service(agent, tracer, is_shared) -> None:
+    pytest.importorskip("mesh.envoy.translate", reason="needs the extra `envoy`")
+    tracing = [{"Provider": {"Type": tracer, "Host": "collector", "Port": 80}}]
+    extensions = [{"Name": "lictor/istio-metrics"}, {"Name": "lictor/telemetry", "Arguments": {"Tracing": tracing}}]
+    await agent.write(Kind="service-defaults", Name="web", Protocol="http")
+    for name in "de":
+        await agent.start(name, EnvoyExtensions=extensions)
+    await until_async(lambda: all(agent.addresses(name, "e") for name in "de"))
+    first, second = (Translator(lambda: None).translate(x, agent.handles[x].snapshot, ()).resources for x in "de")
+    name = "outbound_listener:127.0.0.1:15001"
+    assert (first[LISTENER][name] is second[LISTENER][name]) is is_shared
+    assert first[FILTER]["lictor.workload"] != second[FILTER]["lictor.workload"]

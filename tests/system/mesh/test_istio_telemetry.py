@@ -97,6 +97,25 @@ def test_both_sides_count_calls_with_istios_labels(world: World) -> None:
     assert world.series("shop", "istio_tcp_connections_opened_total", destination_workload="db-v2")
 
 
+def test_a_transparent_proxy_counts_with_its_own_labels(world: World) -> None:
+    """Its listener is shared with other workloads. Without redirection, the dialed address is the listener's own."""
+    agent, (outbound, world.scraped["cart"]) = world.agent, free_ports(2)
+    agent.json("PUT", "/v1/config", {"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}})
+    proxy = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": outbound}}
+    proxy["Config"] = {"envoy_prometheus_bind_addr": f"127.0.0.1:{world.scraped['cart']}"}
+    world.mesh.service("cart", proxy=proxy, Meta={**POD, "k8s-workload": "cart-100%", "app": "cart"})
+    source = {"reporter": "source", "source_workload": "cart-100%", "source_app": "cart", "source_version": "v2"}
+    for name, metric in (("web", "istio_requests_total"), ("db", "istio_tcp_connections_opened_total")):
+        service = {"Service": "far", "Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": name}}
+        service["TaggedAddresses"] = {"virtual": {"Address": "127.0.0.1"}}
+        row = {"Node": "far", "Address": "127.0.0.1", "Service": service, "Check": {"Name": "down", "ServiceID": "far"}}
+        agent.json("PUT", "/v1/catalog/register", row)
+        until(
+            lambda: ask(outbound) and world.series("cart", metric, destination_workload=f"{name}-v2", **source),  # noqa: B023
+            logs=lambda: world.mesh.log("cart"),
+        )
+
+
 @pytest.fixture
 def server() -> Iterator[tuple[int, list[bytes]]]:
     """The port of a server that has the module, and the bodies that were posted to it."""
