@@ -2,6 +2,7 @@
 
 import functools
 import logging
+import threading
 import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -75,7 +76,7 @@ from mesh.snapshot.parts import (
     UdpListener,
 )
 from mesh.taps import TapFilter
-from model.budget import charge
+from model.budget import BUDGET, charge
 from model.kinds import ServiceKind
 
 log = logging.getLogger("lictor.mesh.envoy")
@@ -275,14 +276,20 @@ def _translate_listener(listener: Listener, *details: Any) -> Resource:
     if len(listener.chains) <= _MANY_CHAINS or listener.custom:
         return _encode_small_listener(listener, *details)
     key = listener, *details
-    if (known := _LARGE_LISTENERS.get(key)) is not None and (layout := known[0]()) is not None:
-        return known[1]._replace(layout=layout)
-    charge(500 * len(listener.chains))
-    resource = _encode_listener(listener, *details)
-    assert resource.layout is not None
-    reference = weakref.ref(resource.layout, lambda _: _LARGE_LISTENERS.pop(key, None))
-    _LARGE_LISTENERS[key] = reference, resource._replace(layout=None)
+    if (resource := _find_large_listener(key)) is not None:
+        return resource
+    charge(BUDGET + 1)  # The event loop must not wait for the lock.
+    with _ENCODING:  # Another thread may be busy with the same.
+        resource = _find_large_listener(key) or _encode_listener(listener, *details)
+        assert resource.layout is not None
+        reference = weakref.ref(resource.layout, lambda _: _LARGE_LISTENERS.pop(key, None))
+        _LARGE_LISTENERS[key] = reference, resource._replace(layout=None)
     return resource
+
+
+def _find_large_listener(key: object) -> Resource | None:
+    known = _LARGE_LISTENERS.get(key)
+    return known[1]._replace(layout=layout) if known is not None and (layout := known[0]()) is not None else None
 
 
 def _encode_listener(
@@ -309,6 +316,7 @@ def _encode_listener(
 
 _encode_small_listener = functools.lru_cache(CACHE_SIZE)(_encode_listener)
 _LARGE_LISTENERS: dict[object, tuple[weakref.ref[ListenerLayout], Resource]] = {}
+_ENCODING = threading.Lock()
 _MANY_CHAINS = 20
 
 
