@@ -7,8 +7,9 @@ which on a client agent may subscribe to a view, or else another composition.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Set
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from eventloop.fairness import Slices, checkpoint, defer
 from eventloop.tasks import Tasks
@@ -30,6 +31,8 @@ REPLY_TIMEOUT = 5.0
 """Seconds after which a proxy goes without a query that keeps failing, unless that would allow more."""
 DEBOUNCE = 0.25
 """Seconds without a new reply after which a composition runs despite missing ones: it may no longer need them."""
+MAX_INTERVALS = 10
+"""How many intervals a result waits at most while others keep coming."""
 _AVAILABILITY_ERRORS = (ClusterUnavailable, NotReadyForConsistentReads, RateLimited)
 """Errors that are independent of the query: a running proxy must not lose anything because of them."""
 
@@ -73,12 +76,14 @@ class Follower:
         self.timer: asyncio.TimerHandle | None = None
 
 
-class Followed(NamedTuple):
-    """A source, the token by which it is shared, and its users."""
+@dataclass(slots=True)
+class Followed:
+    """A source, the token by which it is shared, its users, and its answer at its last change."""
 
     source: Source
     token: Token
     followers: dict[Follower, None]
+    last_answer: Any = None
 
 
 class Composer:
@@ -90,14 +95,19 @@ class Composer:
         choose_token: Callable[[Dependency[Any], Token], Token],
         datacenter: str,
         synced: asyncio.Event | None,
+        interval: Callable[[], float],
     ) -> None:
         """`open_source` starts to follow a dependency with the token from `choose_token`.
 
-        Nothing is composed until `synced` is set.
+        Nothing is composed until `synced` is set. A result that can wait does so until no other has come for
+        `interval()` seconds.
         """
         self._open_source, self._choose_token = open_source, choose_token
         self._datacenter = datacenter
-        self._synced = synced
+        self._synced, self.interval = synced, interval
+        self._held: dict[tuple[Dependency[Any], Token], None] = {}
+        self._held_since = 0.0
+        self._held_timer: asyncio.TimerHandle | None = None
         self.followed: dict[tuple[Dependency[Any], Token], Followed] = {}
         self._answers: dict[Token, Results] = {}
         """Those of all common dependencies that have one."""
@@ -165,6 +175,29 @@ class Composer:
             return
         if followed.source.version and dependency.is_common(self._datacenter):
             self._answers.setdefault(token, {})[dependency] = followed.source.answer
+        earlier, followed.last_answer = followed.last_answer, followed.source.answer
+        if (
+            earlier is None
+            or followed.source.error is not None
+            or not dependency.can_wait(earlier, followed.last_answer)
+        ):
+            self._notify(dependency, followed)
+            return
+        loop, interval = asyncio.get_running_loop(), self.interval()
+        if self._held_timer is None:
+            self._held_since = loop.time()
+        else:
+            self._held_timer.cancel()
+        self._held[dependency, token] = None
+        end = min(loop.time() + interval, self._held_since + MAX_INTERVALS * interval)
+        self._held_timer = loop.call_at(end, self._notify_held)
+
+    def _notify_held(self) -> None:
+        held, self._held, self._held_timer = self._held, {}, None
+        for key in filter(self.followed.__contains__, held):
+            self._notify(key[0], self.followed[key])
+
+    def _notify(self, dependency: Dependency[Any], followed: Followed) -> None:
         for follower in followed.followers:
             follower.changed.add(dependency)
             self.await_replies(follower, follower.missing - 1)
@@ -220,7 +253,8 @@ class Composer:
     def release(self, follower: Follower, kept: Set[Dependency[Any]] = frozenset()) -> None:
         """Stop following all but some dependencies, and close the sources that become unused."""
         for dependency in follower.sources.keys() - kept:
-            source, token, followers = follower.sources.pop(dependency)
+            followed = follower.sources.pop(dependency)
+            source, token, followers = followed.source, followed.token, followed.followers
             del followers[follower]
             if not followers and self.followed.pop((dependency, token), None) is not None:
                 answers = self._answers.get(token, {})

@@ -16,7 +16,7 @@ class CallsSource:
     """One shared composition; implements `agent.proxies.composer.Source`.
 
     A change that leaves the summary as it is goes to `pass_on`, with the earlier calls: no proxy is composed for it.
-    The changes that follow within `interval()` seconds wait, and leave together.
+    The changes that follow within the composer's interval wait, and leave together.
     """
 
     error: Exception | None = None
@@ -28,10 +28,9 @@ class CallsSource:
         wanted: SharedCalls,
         token: Token,
         pass_on: Callable[[Calls, Calls], Awaitable[None]],
-        interval: Callable[[], float],
     ) -> None:
         self._composer, self._wanted, self._pass_on = composer, wanted, pass_on
-        self._interval, self._resume_at = interval, 0.0
+        self._resume_at = 0.0
         self.answer: Calls | None = None
         self.version = 0
         self.on_change: list[Callable[[], None]] = []
@@ -94,7 +93,7 @@ class CallsSource:
         previous, self.answer = self.answer, calls
         self.version += 1
         if previous is not None and previous.summary is calls.summary:
-            self._resume_at = asyncio.get_running_loop().time() + self._interval()
+            self._resume_at = asyncio.get_running_loop().time() + self._composer.interval()
             await self._pass_on(previous, calls)
             return
         for callback in self.on_change:

@@ -174,7 +174,7 @@ class ProxySnapshots:
         self._proxies = proxies
         self._readers = CatalogReaders(self._check_token)
         self._queries = Queries(caller, leafs, self._readers, lambda: self._has_seen_namespace or has_namespaces())
-        self._composer = Composer(self._open_source, _choose_token, cluster.datacenter, synced)
+        self._composer = Composer(self._open_source, _choose_token, cluster.datacenter, synced, self._update_interval)
         self._cluster = cluster
         self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}
         self._user_counts: dict[_ProxyKey, int] = {}
@@ -375,9 +375,7 @@ class ProxySnapshots:
             self._follow_calls(handle, {item for item in composition.dependencies if isinstance(item, SharedCalls)})
             missing = composition.dependencies - answers.keys()
             await self._composer.follow(follower, missing)
-            if (
-                self._handles.get(proxy) is not handle or handle.version != version
-            ):  # It was withdrawn or registered anew.
+            if self._handles.get(proxy) is not handle or handle.version != version:  # Withdrawn or registered anew.
                 self._release(handle)
                 self._composer.compose_soon(follower)
                 return
@@ -388,6 +386,7 @@ class ProxySnapshots:
             return
         if composition.snapshot is None:
             follower.missing = len(missing)
+            self._release_overtaken_calls(handle)
             if service.namespace and _is_identity_refused(handle, composition.dependencies):
                 handle.mark_refused()
             return  # The last snapshot stays valid until the next is complete.
@@ -426,6 +425,13 @@ class ProxySnapshots:
                 self._readers.remove(handle.reader)
         handle.calls, handle.reader = calls, reader
 
+    def _release_overtaken_calls(self, handle: ProxySnapshotHandle) -> None:
+        """Let go of the shared parts that a proxy has waited for, and no longer wants."""
+        sources = handle.follower.sources
+        calls = (item for item in sources if isinstance(item, SharedCalls) and item not in handle.calls)
+        if overtaken := {item for item in calls if not sources[item].source.version}:
+            self._composer.release(handle.follower, sources.keys() - overtaken)
+
     def _check_token(self, token: str) -> None:
         """Ask the servers again whether a token reads the whole catalog."""
         for handle in self._handles.values():
@@ -435,9 +441,7 @@ class ProxySnapshots:
 
     def _open_source(self, dependency: Dependency[Any], token: Token) -> Source:
         if isinstance(dependency, SharedCalls):
-            return CallsSource(
-                self._composer, dependency, token, partial(self._pass_on, dependency, token), self._update_interval
-            )
+            return CallsSource(self._composer, dependency, token, partial(self._pass_on, dependency, token))
         return self._queries.start(dependency, token)
 
     def _update_interval(self) -> float:

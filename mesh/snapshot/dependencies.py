@@ -118,6 +118,10 @@ class Dependency(Part, Generic[T_co], frozen=True, kw_only=True):
         """Return whether all tokens that read the whole catalog of this datacenter get the same reply."""
         return self.is_of_catalog and getattr(self, "datacenter", "") == datacenter
 
+    def can_wait(self, earlier: Any, later: Any) -> bool:
+        """Return whether a new result is so costly for proxies that it should wait a moment for the next ones."""
+        return False
+
     def args(self, has_namespaces: bool) -> Query:
         """Return the arguments of `method`. With namespaces they name even `default`, or the token's would apply."""
         request = self.request()
@@ -630,6 +634,10 @@ class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
 
     def request(self) -> Query:
         return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter)
+
+    def can_wait(self, earlier: AllowedUpstreams, later: AllowedUpstreams) -> bool:
+        """Each list means a new listener. The called side enforces its rules, except at barred addresses."""
+        return (earlier.reads_catalog, earlier.barred) == (later.reads_catalog, later.barred)
 
     def extract(self, reply: IndexedServiceList) -> AllowedUpstreams:
         barred, forbidden = tuple(reply.barred or ()), tuple(reply.forbidden or ())

@@ -102,8 +102,11 @@ def select_for_parts(extensions: Sequence[Extension]) -> tuple[tuple[Extension, 
 
 @functools.lru_cache(4096)
 def select_for_calls(extensions: tuple[Extension, ...]) -> tuple[Extension, ...]:
-    """Return those that may change the parts for a proxy's own calls, with its service's name only if that shows."""
-    selected = tuple(filter(_may_change_calls, extensions))
+    """Return those that may change the parts for a proxy's own calls, with its name and namespace only where used."""
+    selected = tuple(
+        item if KINDS[item.name] is PropertyOverride else msgspec.structs.replace(item, namespace=None)
+        for item in filter(_may_change_calls, extensions)
+    )
     if any(map(_has_tracer_with_name, selected)):
         return selected
     return tuple(_without_name(item) if item.name in (TELEMETRY, TRACING) else item for item in selected)

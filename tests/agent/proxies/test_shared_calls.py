@@ -183,3 +183,27 @@ async def test_workloads_share_their_listener_unless_spans_name_their_service(ag
     name = "outbound_listener:127.0.0.1:15001"
     assert (first[LISTENER][name] is second[LISTENER][name]) is is_shared
     assert first[FILTER]["lictor.workload"] != second[FILTER]["lictor.workload"]
+
+
+async def test_services_that_are_created_together_cost_one_outline_and_delay_no_denial(agent, monkeypatch) -> None:
+    def has_denial() -> bool:
+        return "web" in repr(agent.handles["a"].snapshot.listeners)
+
+    composer, outlines = agent.snapshots._composer, set()
+    await until_async(lambda: not composer._held)
+    monkeypatch.setattr(composer, "interval", lambda: 600)
+    await agent.write(Kind="service-intentions", Name="a", Sources=[{"Name": "web", "Action": "deny"}])
+    agent.handles["b"].on_change.append(lambda: outlines.add(agent.handles["b"].snapshot.calls.outline))
+    for name in "xyz":
+        await agent.sidecar(name, "10.0.0.1")
+        await until_async(
+            lambda name=name: (
+                all(repr(name) in repr(composer.followed[key].last_answer) for key in composer._held)
+                and len(composer._held) == 3
+            )
+        )
+    await until_async(has_denial)
+    assert not outlines
+    composer._notify_held()
+    await until_async(lambda: agent.addresses("b", "z"))
+    assert len(outlines) == 1
