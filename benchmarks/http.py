@@ -11,6 +11,7 @@ import statistics
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from benchmarks.support.clusters import (
@@ -27,6 +28,7 @@ from benchmarks.support.workload import Workload, drive, has_wrk
 
 HALF = "half of Consul's"
 TENTH = "a tenth of Consul's"
+FOUR_FIFTHS = "0.8 of Consul's"
 BELOW = "below Consul's"
 INSTANCES = 5000
 LIMITS = {"limits": {"http_max_conns_per_client": MAX_CONNECTIONS}}
@@ -57,7 +59,7 @@ NODES = Row("catalog/nodes of 5,000", Workload(path="/v1/catalog/nodes"), 16, TE
 PUT = Workload("PUT", "/v1/kv/bench", "x" * 90 + "%n")
 WRITES = (
     Row("KV put, 64 connections", PUT, 64, "70"),
-    Row("KV put, 1 connection", PUT, 1, "250"),
+    Row("KV put, 1 connection", PUT, 1, FOUR_FIFTHS),
 )
 REGISTER = Row(
     "register a service with a check at the agent",
@@ -120,9 +122,9 @@ def single_servers() -> Iterator[list[LictorCluster]]:
 
 
 def put(port: int, path: str, body: object) -> None:
-    """Send one write. Raises RuntimeError if it is rejected."""
+    """Send one write on a new connection, as scripts do. Raises RuntimeError if it is rejected."""
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
-    status, answer = request(port, "PUT", path, data)
+    status, answer = request(port, "PUT", path, data, Connection="close")
     if status != 200:
         raise RuntimeError(f"PUT {path}: {status} {answer[:200]!r}")
 
@@ -138,6 +140,14 @@ def register(port: int, service: str, number: int, node: str, **more: object) ->
         "Check": check,
     }
     put(port, "/v1/catalog/register", body)
+
+
+def register_nodes(server: Cluster, numbers: range) -> float:
+    """Register nodes with an instance each, from 16 clients; return the CPU seconds that the server took."""
+    before = precise_cpu_seconds(server.pid(0))
+    with ThreadPoolExecutor(16) as clients:
+        list(clients.map(lambda n: register(server.http[0], f"s{n % 100}-", n, f"node{n}"), numbers))
+    return precise_cpu_seconds(server.pid(0)) - before
 
 
 def fill(port: int, keys: int = 1000, web: int = 100, api: int = 10) -> None:
@@ -169,10 +179,15 @@ async def table(
         for row in rows:
             figures += await measure(row, servers, bare, turns, seconds)
     with single_servers() as servers, counterpart("bare") as bare:
-        for server in servers:
-            for number in range(instances):
-                register(server.http[0], f"s{number % 100}-", number, f"node{number}")
+        rounds = [[register_nodes(server, range(first, instances, 10)) for server in servers] for first in range(10)]
+        ours, *theirs = (sum(spent) / instances * 1e6 for spent in zip(*rounds, strict=True))
+        name = f"catalog/register of {instances:,} new nodes, 16 clients on new connections"
+        figures.append(Figure(name, ours, "us", *_beside(theirs, servers), FOUR_FIFTHS))
         ours, *theirs = (resident_bytes(server.pid(0)) / 1e6 for server in servers)
         figures += await measure(NODES, servers, bare, turns, seconds)
-    beside = (theirs[0], servers[1].label) if theirs else (None, "")
-    return [*figures, Figure(f"memory, {instances:,} instances on as many nodes", ours, "MB", *beside, BELOW)]
+    name = f"memory, {instances:,} instances on as many nodes"
+    return [*figures, Figure(name, ours, "MB", *_beside(theirs, servers), BELOW)]
+
+
+def _beside(theirs: Sequence[float], servers: Sequence[Cluster]) -> tuple[float | None, str]:
+    return (theirs[0], servers[1].label) if theirs else (None, "")

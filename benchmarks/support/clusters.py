@@ -30,11 +30,13 @@ MAX_CONNECTIONS = min(1_000_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] -
 C = TypeVar("C", bound="Cluster")
 
 
-def request(port: int, method: str, path: str, body: bytes | None = None, seconds: float = 30.0) -> tuple[int, bytes]:
+def request(
+    port: int, method: str, path: str, body: bytes | None = None, seconds: float = 30.0, **headers: str
+) -> tuple[int, bytes]:
     """Send one HTTP request to 127.0.0.1; returns status and body. Raises OSError or http.client.HTTPException."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=seconds)
     try:
-        connection.request(method, path, body)
+        connection.request(method, path, body, headers)
         response = connection.getresponse()
         return response.status, response.read()
     finally:

@@ -55,10 +55,5 @@ class Ready(msgspec.Struct):
 
     def __bool__(self) -> bool:
         return bool(
-            self.hard_state
-            or self.entries
-            or self.messages
-            or self.messages_after
-            or self.snapshot
-            or self.reads
+            self.hard_state or self.entries or self.messages or self.messages_after or self.snapshot or self.reads
         )

@@ -38,7 +38,9 @@ async def test_the_table_of_http_has_a_counterpart_in_each_row(capsys: pytest.Ca
     print_table(figures)
     beside_bare = {figure.name for figure in figures if figure.counterpart == "bare server" and figure.other}
     assert beside_bare == {row.name for row in (http.READS[0], http.WRITES[0], http.REGISTER, http.NODES)}
-    assert re.search(r"memory, 20 instances on as many nodes +[0-9.]+ MB", capsys.readouterr().out)
+    shown = capsys.readouterr().out
+    assert re.search(r"memory, 20 instances on as many nodes +[0-9.]+ MB", shown)
+    assert re.search(r"catalog/register of 20 new nodes, .* +[0-9,.]+ us", shown)
 
 
 async def test_watchers_are_held_and_woken() -> None:
