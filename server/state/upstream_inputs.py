@@ -104,14 +104,15 @@ class UpstreamInputs:
 
     def profiles(self, namespace: Stored, name: ServiceName) -> dict[Profile, int]:
         """Return the profiles of a service in all spellings, with their numbers of instances; not a copy."""
-        if (counts := self._profiles.get((namespace, name))) is None:
+        key = namespace, name
+        if (counts := self._profiles.get(key)) is None:
             tables = self._catalog.within(namespace)
             keys = {*tables.service_keys(name), *tables.connect_keys(name)}
             charge(3 * len(keys))
             found = (self._profile(row.service) for row in map(tables.instances.get, keys) if row is not None)
             counts = dict(Counter(item for item in found if item and ServiceName(item.name) == name))
             if counts:
-                self._profiles[namespace, name] = counts
+                self._profiles[key] = counts
         return counts
 
     def _profile(self, service: NodeService) -> Profile | None:

@@ -30,6 +30,7 @@ from mesh.envoy.resource import (
     ROUTES,
     Resource,
     Resources,
+    changed_names,
     flatten,
     with_resources,
 )
@@ -140,8 +141,11 @@ class DeltaStream:
             resources = target[kind]
             if kind == ENDPOINTS and (clusters.obsolete or clusters.outdated):
                 resources = with_resources(resources, self._outdated_endpoints(resources))
-            if state.resources is not resources:
-                has_changed |= state.set_resources(resources) and kind != ENDPOINTS
+            if state.resources is resources:
+                continue
+            if not state.is_active and self.has_rejections:  # A rejected resource may be the first to name these.
+                has_changed |= kind != ENDPOINTS and bool(changed_names(state.resources, resources))
+            has_changed |= state.set_resources(resources) and kind != ENDPOINTS
         if not self.has_rejections:
             return
         for state in self._subscriptions.values():

@@ -90,7 +90,8 @@ class _SelectedPolicies:
     def allows_some_calls(self, intention: Intention | None, matched: Mapping[tuple[str, str], KeysView[Any]]) -> bool:
         """Decide about a caller, given the identities that it has `matched`, and the entries that name each."""
         identities = frozenset([item for item, keys in matched.items() if not keys.isdisjoint(self.keys)])
-        if (is_allowed := self._decisions.get(key := (_kind_of(intention), identities))) is None:
+        key = _kind_of(intention), identities
+        if (is_allowed := self._decisions.get(key)) is None:
             with filling_cache(30 * (1 + len(self._policies)) * len(self._ports)):
                 facts = partial(_evaluate, identities)
                 by_port = (simplify_policies(self._policies, facts, port) for port in self._ports)
@@ -121,7 +122,8 @@ class _AllPolicies:
 
     def select(self, profile: Profile, is_mesh_wide: bool = False) -> _SelectedPolicies:
         """Return the policies of a profile; with `is_mesh_wide` only those that apply to all namespaces."""
-        if (selected := self._by_profile.get((profile, is_mesh_wide))) is None:
+        question = profile, is_mesh_wide
+        if (selected := self._by_profile.get(question)) is None:
             charge(20)
             workload = Workload(profile.name, profile.namespace, dict(profile.meta), profile.kind in EDGE_KINDS)
             entries = self._index.select(workload)
@@ -150,7 +152,8 @@ class _AllPolicies:
             account = (call.account or "").partition("/")
             namespaces = dict.fromkeys(("", re.escape(spelled(call.source.namespace)), re.escape(account[0])))
             names = dict.fromkeys(("", re.escape(call.source.name), re.escape(account[2])))
-            candidates = (self._by_literals.get((outer, inner), ()) for inner, outer in product(names, namespaces))
+            pairs = ((outer, inner) for inner, outer in product(names, namespaces))
+            candidates = (self._by_literals.get(pair, ()) for pair in pairs)
             matched = (
                 frozenset(item for item in group if call.evaluate(HasValue(item[0], (), (item[1],))) is True)
                 for group in candidates
@@ -362,7 +365,7 @@ class Callees:
             for side, intention in source.by_destination.items():
                 mask = self.in_namespace.get(side.namespace, 0) if side.name == WILDCARD else self.by_name.get(side, 0)
                 kind = _kind_of(intention)
-                by_kind[kind] = intention, mask | by_kind.get(kind, (None, 0))[1]
+                by_kind[kind] = intention, mask | by_kind[kind][1] if kind in by_kind else mask
             _remember(self._covered, source, by_kind)
         return by_kind
 
@@ -371,7 +374,8 @@ class Callees:
 
         Only the policies that name the last group can make a difference to callers that match just the others.
         """
-        if (mask := self._allowed.get(key := (_kind_of(intention), groups))) is None:
+        key = _kind_of(intention), groups
+        if (mask := self._allowed.get(key)) is None:
             identities = {item: self.policies.by_identity[item].keys() for group in groups for item in group}
             mask, affected = 0, set(() if groups else self._by_policies)
             if groups:
@@ -414,7 +418,7 @@ class CalleeCache:
     def intentions(self, store: Store, source: ServiceRef) -> SourceIntentions:
         """Return the current intentions with a source."""
         version, entries = store.upstream_inputs.versions[INTENTIONS], store.config_entries
-        checked, old_rows, intentions = self._sources.get(source, (-1, [], _NO_INTENTIONS))
+        checked, old_rows, intentions = self._sources.get(source) or (-1, [], _NO_INTENTIONS)
         if checked != version:
             with filling_cache(10):
                 rows = entries.intentions_from((source,))

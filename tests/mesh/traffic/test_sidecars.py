@@ -8,7 +8,8 @@ from mesh.documents.names import Names
 from mesh.documents.translation import translate
 from mesh.naming import service_label
 from mesh.policies.selection import select, workload_of
-from mesh.snapshot.egress.scope import EgressFilter
+from mesh.snapshot.calls.callers import home_of
+from mesh.snapshot.egress.scope import EgressFilter, effective_egress
 from mesh.traffic.access import AccessRules
 from mesh.traffic.dry_run import apply_dry_run
 from mesh.traffic.sidecars import SidecarAdvisor
@@ -57,7 +58,7 @@ def scope_of(instance: NodeService, suggestion: SuggestedSidecar, names: Names |
     translation = translate([suggestion.document], names)
     assert not translation.problems
     (policy,) = select([item.entry for item in translation.entries], workload_of(instance))
-    return EgressFilter(instance, [policy], MeshConfigEntry())
+    return EgressFilter(effective_egress([policy]), instance.namespace, home_of(instance).__eq__, MeshConfigEntry())
 
 
 def test_a_host_keeps_what_it_has_called_and_what_leads_there() -> None:

@@ -10,7 +10,7 @@ from tests.model.sources import called_name, find_nodes
 def test_no_two_constructors_make_the_same_topic() -> None:
     constants = [value for name, value in vars(topics).items() if name.isupper() and isinstance(value, tuple)]
     made = [
-        function(("x", "x") if "row_key" in inspect.signature(function).parameters else "x")
+        function(*(("x", "x") if name == "row_key" else "x" for name in inspect.signature(function).parameters))
         for _, function in inspect.getmembers(topics, inspect.isfunction)
         if inspect.signature(function).return_annotation == topics.Topic and function is not topics.within
     ]

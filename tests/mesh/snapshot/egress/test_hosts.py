@@ -187,6 +187,7 @@ async def test_a_sidecar_narrows_what_a_proxy_watches(world: World) -> None:
 
 async def test_a_sidecar_may_refuse_all_other_calls() -> None:
     world = World()
+    await world.register("n", "10.0.0.1", Service="client")
     text = document("Sidecar", "istio-system", "outboundTrafficPolicy: {mode: REGISTRY_ONLY}")
     text += document("Sidecar", "team", "outboundTrafficPolicy: {mode: ALLOW_ANY}")
     await world.write_documents(text, OneNamespace())

@@ -86,6 +86,7 @@ async def test_a_service_without_proxies_needs_no_intention() -> None:
 
 async def test_registry_only_lets_calls_pass_to_the_services_in_scope() -> None:
     world = World()
+    await world.register("n", "10.0.0.1", Service="client")
     for namespace, name, address in (("default", "kubernetes", "10.96.0.1"), ("old", "db", "10.96.0.2")):
         meta = {"k8s-namespace": namespace, "k8s-service-name": name}
         await world.register("k8s", "10.0.0.2", ID=name, Service=REGISTRY, Address=address, Meta=meta)
