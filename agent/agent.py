@@ -33,6 +33,7 @@ from agent.http.transport.early_ports import Ports
 from agent.proxies.access_logs import ACCESS_LOG_METHOD, AccessLogStream
 from agent.proxies.grpc_ports import GrpcPorts
 from agent.proxies.pod_proxies import PodProxiesStream
+from agent.proxies.proxy_tokens import ProxyTokens
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
@@ -164,6 +165,7 @@ class Agent:
             self.local, registry_caller, config.datacenter, self.access.authorizer, self._has_namespaces
         )
         self.proxies = self._create_proxies()
+        self.proxy_tokens = ProxyTokens(self.local, self.namespace_tracker.deleted)
         self.on_demand: OnDemandSupervisor | None = None
         self.events = self._create_events()
 
@@ -185,6 +187,7 @@ class Agent:
             role.fair_share if role is not None else lambda: math.inf,
             self.namespaces.confirm,
             self.namespace_tracker,
+            self.proxy_tokens,
         )
         self.proxy_inspector = ProxyInspector(
             self.delegate, config.node_name, self.proxies, self.all_proxies, self.xds_server, self.local.checks_of

@@ -8,6 +8,7 @@ from agent.cluster.delegate import Delegate
 from agent.cluster.events import Events
 from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
+from agent.proxies.proxy_tokens import ProxyTokens
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
@@ -116,6 +117,10 @@ class AgentContext(Protocol):
     @property
     def xds_server(self) -> XdsServer:
         """The xDS server for Envoy proxies."""
+
+    @property
+    def proxy_tokens(self) -> ProxyTokens:
+        """The tokens that its registered proxies present."""
 
     @property
     def proxy_inspector(self) -> ProxyInspector:

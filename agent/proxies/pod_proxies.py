@@ -119,6 +119,8 @@ class _Pod:
 class PodSnapshotSource:
     """Implements `agent.proxies.snapshot_sources.SnapshotSource`."""
 
+    registered_ids: Collection[ScopedID] = ()
+
     def __init__(self, snapshots: ProxySnapshots, catalogued: CatalogProxies, on_change: Callable[[], None]) -> None:
         self._proxy_snapshots = snapshots
         self._catalogued = catalogued

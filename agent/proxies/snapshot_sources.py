@@ -30,6 +30,10 @@ class SnapshotSource(Protocol):
     def undecided(self) -> Collection[str]:
         """The proxies whose state is still unknown: Envoy keeps its existing resources for them."""
 
+    @property
+    def registered_ids(self) -> Collection[ScopedID]:
+        """The keys under which this agent may have registrations of the proxies."""
+
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """Return the snapshots that the token allows; None before they are known. Raises RpcError for none."""
 
@@ -40,7 +44,7 @@ class SnapshotSource(Protocol):
 class SingleProxySource:
     """The proxy of one service, or a gateway."""
 
-    __slots__ = ("_checked", "_context", "_handle", "_is_granted", "_label", "_on_change", "_prepare")
+    __slots__ = ("_checked", "_context", "_handle", "_is_granted", "_label", "_on_change", "_prepare", "registered_ids")
     networks: ClassVar[Mapping[str, Network]] = {}
     undecided: ClassVar[Collection[str]] = ()
 
@@ -57,7 +61,7 @@ class SingleProxySource:
 
         `is_granted` returns whether the token's access to a service has been checked already.
         """
-        self._is_granted = is_granted
+        self._is_granted, self.registered_ids = is_granted, (key,)
         self._checked: object = None
         self._label = naming.service_label(proxy_id, key.namespace)
         self._context = snapshots.track(key)
@@ -104,6 +108,7 @@ class HostSidecarsSource:
         self._registered = registered
         self._on_change = on_change
         self._sidecars: dict[ScopedID, tuple[ProxySnapshotHandle, contextlib.ExitStack]] = {}
+        self.registered_ids = self._sidecars.keys()
         self._complete = False
         self.version = 1
         registered.on_change.append(self._registration_changed)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.envoy_binary import ENVOY_SUPPORT_MISSING, advise_installation
+from agent.proxies.proxy_tokens import ProxyTokens
 from agent.proxies.snapshot_sources import HostSidecarsSource, SingleProxySource, SnapshotSource
 from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
@@ -95,6 +96,7 @@ class XdsServer:
         fair_share: Callable[[], float] = lambda: math.inf,
         has_namespaces: Callable[[], Awaitable[bool]] = _has_no_namespaces,
         namespaces: NamespaceTracker | None = None,
+        proxy_tokens: ProxyTokens | None = None,
     ) -> None:
         """`registered` are the proxies that an Envoy for the whole host represents.
 
@@ -115,6 +117,7 @@ class XdsServer:
         self._fair_share = fair_share
         self.has_namespaces = has_namespaces
         self.namespaces = namespaces
+        self.proxy_tokens = proxy_tokens
         self._limit = math.inf
 
     def _update_taps(self, service: ServiceRef) -> None:
@@ -183,6 +186,8 @@ class XdsServer:
                 await checkpoint()  # On a server, the check does not await anything.
                 stream.prune_chains()
                 await stream.recheck_token()
+            if self.proxy_tokens is not None:
+                await self.proxy_tokens.replace_deleted(self._is_gone)
 
     def shed(self) -> None:
         """End some of the streams beyond this server's fair share; not all at once, since they reconnect elsewhere."""
@@ -572,6 +577,9 @@ class DeltaXdsStream:
             self._authorizer = await self._xds_server.tokens.authorizer(self._call.metadata.get(TOKEN_HEADER, ""))
             if self._known_as is not None:
                 self._xds_server.catalogued.authorize(self._known_as, self._authorizer)
+            elif self._source is not None and (tokens := self._xds_server.proxy_tokens) is not None:
+                for key in self._source.registered_ids:
+                    tokens.offer(key, self._call.metadata.get(TOKEN_HEADER, ""), self._authorizer)
             snapshots = self._source.snapshots(self._authorizer) if self._source is not None else None
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()

@@ -54,7 +54,7 @@ class NamespaceTracker:
             with contextlib.suppress(OSError):
                 if is_valid_name(path.parent.name):
                     self._ids[stored(path.parent.name)] = path.read_text(errors="replace")
-        self.deleted = {namespace for namespace, identifier in self._ids.items() if not identifier}
+        self.deleted.update(namespace for namespace, identifier in self._ids.items() if not identifier)
 
     def close(self) -> None:
         """Stop following."""

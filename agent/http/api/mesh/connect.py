@@ -223,6 +223,7 @@ async def _require_proxy_access(request: ApiRequest) -> ScopedID:
     proxy = request.agent.proxies.find_deregistered(proxy_id) or request.agent.local.services.get(proxy_id)
     if proxy is not None:
         authz.require("service", "write", proxy.proxy.destination_service_name or proxy.service)
+        request.agent.proxy_tokens.offer(proxy_id, request.token, authz)
     return proxy_id
 
 
