@@ -331,7 +331,7 @@ def compile_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], Any
         return _scalar_reader(kind, optional, where)
     if origin is list:
         element, may_be_none = unwrap(typing.get_args(kind)[0], [])
-        return _list_reader(element, compile_reader(element, may_be_none, where), optional, where)
+        return _list_reader(compile_reader(element, may_be_none, where), element is str, optional, where)
     if origin is dict:
         key, element = typing.get_args(kind)
         element, may_be_none = unwrap(element, [])
@@ -411,10 +411,10 @@ def _time_reader(optional: bool, where: str) -> Callable[[Any], Any]:
     return read
 
 
-def _list_reader(kind: Any, element: Callable[[Any], Any], optional: bool, where: str) -> Callable[[Any], Any]:
+def _list_reader(element: Callable[[Any], Any], of_text: bool, optional: bool, where: str) -> Callable[[Any], Any]:
     def read(value: Any) -> Any:
         if value.__class__ is list:
-            return [item if item.__class__ is kind is str else element(item) for item in value]
+            return [item if of_text and item.__class__ is str else element(item) for item in value]
         if value is None:
             return None if optional else []
         raise WireError(f"{where}: expected a list, got {type(value).__name__}")
