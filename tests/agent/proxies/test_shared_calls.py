@@ -15,7 +15,7 @@ from model.scoped_ids import ScopedID
 from server.acl.resolver import Resolver
 from server.acl.settings import AclSettings
 from server.leader.access import create_builtins
-from tests.agent.proxies.test_proxy_snapshots import Agent
+from tests.agent.proxies.agent import Agent
 from tests.mesh.snapshot.world import TAIL
 from tests.server.endpoints.acl_server import ROOT, AclServer
 from tests.support.waiting import until_async
