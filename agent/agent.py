@@ -33,7 +33,6 @@ from agent.http.transport.early_ports import Ports
 from agent.proxies.access_logs import ACCESS_LOG_METHOD, AccessLogStream
 from agent.proxies.grpc_ports import GrpcPorts
 from agent.proxies.pod_proxies import PodProxiesStream
-from agent.proxies.proxy_tokens import ProxyTokens
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
@@ -51,6 +50,7 @@ from agent.security.tokens import AgentTokens, TokenCaller
 from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
 from agent.services.namespace_tracker import NamespaceTracker
+from agent.services.proxy_tokens import ProxyTokens
 from agent.services.registrations import Registrations
 from agent.telemetry.driver import TelemetryDriver
 from agent.traffic.collector import TrafficCollector

@@ -8,7 +8,6 @@ from agent.cluster.delegate import Delegate
 from agent.cluster.events import Events
 from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
-from agent.proxies.proxy_tokens import ProxyTokens
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
@@ -20,6 +19,7 @@ from agent.security.login_codes import LoginCodes
 from agent.security.tokens import AgentTokens
 from agent.services.local_state import LocalState
 from agent.services.namespace_tracker import NamespaceTracker
+from agent.services.proxy_tokens import ProxyTokens
 from agent.services.registrations import Registrations
 from agent.telemetry.audit_log import AuditLog
 from agent.telemetry.driver import TelemetryDriver

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.envoy_binary import ENVOY_SUPPORT_MISSING, advise_installation
-from agent.proxies.proxy_tokens import ProxyTokens
 from agent.proxies.snapshot_sources import HostSidecarsSource, SingleProxySource, SnapshotSource
 from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from agent.proxies.xds_requests import DeltaRequest, Node, format_version, read_namespace
 from agent.services.namespace_tracker import NamespaceTracker
+from agent.services.proxy_tokens import ProxyTokens
 from eventloop import fairness
 from eventloop.fairness import checkpoint, defer
 from eventloop.memory import weakly

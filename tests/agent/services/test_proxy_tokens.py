@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from agent.proxies.proxy_tokens import ProxyTokens
 from agent.services.local_state import LocalState
+from agent.services.proxy_tokens import ProxyTokens
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, HealthCheck, Node, NodeService
 
