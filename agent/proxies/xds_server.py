@@ -55,7 +55,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.agent.envoy")
 
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
-TOKEN_HEADER = "x-consul-token"
 ACK_TIMEOUT = 5.0
 """Seconds for which an Envoy may leave a response unacknowledged before the others are sent without it.
 
@@ -67,7 +66,7 @@ TOKEN_CHECK_INTERVAL = 5.0
 WITHDRAWAL_TIME = 2 * ACK_TIMEOUT
 """Seconds for which the stream of a refused Envoy stays open to remove the resources of a deleted namespace."""
 TIME_SLICE = 0.005
-"""Seconds for which streams are served before the event loop runs other tasks."""
+"""Seconds for which one stream's resources are built before other streams get their turn."""
 TOO_MANY = "this server configures more proxies than the others: connect to another one"
 NOT_A_PROXY = "failed to watch proxy service: service must be a sidecar proxy or gateway"
 _NO_RESOURCES: Resources = {kind: {} for kind in ORDER}
@@ -320,7 +319,7 @@ class DeltaXdsStream:
             is_loaded = _import_protobuf.cache_info().currsize
             self._discovery_pb2 = _import_protobuf() if is_loaded else await asyncio.to_thread(_import_protobuf)
             self.history = importlib.import_module("mesh.envoy.retention.history").ChainHistory(self._delta)
-            token = self._call.metadata.get(TOKEN_HEADER, "")
+            token = self.token
             try:
                 self._authorizer = await self._xds_server.tokens.authorizer(token)
             except AccessDenied:
@@ -445,9 +444,8 @@ class DeltaXdsStream:
             self.refresh()
         if is_rejection or self.problems:
             problems = self._delta.problems
-            if (reason := problems.get(request.kind)) and reason != self.problems.get(
-                request.kind
-            ):  # Envoy repeats it.
+            reason = problems.get(request.kind)
+            if reason and reason != self.problems.get(request.kind):  # Envoy repeats it.
                 log.warning(
                     "Envoy rejected its configuration: proxy=%s type=%s error=%s", self._label, request.kind, reason
                 )
@@ -574,12 +572,12 @@ class DeltaXdsStream:
         if self._authorizer is None or self._is_refused:
             return
         try:
-            self._authorizer = await self._xds_server.tokens.authorizer(self._call.metadata.get(TOKEN_HEADER, ""))
+            self._authorizer = await self._xds_server.tokens.authorizer(self.token)
             if self._known_as is not None:
                 self._xds_server.catalogued.authorize(self._known_as, self._authorizer)
             elif self._source is not None and (tokens := self._xds_server.proxy_tokens) is not None:
                 for key in self._source.registered_ids:
-                    tokens.offer(key, self._call.metadata.get(TOKEN_HEADER, ""), self._authorizer)
+                    tokens.offer(key, self.token, self._authorizer)
             snapshots = self._source.snapshots(self._authorizer) if self._source is not None else None
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()

@@ -35,9 +35,8 @@ class Attribution:
             key = item.is_inbound, item.cluster, item.route, item.caller
             series = self._known.get(key)
             if series is None:
-                series = (_inbound if item.is_inbound else _outbound)(
-                    snapshot, snapshot.find_cluster(item.cluster), item
-                )
+                cluster = snapshot.find_cluster(item.cluster)
+                series = (_inbound if item.is_inbound else _outbound)(snapshot, cluster, item)
                 if series is not None and max(map(len, (*series[0][0], *series[0][1], *series[1][1:]))) > MAX_NAME:
                     series = None
                 if series is not None:

@@ -133,7 +133,7 @@ class _AllPolicies:
             selected = _remember(
                 self._selections, key, selected or _SelectedPolicies(entries, profile, self._default_allow)
             )
-            _remember(self._by_profile, (profile, is_mesh_wide), selected)
+            _remember(self._by_profile, question, selected)
         return selected
 
     def inviting_namespaces(self, keys: frozenset[str], entries: Iterable[Entry]) -> set[Stored]:

@@ -284,7 +284,7 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
         one.update(await world.compose(await world.sidecar(key.id)))
     registered: Any = SimpleNamespace(services=dict.fromkeys(kept, SimpleNamespace(kind="connect-proxy")), on_change=[])
     snapshots: Any = SimpleNamespace(track=lambda name: contextlib.nullcontext(kept[name]))
-    call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={})
+    call: Any = SimpleNamespace(client="10.0.0.1:4711", token="")
     nobody: Any = None
     stream = XdsServer(snapshots, nobody, nobody, registered).open_stream(call)
     stream._translator, stream._authorizer = Translator(lambda: None, is_shared=True), ALLOW_ALL
@@ -300,7 +300,7 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
 async def test_rejected_resources_are_retried_however_busy_the_stream_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "ACK_TIMEOUT", 0.2)
     nobody: Any = None
-    call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={})
+    call: Any = SimpleNamespace(client="10.0.0.1:4711", token="")
     stream: Any = XdsServer(nobody, nobody, nobody, nobody).open_stream(call)
     tries: list[None] = []
     stream._delta = SimpleNamespace(
@@ -321,7 +321,7 @@ async def test_a_busy_envoy_is_not_mistaken_for_a_waiting_one(monkeypatch: pytes
     monkeypatch.setattr(module, "FINAL_ACK_TIMEOUT", 0.01)
     nobody: Any = None
     asked: list[Any] = []
-    call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={}, call_when_read=asked.append, is_receiving=True)
+    call: Any = SimpleNamespace(client="10.0.0.1:4711", token="", call_when_read=asked.append, is_receiving=True)
     stream: Any = XdsServer(nobody, nobody, nobody, nobody).open_stream(call)
     settled = asyncio.Event()
     stream._delta = SimpleNamespace(is_waiting=True, has_rejections=False, responses=list, handle_idle=settled.set)
@@ -366,7 +366,7 @@ async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeyp
     monkeypatch.setattr(DeltaXdsStream, "_decode", lambda *_: SimpleNamespace(node=node))
     monkeypatch.setattr(DeltaXdsStream, "_handle_request", lambda *_: None)
     xds_server: Any = SimpleNamespace(tokens=SimpleNamespace(authorizer=authorizer))
-    call: Any = SimpleNamespace(metadata={}, client="127.0.0.1:1")
+    call: Any = SimpleNamespace(token="", client="127.0.0.1:1")
     streams = [DeltaXdsStream(xds_server, call) for _ in range(100)]
     for stream in streams:
         stream.on_message(b"")
