@@ -5,6 +5,7 @@ import contextlib
 import functools
 import socket
 import ssl
+from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
 from eventloop.resolver import connection_target, resolve_host
@@ -79,6 +80,11 @@ class Connection(asyncio.Protocol):
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
+    def keep_alive(self) -> None:
+        """Let the system notice when the server is gone."""
+        if not self._transport.is_closing():
+            enable_keepalive(self._transport.get_extra_info("socket"))
+
     def write(self, data: bytes) -> None:
         """Send data."""
         self._transport.write(data)
@@ -127,10 +133,21 @@ class Connection(asyncio.Protocol):
         self._transport.abort()
 
 
+async def open_connection(create: Callable[..., Awaitable[object]], *arguments: Any, **options: Any) -> Connection:
+    """Connect with one of the event loop's methods, and raise its errors."""
+    connection = Connection()
+    try:
+        await create(lambda: connection, *arguments, **options)
+    except asyncio.CancelledError:
+        vars(connection).pop("_transport", None)  # uvloop has closed it, but leaves the two in a cycle.
+        raise
+    return connection
+
+
 async def connect_socket(path: str) -> Connection:
     """Connect to a server on a Unix socket. Raises ExchangeError."""
     try:
-        return (await asyncio.get_running_loop().create_unix_connection(Connection, path))[1]
+        return await open_connection(asyncio.get_running_loop().create_unix_connection, path)
     except OSError as error:
         raise ExchangeError(dial_text("unix", path, error)) from None
 
@@ -180,12 +197,10 @@ async def _dial(host: str, port: int, tls: Tls | None, timeout: float | None) ->
     try:
         async with asyncio.timeout(timeout):
             target = await connection_target(host, port)
-            loop = asyncio.get_running_loop()
-            transport, connection = await loop.create_connection(Connection, **target, **tls_options)
+            connection = await open_connection(asyncio.get_running_loop().create_connection, **target, **tls_options)
     except (OSError, ValueError) as error:  # An invalid server name is a ValueError.
         raise ExchangeError(dial_text("tcp", await describe_address(host, port, error), error)) from None
-    if not transport.is_closing():
-        enable_keepalive(transport.get_extra_info("socket"))
+    connection.keep_alive()
     return connection
 
 

@@ -5,7 +5,7 @@ import ssl
 from typing import Any
 
 from eventloop.resolver import connection_target
-from http_client.connection import Connection, describe_address
+from http_client.connection import Connection, describe_address, open_connection
 from model.go.errors import dial_text, parse_endpoint
 from rpc.contexts import tls_name
 
@@ -30,7 +30,7 @@ async def dial(address: str, context: ssl.SSLContext | None = None, server_name:
     tls_options: dict[str, Any] = {"ssl": context, "server_hostname": tls_name(server_name or host)} if context else {}
     try:
         options = await connection_target(host, port)
-        return (await asyncio.get_running_loop().create_connection(Connection, **options, **tls_options))[1]
+        return await open_connection(asyncio.get_running_loop().create_connection, **options, **tls_options)
     except ssl.SSLError as error:
         raise DialError(dial_text("tcp", address, error), tls=True) from None
     except OSError as error:

@@ -42,6 +42,11 @@ class Resource(NamedTuple):
     """The features that it lacks because its Envoy is too old."""
     comes_alone: bool = False
     """Whether it has a response to itself: if Envoy rejects it, it may not apply the others in that response."""
+    comes_first: bool = False
+    """Whether it precedes the others that come alone.
+
+    Envoy downloads a module only while a listener waits for it, and the rejection of any filter ends that wait.
+    """
     tail: bytes = b""
     """The end of the encoding, which `encoded` lacks: a module, too large to be copied or hashed. It comes alone."""
     is_placeholder: bool = False

@@ -157,7 +157,7 @@ def _rename_resource(owner: str, kind: str, resource: Resource, network: Network
         resource.layout, owner=owner, settings=f"{resource.layout.settings} {owner} {network.path if network else ''}"
     )
     renamed = encode_resource(name, message)
-    return renamed._replace(comes_last=resource.comes_last, comes_alone=resource.comes_alone, layout=layout)
+    return resource._replace(name=renamed.name, version=renamed.version, encoded=renamed.encoded, layout=layout)
 
 
 _rename_cached = functools.lru_cache(CACHE_SIZE)(_rename_resource)

@@ -4,6 +4,7 @@ import ast
 import asyncio
 import contextlib
 import errno
+import gc
 import gzip
 import re
 import socket
@@ -15,6 +16,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+import uvloop
 
 from agent.checks.dial import dial
 from agent.checks.probe import ProbeContext
@@ -474,6 +476,31 @@ async def test_lines_are_streamed_as_they_are_sent() -> None:
         client.send(Request("GET", server.url)) as response,
     ):
         assert [line async for line in response.iter_lines(9)] == [b"a", b"", b"bc", b"d"]
+
+
+def test_a_cancelled_dial_leaves_no_cycle() -> None:
+    async def cancel_at_each_step(port: int) -> None:
+        for steps in range(8):
+            task = asyncio.create_task(dial(f"127.0.0.1:{port}"))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                (await task).abort()
+        await asyncio.sleep(0)
+
+    def count_connections() -> int:
+        return sum(type(one) is Connection for one in gc.get_objects())
+
+    gc.collect()
+    gc.disable()
+    before = count_connections()
+    try:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            uvloop.run(cancel_at_each_step(server.getsockname()[1]))
+        assert count_connections() == before
+    finally:
+        gc.enable()
 
 
 def test_no_other_http_client_is_used() -> None:

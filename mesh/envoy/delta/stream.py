@@ -39,7 +39,7 @@ from mesh.naming import is_handover_filter
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds for which a proxy gets all resources; it requests the other kinds by name."""
 _CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
-_REJECTED = attrgetter("rejected")
+_REJECTED, _COMES_FIRST = attrgetter("rejected"), attrgetter("comes_first")
 
 
 def _is_never_undecided(name: str) -> bool:
@@ -256,14 +256,17 @@ class DeltaStream:
         removed = [name for name in names if name not in by_name and not self._is_undecided(name)]
         if not state.pending_nonce:
             changed = self._outdated_names(kind)
+            if kind == FILTER and self._subscriptions[LISTENER].pending_nonce:  # See `Resource.comes_first`.
+                changed = changed - state.rejected
             # Clusters that lead to others are sent after those: Envoy uses them immediately, and would find no
             # endpoints.
             normal = [name for name in changed if not by_name[name].comes_last]
             names.update(normal if normal or (changed and self._must_delay_last(kind)) else changed)
             removed += self._list_removals(kind, state, removed)
         resources = tuple([by_name[name] for name in sorted(names.difference(removed)) if name in by_name])
-        if kind == FILTER:
-            resources = tuple(resource for resource in resources if not resource.comes_alone) or resources[:1]
+        if kind == FILTER and resources:
+            together = tuple(resource for resource in resources if not resource.comes_alone)
+            resources = together or (max(resources, key=_COMES_FIRST),)
         # Envoy does not start until it gets a response, even an empty one: a gateway may have no listeners yet.
         is_empty = state.is_wildcard and state.is_known and not (state.was_sent or state.obsolete or by_name)
         return self._respond(kind, resources, removed) if resources or removed or is_empty else None

@@ -84,7 +84,8 @@ def plugin_resources(
             resource = encode_resource(name, extension_config(name, _substitute(plugin)))
             yield resource._replace(comes_alone=True, is_placeholder=True)
         elif plugin.url or plugin.lua:
-            yield encode_resource(name, extension_config(name, _config(plugin, release)))._replace(comes_alone=True)
+            resource = encode_resource(name, extension_config(name, _config(plugin, release)))
+            yield resource._replace(comes_alone=True, comes_first=plugin.is_remote)
 
 
 def _encode_with_module(name: str, config: Message, module: Module) -> Resource:

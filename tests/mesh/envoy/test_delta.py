@@ -527,6 +527,26 @@ def test_a_plugin_has_a_response_to_itself(stream: DeltaStream) -> None:
     assert responses == []
 
 
+def test_a_download_begins_before_a_rejection_can_end_the_wait_of_its_listener(stream: DeltaStream) -> None:
+    broken, download = resource("a")._replace(comes_alone=True), resource("z")._replace(comes_alone=True)
+    download = download._replace(comes_first=True)
+    stream.set_target({**target(), FILTER: {"a": broken, "z": download}})
+    stream.receive(Request(CLUSTER))
+    stream.receive(Request(LISTENER))
+    while acknowledge(stream, stream.responses()):
+        pass
+    stream.receive(Request(FILTER, ("a", "z")))
+    assert said(responses := stream.responses()) == ["TypedExtensionConfig z=1"]
+    (response,) = acknowledge(stream, responses)
+    stream.receive(Request(FILTER, nonce=response.nonce, problem="no such file"))
+
+    stream.set_target({**target(listeners=["in"]), FILTER: {"a": broken, "y": download._replace(name="y")}})
+    assert said(responses := stream.responses()) == ["Listener in=1"]
+    stream.receive(Request(FILTER, ("y",)))
+    assert said(responses := acknowledge(stream, responses)) == ["TypedExtensionConfig y=1"]
+    assert said(acknowledge(stream, responses)) == ["TypedExtensionConfig a=1"]
+
+
 def test_a_stream_that_is_up_to_date_holds_nothing_for_shared_resources() -> None:
     def measure(count: int) -> int:
         names = tuple(f"s{number}" for number in range(count))

@@ -264,7 +264,7 @@ def test_no_call_fails_under_random_load_with_a_restarted_agent_and_a_lost_leade
             world.agent.stop()
             world.agent.start()
             wait_for_cycles()
-            leader = world.agent.json("GET", "/v1/status/leader").partition(":")[0]
+            leader = until(lambda: world.agent.json("GET", "/v1/status/leader")).partition(":")[0]
             next(server for server in world.mesh.servers if server.host == leader).stop(signal.SIGKILL)
             wait_for_cycles()
             until(lambda: world.agent.json("PUT", "/v1/kv/leader", b"new"))
