@@ -228,10 +228,10 @@ def translate_endpoints(
 
 def list_pod_tables(snapshot: Snapshot) -> Mapping[str, Resource]:
     """Return the filters by which a snapshot's listeners find Pods, if they do."""
-    if (finding := next((listener for listener in snapshot.listeners if listener.finds_pods), None)) is None:
+    if not (finding := [listener for listener in snapshot.listeners if listener.finds_pods]):
         return {}
-    charge(len(finding.chains))
-    pods = (chain.pods for chain in finding.chains if chain.pods)
+    charge(sum(len(listener.chains) for listener in finding))
+    pods = (chain.pods for listener in finding for chain in listener.chains if chain.pods)
     return pod_directory.list_tables(tuple({name: snapshot.endpoints.get(name, ()) for name in pods}.items()))
 
 

@@ -349,6 +349,8 @@ class FilterChain(Part, frozen=True):
     """In place of `addresses`, the cluster whose endpoints have them; its listener `finds_pods`."""
     other_ports: tuple[int, ...] = ()
     """The ports at its addresses that it leaves to the default chain."""
+    pod_ip_versions: tuple[int, ...] = ()
+    """Those of the addresses of its `pods`."""
 
 
 class Listener(Part, frozen=True):

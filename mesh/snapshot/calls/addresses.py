@@ -27,6 +27,19 @@ def compose_address_chains(
     return [*chains, *(_direct_chains(draft, trust_domain, upstream, instances) if instances.direct else ())]
 
 
+def select_ip_version(chains: tuple[FilterChain, ...], version: int) -> tuple[FilterChain, ...]:
+    """Return those of some services' chains that connections by one version of IP can reach.
+
+    Envoy rejects a listener without chains, so one remains in any case.
+    """
+    selected = (chain for chain in chains if version in (chain.pod_ip_versions or _list_ip_versions(chain.addresses)))
+    return tuple(selected) or chains[:1]
+
+
+def _list_ip_versions(addresses: Sequence[str]) -> tuple[int, ...]:
+    return tuple(sorted({6 if ":" in address else 4 for address in addresses}))
+
+
 def _ports_by_number(draft: Draft, service: str, ports: Sequence[tuple[str, int]]) -> dict[int, str]:
     """Return the names of ports by their numbers; if there are too many, those of the names with the fewest."""
     by_number = {number: name for name, number in reversed(ports)}
@@ -91,7 +104,8 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
         handler = TcpProxy(add_cluster(cluster, proxy_port=pods.proxy_port), sends_port=True)
         if has_pod_address(draft.service):  # Only the Envoys of such Pods are known to be recent enough.
             draft.endpoints[cluster] = tuple(Endpoint(address, pods.proxy_port) for address in addresses)
-            yield FilterChain(handler, stat_prefix, pods=cluster, other_ports=pods.open_ports)
+            versions = _list_ip_versions(addresses)
+            yield FilterChain(handler, stat_prefix, pods=cluster, other_ports=pods.open_ports, pod_ip_versions=versions)
         else:
             yield FilterChain(handler, stat_prefix, addresses=addresses, other_ports=pods.open_ports)
     if others := tuple(address for address in instances.direct if address not in pods.addresses):

@@ -10,7 +10,7 @@ from msgspec.structs import astuple, replace
 from mesh import naming
 from mesh.naming import BARRED_STATS, OUTBOUND_LISTENER, UNKNOWN_STATS
 from mesh.services.pod_addresses import has_pod_address
-from mesh.snapshot.calls.addresses import compose_address_chains
+from mesh.snapshot.calls.addresses import compose_address_chains, select_ip_version
 from mesh.snapshot.calls.callers import IsAmong
 from mesh.snapshot.calls.claims import Claim, VirtualService, assign_addresses, find_claim
 from mesh.snapshot.calls.finish import finish_calls
@@ -219,19 +219,17 @@ class _CallsComposer:
             chains.append(FilterChain(TcpProxy(()), BARRED_STATS, addresses=barred))
         listener = _finish_listener(draft, (*chains, *outside), passthrough)
         first = 1 if contested else 0
-        all_chains = (*listener.chains[:first], *mesh_chains, *listener.chains[first:])
         port = self._profile.listener_port
-        addresses = {"127.0.0.1": "127.0.0.1", **({"::1": "[::1]"} if self._profile.has_ipv6 else {})}
         return tuple(
             replace(
                 listener,
                 name=naming.listener_name(OUTBOUND_LISTENER, host, port),
-                address=address,
+                address=host.strip("[]"),
                 port=port,
-                chains=all_chains,
+                chains=(*listener.chains[:first], *select_ip_version(mesh_chains, version), *listener.chains[first:]),
             )
-            for address, host in addresses.items()
-            if all_chains or passthrough is not None
+            for version, host in ((4, "127.0.0.1"), (6, "[::1]"))
+            if (version == 4 or self._profile.has_ipv6) and (mesh_chains or listener.chains or passthrough is not None)
         )
 
     def _list_name_servers(self, services: Mapping[VirtualService, Instances]) -> tuple[NameServer, ...]:

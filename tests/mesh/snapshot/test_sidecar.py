@@ -291,6 +291,17 @@ async def test_a_transparent_proxy_accepts_redirected_ipv6(world: World) -> None
     assert (second.chains, second.default, second.redirected) == (first.chains, first.default, True)
 
 
+async def test_each_version_of_ip_has_only_the_services_that_it_can_reach(world: World) -> None:
+    world.has_ipv6 = True
+    for name, address in (("web", "10.0.0.2"), ("db", "fd00::3"), ("cache", "fd00::4")):
+        await world.sidecar(name, address, TransparentProxy={"DialedDirectly": True})
+    found = await world.compose(await world.sidecar("client", Mode="transparent"))
+    first, second = listener(found, "outbound_listener:127."), listener(found, "outbound_listener:[::1]:")
+    assert {chain.addresses for chain in second.chains} == {("fd00::3",), ("fd00::4",)}
+    addresses = [address for chain in first.chains for address in chain.addresses]
+    assert "10.0.0.2" in addresses and not any(":" in address for address in addresses)
+
+
 async def test_a_transparent_proxy_reaches_virtual_addresses(world: World) -> None:
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     await world.write(Kind="service-intentions", Name="db", Sources=[{"Name": "client", "Action": "deny"}])
