@@ -47,7 +47,7 @@ SNAPSHOT_TTL = 180.0
 """Seconds for which a snapshot is kept fresh after its last user is gone."""
 DEREGISTERED_TTL = 10.0
 """The same for a proxy that is no longer registered; enough for it to reconnect."""
-UPDATE_RATE, MAX_UPDATE_INTERVAL = 1000, 1.0
+UPDATE_RATE, MAX_UPDATE_INTERVAL = 600, 1.0
 """Proxies a second that get shared changes while those keep coming, and the most seconds that this delays one."""
 THREAD_THRESHOLD = 0.01
 """CPU seconds above which a proxy's next composition also runs in a thread."""

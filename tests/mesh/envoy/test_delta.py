@@ -536,14 +536,17 @@ def test_a_download_begins_before_a_rejection_can_end_the_wait_of_its_listener(s
     while acknowledge(stream, stream.responses()):
         pass
     stream.receive(Request(FILTER, ("a", "z")))
-    assert said(responses := stream.responses()) == ["TypedExtensionConfig z=1"]
+    responses = stream.responses()
+    assert said(responses) == ["TypedExtensionConfig z=1"]
     (response,) = acknowledge(stream, responses)
     stream.receive(Request(FILTER, nonce=response.nonce, problem="no such file"))
 
     stream.set_target({**target(listeners=["in"]), FILTER: {"a": broken, "y": download._replace(name="y")}})
-    assert said(responses := stream.responses()) == ["Listener in=1"]
+    responses = stream.responses()
+    assert said(responses) == ["Listener in=1"]
     stream.receive(Request(FILTER, ("y",)))
-    assert said(responses := acknowledge(stream, responses)) == ["TypedExtensionConfig y=1"]
+    responses = acknowledge(stream, responses)
+    assert said(responses) == ["TypedExtensionConfig y=1"]
     assert said(acknowledge(stream, responses)) == ["TypedExtensionConfig a=1"]
 
 
