@@ -10,6 +10,7 @@ import msgspec
 
 from mesh.documents.document import Document
 from mesh.documents.routing import Backend, Route, compose_splitter
+from mesh.entries.virtual_services import gateway_route_name
 from mesh.snapshot.gateway_routes import ranked_matches
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
@@ -68,14 +69,14 @@ def compose_http_route(
         backends = [item for item in route.backends if item.weight]
         if any(item.as_http for item in backends):  # No splitter leads to TCP.
             for position, item in ((position, item) for position, item in enumerate(backends) if item.subset):
-                virtual = f"{name}-share-{position + 1}-gateway-route-{len(rules) + 1}"
+                virtual = gateway_route_name(f"{name}-share-{position + 1}", len(rules) + 1)
                 protocol = "tcp" if item.as_http else protocol_of(item.service, item.port)
                 redirect = ServiceResolverRedirect(service=item.service, service_subset=item.subset)
                 yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=virtual, protocol=protocol)
                 yield ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=virtual, redirect=redirect)
                 backends[position] = item._replace(service=virtual, subset="")
         elif any(item.subset for item in backends):
-            splitter_name = f"{name}-gateway-route-{len(rules) + 1}"
+            splitter_name = gateway_route_name(name, len(rules) + 1)
             protocol = protocol_of(backends[0].service, backends[0].port)
             yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=splitter_name, protocol=protocol)
             yield compose_splitter(splitter_name, backends)

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.entries.virtual_services import consumer_name
 from mesh.naming import service_label, split_label
 from mesh.services.labels import APP_LABELS, metadata_key
 from model.namespaces import spelled
@@ -312,7 +313,7 @@ def consumer_router(service: str, namespace: str, target: str = "") -> str:
     """Return the virtual service in `target` that holds a Kubernetes namespace's routes for its calls to `service`."""
     name, own = split_label(service)
     name = name if own == target else f"{name}.{spelled(own)}"
-    return service_label(f"{name}.{namespace}.consumer", target)
+    return service_label(consumer_name(name, namespace), target)
 
 
 def external_service_name(host: str) -> str:

@@ -11,6 +11,7 @@ import msgspec
 
 from mesh.chains import merge_header_modifiers
 from mesh.documents.document import Fields
+from mesh.entries.virtual_services import route_name
 from mesh.snapshot.traffic import header_changes, is_changeable, is_host_rewrite
 from model.kinds import EntryKind
 from model.structs.config_entries import ServiceConfigEntry
@@ -133,7 +134,7 @@ def compose_router(
             is_new = route.backends not in divided
             if is_new:
                 divided.append(route.backends)
-            name = f"{service}-route-{divided.index(route.backends) + 1}"
+            name = route_name(service, divided.index(route.backends) + 1)
             if is_new:
                 yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=name, protocol=protocols[scope.port])
                 yield compose_splitter(name, route.backends)

@@ -17,6 +17,7 @@ from mesh.documents.istio.traffic.matches import Origin
 from mesh.documents.istio.traffic.routes import ReadRoute, Target
 from mesh.documents.names import INGRESS_LABELS, ISTIO_ROOT, GatewayPlacement, Unresolved, own_gateway_key
 from mesh.documents.routing import Backend, Route, compose_tcp_route
+from mesh.entries.virtual_services import gateway_route_name
 from mesh.gateways.hosts import ANY, common_hosts, covers
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
@@ -290,7 +291,7 @@ class GatewayRoutes:
         for number, backend in enumerate((item for item in backends if item.weight), 1):
             has_requests = self._draft.declared_protocol(backend.service, backend.port) in L7_PROTOCOLS
             if not backend.outside and (backend.subset or has_requests):
-                virtual = f"{name}-gateway-route-{number}"
+                virtual = gateway_route_name(name, number)
                 tcp_routes = [compose_tcp_route([backend], TCPRoute())]
                 entries += (
                     ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=virtual, protocol="tcp"),

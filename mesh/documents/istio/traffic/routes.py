@@ -12,6 +12,7 @@ from mesh.documents.draft import Draft
 from mesh.documents.istio.traffic.hosts import Host, read_host
 from mesh.documents.istio.traffic.matches import RouteMatch, read_condition
 from mesh.documents.routing import Backend, report_fixed_headers
+from mesh.entries.virtual_services import copies_name
 from mesh.extensions.own import Cors, parse_expression
 from model.go.durations import format_duration
 from model.go.json import decode_base64
@@ -153,7 +154,7 @@ def _read_mirrors(draft: Draft, fields: Fields) -> Iterator[HTTPMirror]:
 
 def _add_subset_service(document: Document, draft: Draft, service: str, subset: str) -> str:
     """Add a virtual service that leads to a subset, and return its name: copies go to services only."""
-    name = f"{service}-{subset}-copies"
+    name = copies_name(service, subset)
     redirect = ServiceResolverRedirect(service=service, service_subset=subset)
     draft.add(document, ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=name, redirect=redirect))
     return name
