@@ -31,6 +31,7 @@ _UNSEEN = (
     "These documents cover the calls of {}. A call to any other service will leave its proxy without mutual TLS and"
     " routes, or be refused, so it usually fails. Add the services that are called less often."
 )
+_NO_PROXY = "No transparent proxy is registered for a service of this name."
 
 
 def suggest(flags: Flags) -> int:
@@ -78,6 +79,8 @@ def suggest_sidecars(flags: Flags) -> int:
             f"The calls of {name}, whose proxies have reported {format_seconds(row['Seconds'])} of {observed.period}."
         )
         files[f"{name_file({**row, 'Name': row['Service']})}.yaml"] = document(comment, row["Document"])
+    if service and not observed.rows:
+        notes.append(f"Left out: {printable(flags.arguments[0])}. {_NO_PROXY}")
     if flags["output-dir"]:
         _write(flags, files)
     else:

@@ -70,6 +70,8 @@ def test_a_suggested_sidecar_keeps_only_the_observed_calls(
 
     out, err = suggest()
     assert not out and "Nothing to suggest" in err
+    assert "nosuch. No transparent proxy is registered" in suggest("nosuch")[1]
+    until(lambda: "Left out: shop. No call from or to it was observed" in suggest("shop")[1], logs=mesh.logs)
     until(calls_work, logs=mesh.logs)
     until(lambda: all(name in suggest("shop")[0] for name in ("old.", "db.service.data")), logs=mesh.logs)
     assert "A call to any other service" in suggest(f"-output-dir={tmp_path}/out")[1]
