@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from mesh.chains import declared_protocol
 from mesh.entries.references import chained_services
+from mesh.entries.virtual_services import external_services, find_targets, is_helper
 from mesh.policies.index import depends_on_ports, named_identities, selected_keys
 from mesh.policies.rules import named_ports, port_numbers
 from mesh.policies.selection import EDGE_KINDS, PERMISSIVE
@@ -191,13 +192,29 @@ class UpstreamInputs:
             has_new_targets = (chained_services(old) ^ chained_services(new)) - {service}
             if (is_redirected or has_new_targets) and self._catalog.virtual_ips.manual_ips(service.name, namespace):
                 self._mark(index, SERVICES, namespace)
+            elif (find_targets([old]), is_helper(old)) != (find_targets([new]), is_helper(new)):
+                self._mark_if_virtual(index, service)
+        elif key.kind == EntryKind.TERMINATING_GATEWAY:
+            for host in filter(self._has_targets, external_services(old) ^ external_services(new)):
+                self._mark_if_virtual(index, host)
         elif key.kind == EntryKind.SERVICE_DEFAULTS:
             if not (old and new) or (old.protocol, declared_protocol(old)) != (new.protocol, declared_protocol(new)):
                 self._mark(index, PROTOCOLS)
             if bool(old and old.destination) != bool(new and new.destination):
                 self._mark(index, DESTINATIONS, namespace)
+                if self._has_targets(service):
+                    self._mark_if_virtual(index, service)
         elif key.kind == EntryKind.PROXY_DEFAULTS:
             self._mark(index, PROTOCOLS)
+
+    def _has_targets(self, service: ServiceRef) -> bool:
+        keys = (EntryKey(kind, service.name, service.namespace) for kind in ROUTING_KINDS)
+        return bool(find_targets(map(self._entries.rows.get, keys)))
+
+    def _mark_if_virtual(self, index: int, service: ServiceRef) -> None:
+        """Mark a change that matters only while a service has no instances; their coming and going is marked anyway."""
+        if not self._catalog.within(service.namespace).has_instances("", service.name):
+            self._mark(index, SERVICES, service.namespace)
 
 
 def _keys_of(entry: Any) -> Collection[str]:

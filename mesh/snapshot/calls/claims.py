@@ -51,7 +51,7 @@ def find_claim(draft: Draft, service: VirtualService, is_trusted: bool) -> Claim
         instances = msgspec.structs.replace(instances, direct=())
     elif not is_trusted:
         instances = _without_unverified(draft, service, instances)
-    manual = () if instances.virtual else _manual_addresses(draft, service)  # It may exist in configuration only.
+    manual = () if instances.virtual else _assigned_addresses(draft, service)  # It may exist in configuration only.
     direct = tuple(address for address in instances.direct if address not in manual)
     uncontested = msgspec.structs.replace(instances, virtual=instances.virtual or manual, direct=direct)
     return Claim(instances, manual, frozenset((*instances.given, *uncontested.virtual, *direct)), uncontested)
@@ -82,9 +82,9 @@ def _with_routed_ports(draft: Draft, service: VirtualService, instances: Instanc
     chain, routed = draft.require(dependency), draft.require(with_own_router(draft, dependency))
     if chain is None or routed is None or not routed.nodes:
         return instances
-    if not instances.virtual and chain.manual_virtual_ips:
-        local = (item for item in (chain.targets or {}).values() if item.datacenter == draft.datacenter)
-        target = next((item.service_ref for item in local), service.ref)
+    if not instances.virtual and _assigned_addresses(draft, service):
+        local = (x for x in (chain.targets or {}).values() if x.datacenter == draft.datacenter and not x.peer)
+        target = next((item.service_ref for item in local if item.service_ref != service.ref), service.ref)
         ports = draft.instances(Endpoints(target.name, draft.datacenter, namespace=target.namespace)).ports
     dialed = sorted(dialed_routes(for_caller(routed.nodes[routed.start_node], draft.is_selected)))
     ports = (*ports, *(("", number) for number in dialed))
@@ -104,7 +104,7 @@ def _without_unverified(draft: Draft, service: VirtualService, instances: Instan
     The called side alone decides that it may be called, so it could otherwise take the calls to any address.
     """
     claimed = instances.unverified.intersection((*instances.virtual, *instances.direct))
-    if not (ignored := claimed and claimed.difference(_manual_addresses(draft, service))):
+    if not (ignored := claimed and claimed.difference(_assigned_addresses(draft, service))):
         return instances
     draft.add_problem(
         f"the address {min(ignored)} of {spelled(service.namespace)}/{service.service} is ignored: "
@@ -115,12 +115,18 @@ def _without_unverified(draft: Draft, service: VirtualService, instances: Instan
     return msgspec.structs.replace(instances, virtual=virtual, direct=direct)
 
 
-def _manual_addresses(draft: Draft, service: VirtualService) -> tuple[str, ...]:
-    """Return the addresses that an operator assigned to a service, which only this cluster's own may have."""
+def _assigned_addresses(draft: Draft, service: VirtualService) -> tuple[str, ...]:
+    """Return the addresses that a service of this cluster has without any instance.
+
+    It has them if an operator assigned some, or if its entries lead elsewhere.
+    """
     chain = None if service.peer else draft.require(draft.local_chain(service.ref))
-    if chain is None or not chain.manual_virtual_ips:
+    if chain is None:
         return ()
-    return tuple(sorted({*(chain.auto_virtual_ips or ()), *chain.manual_virtual_ips}))
+    places = {(item.service_ref, item.datacenter, item.peer) for item in (chain.targets or {}).values()}
+    if not chain.manual_virtual_ips and places <= {(service.ref, draft.datacenter, "")}:
+        return ()
+    return tuple(sorted({*(chain.auto_virtual_ips or ()), *(chain.manual_virtual_ips or ())}))
 
 
 def assign_addresses(
@@ -145,6 +151,7 @@ def assign_addresses(
     for service in [item for item in claims if item.namespace and not item.is_near(namespace)]:
         claims[service] -= claims.get(service._replace(namespace=""), set())
     claim_counts = Counter(address for addresses in claims.values() for address in addresses)
+    claim_counts.update(address for claim in rivals.values() for address in claim.manual)  # Spellings share theirs.
     contested = tuple(sorted(address for address, claim_count in claim_counts.items() if claim_count > 1))
     used.update(contested)
     for service, instances in result.items():
@@ -152,7 +159,8 @@ def assign_addresses(
             tuple(item for item in addresses if item in claims[service] and item not in used)
             for addresses in (instances.virtual, instances.direct)
         )
-        result[service] = msgspec.structs.replace(instances, virtual=virtual or rivals[service].manual, direct=direct)
+        manual = tuple(item for item in rivals[service].manual if claim_counts[item] == 1)
+        result[service] = msgspec.structs.replace(instances, virtual=virtual or manual, direct=direct)
     return result, contested
 
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from mesh.chains import L7_PROTOCOLS, protocol_of
 from mesh.entries.references import chained_services
+from mesh.entries.virtual_services import external_services, find_targets, is_helper
 from mesh.intentions import WILDCARD, destination_side
 from mesh.lookup import Lookup, referred_namespace
 from mesh.policies.calls import CallFacts
@@ -193,6 +194,22 @@ class _ClusterAddress(NamedTuple):
     speaks_http: bool
 
 
+def _index_virtual(store: Store) -> dict[tuple[Stored, ServiceName], set[str]]:
+    """Return the spellings of the virtual services. The routes of hosts outside the catalog make none."""
+    entries, spellings = store.config_entries, dict[tuple[Stored, ServiceName], set[str]]()
+    gateways, _ = entries.list_kind(EntryKind.TERMINATING_GATEWAY, None, ANY_NAMESPACE)
+    routing = [entry for kind in ROUTING_KINDS for entry in entries.list_kind(kind, None, ANY_NAMESPACE)[0]]
+    charge(len(gateways) + len(routing))
+    external = {service for gateway in gateways for service in external_services(gateway)}
+    for entry in routing:
+        name, namespace = entry.name, entry.namespace
+        if not store.catalog.within(namespace).has_instances("", name) and find_targets([entry]):
+            defaults, _ = entries.get(EntryKind.SERVICE_DEFAULTS, name, None, namespace)
+            if ServiceRef(name, namespace) not in external and not (defaults and defaults.destination):
+                spellings.setdefault((namespace, ServiceName(name)), set()).add(name)
+    return spellings
+
+
 class Callees:
     """The services, or the destinations outside the mesh, by namespace and name. Lists have an item for each bit."""
 
@@ -203,6 +220,8 @@ class Callees:
         self.in_namespace: dict[Stored, int] = {ANY_NAMESPACE: 0}
         self.plain = self.routed = self.redirected = self.stand_ins = 0
         """Those with plain instances, with manual addresses, with a redirect too, and the targets' extra bits."""
+        self.virtual = self.remote = self.undialed = 0
+        """The virtual services, the stand-ins for their remote targets, and those that only routes lead through."""
         self.self_enforcing = self.with_replaced_defaults = 0
         """A Pod with a replaced mesh's defaults calls the former whatever their rules, as it did there."""
         self.mains = self.with_routes = self.exposed = self.sharing_addresses = 0
@@ -218,7 +237,8 @@ class Callees:
         self._by_address: dict[str, int] = {}
         self._by_policies: dict[frozenset[_SelectedPolicies], int] = {}
         self._by_entry: dict[object, list[frozenset[_SelectedPolicies]]] = {}
-        self._targets: dict[int, set[ServiceRef]] = {}
+        self._targets: dict[int, tuple[set[ServiceRef], int]] = {}
+        """By position, the local targets of its routes, and the mask of the remote ones."""
         self._allowed: dict[object, int] = {}
         self._covered: dict[SourceIntentions, dict[tuple[int, str, bool], tuple[Intention, int]]] = {}
         self._lists: dict[int, list[ServiceRef]] = {}
@@ -231,9 +251,10 @@ class Callees:
         self._named: dict[tuple[Stored, ServiceName], list[str]] = {}
         for service in named:
             self._named.setdefault((service.namespace, ServiceName(service.name)), []).append(service.name)
+        self._virtual_names = _index_virtual(store) if self._has_instances else {}
         tables = (store.catalog, *store.catalog.others.values()) if self._has_instances else ()
         registered = ((item.namespace, name) for item in tables for name in item.known_names())
-        self._pending = sorted({*self._named, *registered}, reverse=True)
+        self._pending = sorted({*self._named, *self._virtual_names, *registered}, reverse=True)
         charge(len(self._pending))
 
     def complete(self, store: Store) -> None:
@@ -243,10 +264,16 @@ class Callees:
             with filling_cache(25):
                 namespace, folded = key = self._pending[-1]
                 profiles = store.upstream_inputs.profiles(namespace, folded) if self._has_instances else {}
-                for name in sorted({*self._named.get(key, ()), *(item.name for item in profiles)}):
-                    service = ServiceRef(name, namespace)
-                    if not self.by_name.get(service, 0) & ~self.stand_ins:  # The step may have been interrupted.
-                        self._add_service(store, lookup, service, [item for item in profiles if item.name == name])
+                virtual = () if key in self._named else self._virtual_names.get(key, ())
+                names = sorted({*self._named.get(key, ()), *virtual, *(item.name for item in profiles)})
+                for name in names:
+                    service, own = ServiceRef(name, namespace), [item for item in profiles if item.name == name]
+                    if self.by_name.get(service, 0) & ~self.stand_ins:  # The step may have been interrupted.
+                        continue
+                    if name in virtual:
+                        self._add_virtual(store, lookup, service, own, shares_address=len(names) > 1)
+                    else:
+                        self._add_service(store, lookup, service, own)
                 if len(self._pending) == 1:
                     self._link(store, lookup)
                 self._pending.pop()
@@ -262,6 +289,30 @@ class Callees:
         chosen = sidecars or own or [Profile(service.name, service.namespace, meta=meta)]
         return frozenset(map(self.policies.select, chosen))
 
+    def _select_target(self, store: Store, target: ServiceRef) -> frozenset[_SelectedPolicies]:
+        return self._select(target, store.upstream_inputs.profiles(target.namespace, ServiceName(target.name)))
+
+    def _add_virtual(
+        self, store: Store, lookup: Lookup, service: ServiceRef, profiles: list[Profile], shares_address: bool
+    ) -> None:
+        """Add a virtual service, which may have sidecars left. All spellings of a name have the same address."""
+        entries = [lookup(kind, service.name, service.namespace) for kind in ROUTING_KINDS]
+        local, stand_ins = set[ServiceRef](), []
+        for named, is_remote in find_targets(entries):
+            target = named if store.namespaces.enabled else ServiceRef(named.name)
+            if is_remote:
+                stand_ins.append((target, self._select_target(store, target)))
+            else:
+                local.add(target)
+        position = len(self.services)
+        self._add_service(store, lookup, service, profiles)  # The last that may exceed the budget.
+        remote = union(self._append(*item) for item in stand_ins)
+        self._targets[position] = local, remote
+        self.stand_ins |= remote
+        self.remote |= remote
+        self.virtual |= 1 << position
+        self.undialed |= remote | (shares_address or any(map(is_helper, entries))) << position
+
     def _add_service(self, store: Store, lookup: Lookup, service: ServiceRef, profiles: list[Profile]) -> None:
         # What may exceed the budget comes before any change.
         selected, sidecars = self._select(service, profiles), [item for item in profiles if item.kind == CONNECT_PROXY]
@@ -274,12 +325,12 @@ class Callees:
         if redirect := next((item for entry in entries if (item := getattr(entry, "redirect", None))), None):
             namespace = referred_namespace(lookup, redirect.namespace, service.namespace)
             target = ServiceRef(redirect.service or service.name, namespace)
-            inside = self._select(target, store.upstream_inputs.profiles(namespace, ServiceName(target.name)))
+            inside = self._select_target(store, target)
             outside = frozenset([self.policies.select(Profile(target.name, namespace), is_mesh_wide=True)])
             stand_ins = [(target, inside), (target, outside)]
 
         if targets:
-            self._targets[len(self.services)] = targets
+            self._targets[len(self.services)] = targets, 0
         bit = self._append(service, selected, addresses, plain_ones)
         for item in stand_ins:  # The next two bits are the target, for callers that track its namespace and for others.
             self.stand_ins |= self._append(*item)
@@ -338,8 +389,8 @@ class Callees:
         """Resolve the references between services, now that each has its bit."""
         bits = {service: mask & ~self.stand_ins for service, mask in self.by_name.items()}
         self.further, self.routes = [0] * len(self.services), [(0, 0)] * len(self.services)
-        for position, targets in self._targets.items():
-            self.routes[position] = 1 << position, union(bits.get(target, 0) for target in targets)
+        for position, (targets, remote) in self._targets.items():
+            self.routes[position] = 1 << position, remote | union(bits.get(target, 0) for target in targets)
             self.with_routes |= 1 << position
         for service, mains in store.upstream_inputs.main_services.items() if self._has_instances else ():
             if lookup(EntryKind.SERVICE_INTENTIONS, service.name, service.namespace) is None:

@@ -69,7 +69,8 @@ def _find_reach(context: Context, part: str, caller: ServiceRef, authz: Authoriz
 def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceList:
     """Return the services of all namespaces that a service may call, for its transparent proxy.
 
-    This includes services without instances that have manual addresses, as in Kubernetes.
+    This includes services without instances that have manual addresses, as in Kubernetes, and virtual services with a
+    target that it may call.
     """
     store, (caller, authz) = context.fsm.store, find_subject(context, args)
     reach = _find_reach(context, SERVICES, caller, authz, watch)
@@ -103,12 +104,15 @@ def _find_reachable(reach: _Reach, caller: ServiceRef) -> int:
     redirected = callees.redirected  # The intentions of the target apply.
     by_target = (allowed & scope) >> 1 | (allowed & ~scope) >> 2
     reachable |= callees.routed & scope & (allowed & ~redirected | by_target & redirected)
-    if not callees.policies.namespaces.isdisjoint(reach.namespaces) or callees.policies.has_mesh_wide:
-        # Where the routes of a service lead to others, their policies decide.
-        routes = list(pick(callees.routes, callees.with_routes & scope & ~reachable))
+    reachable |= callees.remote & scope & allowed
+    # Where routes lead to other services, their policies decide; for a virtual service, their intentions, too.
+    has_policies = callees.policies.has_mesh_wide or not callees.policies.namespaces.isdisjoint(reach.namespaces)
+    if leading := (callees.with_routes if has_policies else callees.virtual) & scope & ~reachable:
+        routes = list(pick(callees.routes, leading))
         while added := union(bit for bit, targets in routes if targets & reachable) & ~reachable:
             charge(len(routes) / 10)
             reachable |= added
+    reachable &= ~callees.undialed
     return reachable | callees.self_enforcing & scope if own & callees.with_replaced_defaults else reachable
 
 

@@ -86,9 +86,11 @@ class RandomMesh:
         return {"Kind": "service-intentions", "Sources": sources} | self._choose([{}] * 6 + wildcards)
 
     def _routes(self) -> dict[str, Any]:
+        remote = self._some(0.3, Datacenter="dc2", Peer="west")
         return self._choose(
             (
                 {"Kind": "service-resolver"} | self._some(0.8, Redirect=self._other("Service")),
+                {"Kind": "service-resolver", "Failover": {"*": {"Targets": [self._other("Service") | remote]}}},
                 {"Kind": "service-router", "Routes": [{"Destination": self._other("Service")}]},
             )
         )

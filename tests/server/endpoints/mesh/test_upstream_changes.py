@@ -17,7 +17,7 @@ from server.query.registry import READS, SHARED_LISTS
 from tests.mesh.policies.entries import policy, rule
 from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
-from tests.server.endpoints.mesh.entries import entry, put
+from tests.server.endpoints.mesh.entries import delete, entry, put
 from tests.server.endpoints.mesh.random_mesh import RandomMesh
 from tests.support.namespaces import create_command
 
@@ -144,6 +144,20 @@ async def test_only_the_targets_of_routes_wake_a_query() -> None:
     assert not await wakes(server, put(server, Kind="service-defaults", Name="db", Protocol="http"))
     assert await wakes(server, split(10, "db-v2"))
     assert not await wakes(server, split(20, "db-v2"))
+
+
+async def test_routes_wake_a_query_only_for_the_targets_of_a_service_without_instances() -> None:
+    def fail_over(name: str, target: str, **more: Any) -> Any:
+        return put(server, Kind="service-resolver", Name=name, Failover={"*": {"Service": target}}, **more)
+
+    server = FakeServer()
+    await add_pod(server, "db", "db")
+    assert not await wakes(server, fail_over("db", "backup"))
+    assert not await wakes(server, put(server, Kind="service-resolver", Name="old", ConnectTimeout="1s"))
+    assert await wakes(server, fail_over("old", "backup"))
+    assert await wakes(server, fail_over("old", "db"))
+    assert not await wakes(server, fail_over("old", "db", ConnectTimeout="2s"))
+    assert await wakes(server, delete(server, "service-resolver", "old"))
 
 
 async def test_a_caller_is_listed_like_any_service_and_equal_lists_are_one_object() -> None:

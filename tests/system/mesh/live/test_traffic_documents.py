@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from dnslib import DNSRecord
 
 from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, ask, envoy_binary
 from tests.mesh.envoy.issuer import issuer
@@ -121,8 +122,8 @@ class Caller:
         self.apps = apps
 
     def address(self, service: str) -> str:
-        rows = self.mesh.agent.json("GET", f"/v1/catalog/connect/{service}")
-        return str(rows[0]["ServiceTaggedAddresses"]["consul-virtual"]["Address"])
+        question = DNSRecord.question(f"{service}.virtual.consul")
+        return str(DNSRecord.parse(question.send(HOST, self.mesh.agent.ports["dns"], timeout=60)).a.rdata)
 
     def get(self, service: str, path: str = "/", count: int = 1, at_once: bool = False) -> Counter[int]:
         """Return the statuses of some requests; 0 where the connection has ended."""
@@ -257,3 +258,31 @@ def test_linkerds_documents_retry_and_time_out(shop: Caller) -> None:
     assert shop.get("books", "/retried", 5) == {500: 5}
     assert books.asked["/retried"] == 15
     assert (shop.get("authors", "/list", 3), shop.get("authors", "/other")) == ({504: 3}, {200: 1})
+
+
+def test_services_without_instances_are_called_where_their_entries_lead(shop: Caller) -> None:
+    mesh = shop.mesh
+    for name in ("primary", "standby", "divided"):
+        mesh.write("service-defaults", name, Protocol="http")
+    mesh.write("service-resolver", "primary", Failover={"*": {"Service": "standby"}})
+    mesh.write("service-resolver", "alias", Redirect={"Service": "standby"})
+    mesh.write("service-splitter", "divided", Splits=[{"Weight": 100, "Service": "alias"}])
+    for name in ("primary", "standby"):
+        mesh.serve(name, envoy=None)
+
+    def responder(address: str) -> str | None:
+        connection = http.client.HTTPConnection(address, timeout=20)
+        with contextlib.closing(connection), contextlib.suppress(OSError):
+            connection.request("GET", "/")
+            return connection.getresponse().getheader("x-from")
+        return None
+
+    primary, *_ = addresses = [shop.address(name) for name in ("primary", "alias", "divided")]
+    shop.wait(lambda: list(map(responder, addresses)) == ["primary", "standby", "standby"])
+    mesh.agent.json("PUT", "/v1/agent/service/deregister/primary")
+    shop.wait(lambda: not any(mesh.agent.json("GET", f"/v1/catalog/{kind}/primary") for kind in ("service", "connect")))
+    # Once a later change has arrived, the proxy knows that there are no instances.
+    mesh.write("service-resolver", "later", Redirect={"Service": "standby"})
+    shop.wait(lambda: responder(shop.address("later")) == "standby")
+    assert shop.address("primary") == primary
+    shop.wait(lambda: responder(primary) == "standby")
